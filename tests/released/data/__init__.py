@@ -1,8 +1,9 @@
-"""What released versions stored, and what they made of it: every later version must find the same.
+"""Data that releases stored, and their results. Every later version must get the same results.
 
-    RELEASE-GROUP.history      a log of commands, and what the release made of it (`histories`)
-    RELEASE-VARIANT.tar.xz     data directories and backups, and what the release said of them (`store`)
+    fc3f489-GROUP.history      a log of commands, and digests of the results (`histories`)
+    logs/                      logs of the later releases, with the result of each entry and snapshots
+    RELEASE-VARIANT.tar.xz     data directories and backups, and the answers of the release about them (`store`)
 
-A release that changes a format or a rule adds its own, by the commands in these two modules. No file is ever made
-anew.
+A release that changes a format or a rule adds its own files, with the commands in `logs` and `store`. A file is never
+replaced.
 """

@@ -1,0 +1,111 @@
+"""Cache workload: few keys, with tags, counters, conditions, fill leases and commits."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any, ClassVar
+
+from tests.released.data.logs.workload import Answer, Request, Step, Workload, request
+
+#: `KEEP_VALUE` and `KEEP_EXPIRY` of a change, as they are in the log.
+KEEP_VALUE, KEEP_EXPIRY = b"", -1
+
+
+class CacheWorkload(Workload):
+    LIMITS: ClassVar = {"lines_max": (2, 5), "bytes_max": (4_000,), "fill_leases_max": (0, 1)}
+
+    def __init__(self, random: Random, machine: Any) -> None:
+        super().__init__(random, machine)
+        #: The version of each key in the last answer about it. It may be out of date.
+        self._versions: dict[str, int] = {}
+        #: `(key, token)` of recent fill leases.
+        self._leases = [("k0", 1)]
+
+    def next(self) -> Request:
+        makers = (self._put, self._put_many, self._commit, self._fill, self._remove, self._incr)
+        return self.random.choices(makers, (5, 2, 4, 7, 4, 2))[0]()
+
+    def on_answer(self, asked: Request, answer: Answer) -> None:
+        key = answer.get("key") or asked.fields.get("key")
+        if key and "version" in answer:
+            self._versions[key] = answer["version"]
+        if key and "lease" in answer:
+            self._leases = [*self._leases[-2:], (key, answer["lease"])]
+
+    def _keys(self, count: int) -> list[str]:
+        return [f"k{each}" for each in self.random.sample(range(10), count)]
+
+    def _node(self) -> str:
+        return self.one_of("n1", "n2", "n3")
+
+    def _value(self) -> bytes:
+        return self.one_of(b"1", b"9223372036854775806", b'"text"', b"[]")
+
+    def _ttl_ms(self) -> int | None:
+        return self.one_of(None, 600, 8_000)
+
+    def _tags(self) -> list[str]:
+        return [f"t{each}" for each in range(3) if self.chance(4)]
+
+    def _condition(self, key: str) -> int | None:
+        return self.one_of(None, None, None, 0, self._versions.get(key, 0))
+
+    def _key_and_lease(self) -> tuple[str, int | None]:
+        return self.random.choice(self._leases) if self.chance(3) else (self._keys(1)[0], None)
+
+    def _put(self) -> Request:
+        key, lease = self._key_and_lease()
+        return request(
+            "put", key=key, value=self._value(), node=self._node(), ttl_ms=self._ttl_ms(),
+            if_version=self._condition(key), tags=self._tags(), lease=lease,
+        )  # fmt: skip
+
+    def _put_many(self) -> Request:
+        items = [(key, self._value(), self._ttl_ms(), self._condition(key), self._tags()) for key in self._keys(2)]
+        return request("mput", items=[item if item[4] else item[:4] for item in items], node=self._node())
+
+    def _commit(self) -> Request:
+        versions = [(key, self._versions.get(key, 0)) for key in self._keys(self.one_of(0, 0, 1))]
+        changes = [self._change(key) for key in self._keys(self.one_of(1, 2, 3))]
+        return request("commit", versions=versions, changes=changes, node=self._node())
+
+    def _change(self, key: str) -> tuple[str, bytes | None, int | None, list[str], bool]:
+        value = self.one_of(None, KEEP_VALUE, self._value(), self._value())
+        ttl_ms = self.one_of(KEEP_EXPIRY, self._ttl_ms(), self._ttl_ms())
+        return key, value, ttl_ms, self._tags(), self.chance(2)
+
+    def _fill(self) -> Request:
+        key, node = self._key_and_lease()[0], self._node()
+        if self.chance(6):
+            return request("mfill", keys=self._keys(3), node=node)
+        if self.chance(4):
+            return request("fill", key=key, node=node)
+        claim = self.one_of(None, "", "claim", "claim", "claim")
+        return request("fill", key=key, node=node, lease_ms=4_000, asker=node, claim=claim, beside=self.chance(2))
+
+    def _remove(self) -> Request:
+        key, lease = self._key_and_lease()
+        return self.one_of(
+            request("delete", key=key, if_version=self._condition(key), lease=lease),
+            request("invalidate", tag=f"t{self.random.randrange(3)}", exact=self.chance(2)),
+            request("giveback", leases=[(key, token, token) for key, token in self._leases[-2:]]),
+        )
+
+    def _incr(self) -> Request:
+        by = self.one_of(-3, 1, 8)
+        return request("incr", key=self._keys(1)[0], by=by, node=self._node(), ttl_ms=self._ttl_ms())
+
+    def script(self) -> Iterator[Step]:
+        """Each phase handles 1,200 lines; one entry sweeps or evicts 1,000 at most."""
+        one = request("put", key="one", value=b"1", node="n2")
+        yield from (*_fill(1_000, []), 1_000, one, 0)
+        yield from (*_fill(None, ["a", "b"]), request("invalidate", tag="a"), one)
+        yield from (request("invalidate", tag="b", exact=True), 0, 0)
+        yield from _fill(None, [f"t{each}" for each in range(16)])
+        yield request("set_limits", limits=[("lines_max", 50)])
+        yield from (one, one, 0, one)
+
+
+def _fill(ttl_ms: int | None, tags: list[str]) -> Iterator[Request]:
+    for start in (0, 600):
+        items = [(f"{each}", b"1", ttl_ms, None, tags) for each in range(start, start + 600)]
+        yield request("mput", items=items, node="n1")

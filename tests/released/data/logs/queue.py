@@ -1,0 +1,221 @@
+"""Queue workload: a few queues with groups, `dedup_id`s, delays, dead letters, schedules and moves."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any, ClassVar
+
+from tests.released.data.logs.workload import Answer, Request, Step, Workload, request
+
+#: The wall clock of the nodes at the beginning of a log.
+WALL_MS = 1_800_000_000_000
+MESSAGE_FIELDS = ("queue", "payload", "priority", "delay_ms", "ttl_ms")
+MORE_FIELDS = ("group", "dedup_id", "until_done", "headers")
+SETTINGS: dict[str, tuple[Any, ...]] = {
+    "visibility_ms": (800, 30_000),
+    "max_deliveries": (0, 1, 2),
+    "max_messages": (8, 40, 10_000),
+    "max_bytes": (200, 1 << 30, 1 << 30),
+    "message_ttl_ms": (0, 0, 5_000),
+    "paused": (False, False, False, True),
+    "max_dead": (2, 100),
+    "max_dead_bytes": (30, 1 << 20, 1 << 20),
+    "dead_ttl_ms": (8_000, 3_600_000),
+    "retry_ms": (0, 300),
+    "retry_factor": (1.0, 2.5),
+    "retry_ms_max": (500, 60_000),
+    "dedup_window_ms": (2_000, 300_000),
+    "labels": ([("a", "1"), ("b", "2")], [("a", None)]),
+    "begins": (True, False),
+}
+
+
+class QueueWorkload(Workload):
+    LIMITS: ClassVar = {
+        "queues_max": (2,),
+        "bytes_max": (6_000,),
+        "dead_bytes_max": (0, 700),
+        "in_flight_per_queue_max": (2,),
+    }
+
+    def __init__(self, random: Random, machine: Any) -> None:
+        super().__init__(random, machine)
+        #: `(msg_id, receipt)` of recent deliveries. Some of them have ended.
+        self._deliveries = [(1, "1")]
+        self._rejected = [1]
+        self._last_id = 1
+        self._move_id = 1
+        self._wall_ms = WALL_MS
+
+    def next(self) -> Request:
+        self._wall_ms += 100
+        makers = (self._send, self._receive, self._settle, self._administer, self._schedule, self._move)
+        return self.random.choices(makers, (11, 10, 12, 5, 2, 2))[0]()
+
+    def on_answer(self, asked: Request, answer: Answer) -> None:
+        new = [(int(each["msg_id"]), each["receipt"]) for each in answer.get("messages", ())]
+        self._deliveries = [*self._deliveries, *new][-5:]
+        self._last_id = max(self._last_id, int(answer.get("msg_id", 0)))
+        self._move_id = int(answer.get("move_id", self._move_id))
+        if asked.op == "reject" and answer.get("ok"):
+            self._rejected = [*self._rejected[-4:], asked.fields["msg_id"]]
+
+    def _queue(self) -> str:
+        return self.one_of("q0", "q0", "q0", "q1", "q1", "q2")
+
+    def _message(self) -> tuple[str, bytes, int, int, int]:
+        payload = b"%d" % 10 ** self.random.randrange(12)
+        delay_ms, ttl_ms = self.one_of(0, 0, 0, 0, 700, 5_000), self.one_of(0, 0, 0, 900, 15_000)
+        return self._queue(), payload, self.one_of(0, 0, 0, 9), delay_ms, ttl_ms
+
+    def _more(self) -> tuple[str, str, bool, bytes]:
+        dedup_id = self.one_of("", f"d{self.random.randrange(8)}")
+        until_done = bool(dedup_id) and self.chance(2)
+        return self.one_of("", "g0", "g0", "g1"), dedup_id, until_done, self.one_of(b"", b"", b'{"h":"1"}')
+
+    def _batch(self) -> dict[str, Any]:
+        messages = [self._message() for _ in range(self.one_of(1, 2, 4))]
+        return {"messages": messages, "more": [self._more() for _ in messages] if self.chance(2) else ()}
+
+    def _delivery(self) -> dict[str, Any]:
+        message_id, receipt = self.random.choice(self._deliveries)
+        return {"msg_id": message_id, "receipt": None if self.chance(5) else receipt}
+
+    def _send(self) -> Request:
+        if self.chance(5):
+            return request("enq_batch", **self._batch(), begins=not self.chance(3))
+        more = {} if self.chance(3) else dict(zip(MORE_FIELDS, self._more(), strict=True))
+        return request("enq", **dict(zip(MESSAGE_FIELDS, self._message(), strict=True)), **more)
+
+    def _receive(self) -> Request:
+        if self.chance(8):
+            return request("pop", queue=self._queue(), waits=self.chance(3))
+        return request(
+            "deq", queue=self._queue(), max=self.one_of(1, 2, 4), visibility_ms=self.one_of(0, 900, 4_000),
+            waits=self.chance(3), several=self.chance(3), wall_ms=self.one_of(0, 0, self._wall_ms),
+            **self.one_of({}, {"consumer": "c1", "node": "n1"}, {"consumer": "c2", "node": "n2"}),
+        )  # fmt: skip
+
+    def _settle(self) -> Request:
+        delivery, reason = self._delivery(), self.one_of("", "failed")
+        return self.one_of(
+            request("ack", **delivery),
+            request("ack_batch", messages=self._deliveries[-2:]),
+            request("ack_then", **delivery, **self._batch()),
+            request("nack", **delivery, delay_ms=self.one_of(0, 0, 600), unseen=self.chance(3), reason=reason),
+            request("nack", **delivery),
+            request("extend", **delivery, visibility_ms=self.one_of(0, 4_000)),
+            request("reject", **delivery, reason=reason),
+            request("reject", **delivery),
+            request("cancel", msg_ids=[delivery["msg_id"], self._last_id]),
+            self._give_back(),
+        )
+
+    def _give_back(self) -> Request:
+        deliveries = self._deliveries[-2:]
+        messages = [self.machine.inner.store.messages.get(message_id) for message_id, _ in deliveries]
+        due_ms = [0 if each is None else each.due_ms - self.chance(4) for each in messages]
+        return request("give_back", deliveries=deliveries, seen=self.chance(2), due_ms=self.one_of((), due_ms))
+
+    def _administer(self) -> Request:
+        queue, kind = self._queue(), self.random.randrange(12)
+        before_id, after_id = self.one_of(0, 0, self._last_id), self.one_of(0, 0, self._last_id // 2)
+        if kind < 5:
+            settings = {name: self.one_of(*values) for name, values in SETTINGS.items() if self.chance(4)}
+            dead_letter_queue = self.one_of(None, "", "q2") if queue != "q2" else None
+            return request("config", queue=queue, dead_letter_queue=dead_letter_queue, **settings)
+        if kind < 10:
+            return request("redrive", queue=queue, before_id=before_id, ids=self.one_of((), (), self._rejected))
+        if kind < 11:
+            states = sorted(self.random.sample(range(4), self.one_of(1, 2, 4)))
+            return request("purge", queue=queue, states=states, before_id=before_id, after_id=after_id)
+        return request("delete", queue=queue, force=self.chance(2), before_id=before_id, after_id=after_id)
+
+    def _schedule(self) -> Request:
+        name, now_ms = self.one_of("s0", "s1"), self._wall_ms
+        if self.chance(8):
+            return request("unschedule", name=name)
+        schedules = getattr(self.machine.inner.store, "schedules", None)
+        current = None if schedules is None else schedules.get(name)
+        if current is not None and not self.chance(3):
+            due = self.one_of((), (now_ms,), (now_ms - 50, now_ms))
+            firing = (name, current.revision - self.chance(6), due, self.one_of(0, now_ms - 70), now_ms, now_ms + 500)
+            return request("fire", firings=[firing], again_ms=now_ms + 1_000)
+        cron, zone, every_ms = self.one_of(("* * * * *", "Europe/Berlin", 0), ("", "", 500))
+        return request(
+            "schedule", name=name, **dict(zip(MESSAGE_FIELDS, self._message(), strict=True)), cron=cron, zone=zone,
+            every_ms=every_ms, missed=self.one_of("none", "last", "all"), since_ms=now_ms, next_ms=now_ms + 500,
+        )  # fmt: skip
+
+    def _move(self) -> Request:
+        moves = getattr(self.machine.inner.store, "moves", None)
+        running = [] if moves is None else list(moves.running())
+        if self.chance(6):
+            return request("cancel_move", move_id=self._move_id)
+        if running and not self.chance(4):
+            steps = [(each.id, each.moved + self.chance(8), self.one_of(1, 3, 100)) for each in running]
+            return request("move_on", steps=steps)
+        queue, to = self.one_of(("q2", ""), ("q2", "q0"), ("q0", "q1"), ("q1", "q3"))
+        return request("move", queue=queue, to=to, per_second=self.one_of(0, 5), began_ms=self._wall_ms)
+
+    def script(self) -> Iterator[Step]:
+        yield from self._redriven()
+        yield from self._delays_in_a_group()
+        yield from self._crashing_consumer()
+        yield from self._large()
+
+    def _redriven(self) -> Iterator[Step]:
+        """A dead letter with a `dedup_id` returns to a group that has later messages."""
+        for until_done in (False, True):
+            more = {"group": "g", "dedup_id": f"{until_done}", "until_done": until_done}
+            first = request("enq", queue="back", payload=b"1", **more)
+            yield from (first, request("deq", queue="back"))
+            message_id = self._last_id
+            yield request("reject", msg_id=message_id)
+            yield from [request("enq", queue="back", payload=b"2", group="g")] * 2
+            yield from (request("redrive", queue="back", ids=[message_id]), first)
+            yield from [request("pop", queue="back")] * 4
+
+    def _delays_in_a_group(self) -> Iterator[Step]:
+        """A later message of a group has a shorter delay."""
+        for delay_ms in (900, 0, 300):
+            yield request("enq", queue="delays", payload=b"1", group="g", delay_ms=delay_ms)
+        for _ in range(3):
+            yield from (request("pop", queue="delays"), 450)
+
+    def _crashing_consumer(self) -> Iterator[Step]:
+        """A consumer loses its connection with three messages, until they are dead letters."""
+        yield request("config", queue="crash", max_deliveries=3)
+        yield request("enq_batch", messages=[("crash", b"1", 0, 0, 0)] * 3)
+        for _ in range(4):
+            yield request("deq", queue="crash", max=3, consumer="c1", node="n1")
+            yield request("give_back", deliveries=self._deliveries[-3:], seen=True)
+
+    def _large(self) -> Iterator[Step]:
+        """Each phase handles 2,100 messages; one entry handles 2,000 at most."""
+        yield request("config", queue="big", begins=False)
+        yield request("config", queue="big", max_deliveries=1, dedup_window_ms=500)
+        yield from _fill("big", delay_ms=1_000)
+        yield from (1_000, 0)
+        for _ in range(2):
+            yield from [request("deq", queue="big", max=1_000, visibility_ms=1_000, several=True)] * 2
+            yield from (1_000, 0)
+        yield from [request("redrive", queue="big")] * 2
+        yield request("move", queue="big", to="moved", per_second=0, began_ms=WALL_MS)
+        yield request("move_on", steps=[(self._move_id, 0, 1_000)])
+        yield from [request("purge", queue="big", states=[0, 1, 2, 3])] * 2
+        yield from _fill("old", ttl_ms=1_000)
+        yield 1_000
+        yield request("deq", queue="old")
+        yield from _fill("old")
+        yield from [request("delete", queue="old")] * 2
+        yield from (request("enq", queue=f"idle{each}", payload=b"1", ttl_ms=1) for each in range(300))
+        yield from (1_000, 90_000_000, 90_000_000)
+
+
+def _fill(queue: str, delay_ms: int = 0, ttl_ms: int = 0) -> Iterator[Request]:
+    """700 plain messages, 700 in a few long groups, and 700 with a group and a `dedup_id` each."""
+    messages = [(queue, b"1", 0, delay_ms, ttl_ms)] * 700
+    yield request("enq_batch", messages=messages)
+    yield request("enq_batch", messages=messages, more=[(f"g{each % 3}", "", False, b"") for each in range(700)])
+    more = [(f"{each}", f"{each}", each < 350, b"") for each in range(700)]
+    yield request("enq_batch", messages=messages, more=more)

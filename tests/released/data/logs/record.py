@@ -1,0 +1,171 @@
+"""Records the logs of a release with the code of that release::
+
+    python -m tests.released.data.logs.record RELEASE CHECKOUT
+
+A checkout is enough; nothing is installed from it. The product is imported only after the checkout is on the path.
+"""
+
+import sys
+from importlib import import_module
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from tests.released.data.logs.cache import CacheWorkload
+from tests.released.data.logs.lock import LockWorkload
+from tests.released.data.logs.queue import QueueWorkload
+from tests.released.data.logs.recording import Entry, Log, Recording, apply, path_of, with_tuples, write
+from tests.released.data.logs.workload import Request, Workload, request
+
+WORKLOADS: dict[str, type[Workload]] = {"lock": LockWorkload, "queue": QueueWorkload, "cache": CacheWorkload}
+#: Entries of a random log at the newest version of the release, and at each version before it.
+NEWEST_ENTRIES = 1_500
+EARLIER_ENTRIES = 100
+#: Entries between two snapshots of a random log.
+SNAPSHOT_EVERY = 150
+#: The state is large in a scripted log, so a long run of one command has only a few digests.
+SCRIPT_DIGEST_EVERY = 100
+#: Limits of every group, with values that are low enough to be reached.
+COMMON_LIMITS = {"idempotency_keys_max": (3,), "idempotency_bytes_max": (2_000,)}
+
+
+class Recorder:
+    """Builds one log with the state machine and the encoder of the release."""
+
+    def __init__(self, group: str, name: str, begins: int = 1, seed: int = 0) -> None:
+        service = import_module("services.catalogue").SERVICES[group]
+        wrapper = import_module("services.replicated.machine").ReplicatedMachine
+        self._group = group
+        self._envelope = import_module("services.replicated.envelope")
+        self._context = import_module("raft.state_machine").ApplyContext
+        self.machine = wrapper(service.machine) if begins == 1 else service.replicated(begins)
+        self.commands: dict[str, Any] = self.machine._commands
+        self.log = Log(name, begins, [], {})
+        self._random = Random(f"{group} {name} {seed}")
+        self._workload = WORKLOADS[group](self._random, self.machine)
+        self._time_ms = 1_000
+        #: `(idempotency key, request)` of recent requests with a key.
+        self._keyed: list[tuple[str, Request]] = []
+        #: The limit that is lowered now.
+        self._lowered: str | None = None
+
+    def add_random(self, count: int) -> None:
+        chance = self._workload.chance
+        for _ in range(count):
+            self._time_ms += 700_000 if chance(300) else self._random.choice([0, 0, 0, 10, 30, 30, 100, 400, 1_000])
+            parts = [] if chance(12) else [self._next()]
+            while parts and chance(2) and self._may_share(parts[0][0]) and self._may_share((part := self._next())[0]):
+                parts.append(part)
+            self._append(parts)
+            if len(self.log.entries) % SNAPSHOT_EVERY == 0:
+                self.take_snapshot()
+
+    def add_script(self) -> None:
+        """Snapshots are taken after the first steps of a second or more, which leave work for later entries."""
+        previous_op, run = "", 0
+        for step in self._workload.script():
+            if isinstance(step, int):
+                self._time_ms += step
+                self._append([])
+                if step >= 1_000 and len(self.log.snapshots) < 2:
+                    self.take_snapshot()
+            elif isinstance(step, list) and self._shares():
+                self._append([(each, None) for each in step])
+            else:
+                for each in filter(self._command, step if isinstance(step, list) else [step]):
+                    run = run + 1 if each.op == previous_op else 0
+                    self._append([(each, None)], with_state=run < 3 or run % SCRIPT_DIGEST_EVERY == 0)
+                    previous_op = each.op
+
+    def raise_version(self, version: int) -> None:
+        self._append([(request("raise_version", version=version), None)])
+
+    def take_snapshot(self) -> None:
+        self.log.snapshots[len(self.log.entries)] = list(self.machine.snapshot())
+
+    def _next(self) -> tuple[Request, str | None]:
+        """A request that is valid at the current version, and its idempotency key."""
+        workload = self._workload
+        if self._keyed and workload.chance(9):
+            key, first = self._random.choice(self._keyed)
+            return self._random.choice(self._keyed)[1] if workload.chance(12) else workload.retry(first), key
+        asked = self._set_limits() if workload.chance(15 if self._lowered else 70) else workload.next()
+        if self._command(asked) is None:
+            return self._next()
+        if not workload.chance(5):
+            return asked, None
+        self._keyed = [*self._keyed[-3:], (f"key{len(self.log.entries)}", asked)]
+        return asked, self._keyed[-1][0]
+
+    def _set_limits(self) -> Request:
+        """Lower one limit, or reset the one that is lowered."""
+        if self._lowered:
+            name, self._lowered = self._lowered, None
+            return request("set_limits", limits=[(name, None)])
+        limits = self._workload.LIMITS | COMMON_LIMITS
+        self._lowered = self._random.choice(list(limits))
+        return request("set_limits", limits=[(self._lowered, self._random.choice(limits[self._lowered]))])
+
+    def _command(self, asked: Request) -> Any:
+        """The struct, with the fields that the current version has. None if the version lacks the command."""
+        kind, version = self.commands.get(asked.op), self.machine.version
+        if kind is None or getattr(kind, "SINCE", 0) > version:
+            return None
+        since = getattr(kind, "FIELDS_SINCE", {})
+        names = [name for name in kind.__struct_fields__ if name in asked.fields and since.get(name, 0) <= version]
+        return kind(**{name: with_tuples(asked.fields[name]) for name in names})
+
+    def _shares(self) -> bool:
+        return bool(self.machine.version >= getattr(self._envelope, "SHARED_SINCE", sys.maxsize))
+
+    def _may_share(self, asked: Request) -> bool:
+        return self._shares() and self.machine.inner.may_share(self._command(asked))
+
+    def _encode(self, asked: Request, key: str | None) -> bytes:
+        command = self._command(asked)
+        fingerprint = None if key is None else self._envelope.fingerprint(command)
+        return bytes(self._envelope.encode_command(command, idempotency_key=key, fingerprint=fingerprint))
+
+    def _append(self, parts: list[tuple[Request, str | None]], *, with_state: bool = True) -> None:
+        encoded = [self._encode(asked, key) for asked, key in parts]
+        command = self._envelope.join_commands(encoded) if len(parts) > 1 else next(iter(encoded), None)
+        context = self._context(len(self.log.entries) + 1, self._time_ms)
+        result = apply(self._group, self.machine, context, command, with_state=with_state)
+        self.log.entries.append(Entry(self._time_ms, command, result))
+        for (asked, _), answer in zip(parts, result.answer if len(parts) > 1 else [result.answer], strict=False):
+            self._workload.on_answer(asked, answer)
+
+
+def record(group: str, seed: int = 0) -> Recording:
+    """All logs of one group, by the release that is on the path."""
+    known = import_module("services.replicated.versions").KNOWN
+    rising = Recorder(group, "rising", seed=seed)
+    for version in range(2, known + 1):
+        rising.add_random(EARLIER_ENTRIES)
+        rising.raise_version(version)
+    rising.add_random(NEWEST_ENTRIES)
+    scripted = Recorder(group, "scripted")
+    scripted.raise_version(known)
+    scripted.add_script()
+    logs = [rising.log, scripted.log]
+    if hasattr(import_module("raft.state_machine"), "EARLIEST_VERSION"):
+        earliest = Recorder(group, "earliest", begins=0, seed=seed)
+        earliest.add_random(2 * EARLIER_ENTRIES)
+        earliest.raise_version(known)
+        earliest.add_random(2 * EARLIER_ENTRIES)
+        logs.append(earliest.log)
+    return Recording(known, {op: list(kind.__struct_fields__) for op, kind in rising.commands.items()}, logs)
+
+
+def main(release: str, checkout: Path) -> None:
+    sys.path[:0] = [str(checkout), str(checkout / "clients" / "python")]
+    for package in ("common", "raft", "services"):
+        assert Path(import_module(package).__path__[0]).parent == checkout, f"{package} is not from the checkout"
+    for group in WORKLOADS:
+        path = path_of(release, group)
+        write(path, record(group))
+        print(f"{path}: {path.stat().st_size} bytes")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], Path(sys.argv[2]).resolve())

@@ -1,0 +1,97 @@
+"""The format of a recording, and the results of an entry that are compared.
+
+This module imports nothing of the product, because it is used with the code of releases, too.
+"""
+
+import lzma
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any
+
+from msgspec import Struct, msgpack
+
+FOLDER = Path(__file__).parent
+#: The event that answers a lock request which has waited.
+LATE_ANSWER_TOPIC = "lock.told"
+
+
+class Result(Struct, array_like=True):
+    """The effect of one entry."""
+
+    #: A list for a shared entry, None for an entry without a command. `detail` is left out: it may be reworded.
+    answer: Any
+    #: `[waiter, answer]` for each waiting lock request that the entry decided.
+    late_answers: list[Any]
+    #: Digest of the snapshot after the entry. None if the entry is not checked.
+    state: bytes | None
+
+
+class Entry(Struct, array_like=True):
+    time_ms: int
+    #: None if the entry only advances the time.
+    command: bytes | None
+    result: Result
+
+
+class Log(Struct):
+    name: str
+    #: The log version before the first entry.
+    begins: int
+    entries: list[Entry]
+    #: The chunks of a snapshot, by the index of its last entry. The first entry has index 1.
+    snapshots: dict[int, list[bytes]]
+
+
+class Recording(Struct):
+    #: The highest log version of the release.
+    known: int
+    #: The field names of each command of the release, by `OP`.
+    fields: dict[str, list[str]]
+    logs: list[Log]
+
+
+def path_of(release: str, group: str, folder: Path = FOLDER) -> Path:
+    return folder / f"{release}-{group}.msgpack.xz"
+
+
+def write(path: Path, recording: Recording) -> None:
+    """Raises FileExistsError instead of replacing a recording."""
+    with path.open("xb") as file:
+        file.write(lzma.compress(msgpack.encode(recording), preset=6 | lzma.PRESET_EXTREME))
+
+
+def read(path: Path) -> Recording:
+    return msgpack.decode(lzma.decompress(path.read_bytes()), type=Recording)
+
+
+def apply(group: str, machine: Any, context: Any, command: bytes | None, *, with_state: bool) -> Result:
+    """Apply one entry to the `ReplicatedMachine` of any release."""
+    answer = machine.advance(context) if command is None else machine.apply(context, command)
+    late = [[body.waiter, _comparable(body.answer)] for topic, body in context.events if topic == LATE_ANSWER_TOPIC]
+    return Result(_comparable(answer), late, state_digest(group, machine) if with_state else None)
+
+
+def state_digest(group: str, machine: Any) -> bytes:
+    """Covers each row of the snapshot byte for byte, but not the boundaries of chunks.
+
+    Two bytes keep the files small. They are enough, because a wrong state remains wrong for many entries.
+    """
+    rows = [row for chunk in machine.snapshot() for row in msgpack.decode(chunk)]
+    if group == "cache":
+        # Each line stores when it was used, so the order of the rows has no meaning.
+        rows.sort()
+    return blake2b(b"".join(rows), digest_size=2).digest()
+
+
+def _comparable(answer: Any) -> Any:
+    """The answer as it is read from a recording, with lists for tuples."""
+    if isinstance(answer, list):
+        return [_comparable(each) for each in answer]
+    if answer is None:
+        return None
+    return msgpack.decode(msgpack.encode({name: value for name, value in answer.items() if name != "detail"}))
+
+
+def with_tuples(value: Any) -> Any:
+    """A node builds commands with tuples, and an empty list would not count as the default of a field."""
+    return tuple(map(with_tuples, value)) if isinstance(value, list | tuple) else value

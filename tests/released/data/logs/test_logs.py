@@ -1,0 +1,205 @@
+"""Today's state machines give each recorded entry the effect that it had in its release."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import cache
+from typing import Any
+
+import pytest
+from msgspec import msgpack
+
+from raft.state_machine import ApplyContext
+from services.catalogue import SERVICES
+from services.replicated.envelope import SHARED, encode_command, fingerprint, unpack_command
+from services.replicated.limits import SetLimits
+from services.replicated.machine import ReplicatedMachine
+from services.replicated.versions import KNOWN, RaiseVersion
+from tests.released.data.logs.recording import (
+    Entry,
+    Log,
+    Recording,
+    apply,
+    path_of,
+    read,
+    state_digest,
+    with_tuples,
+)
+
+RELEASES = ("a6f0564", "34a1b20")
+#: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and
+#: begins with version 0. `scripted` has rare and large cases.
+LOGS = [
+    ("a6f0564", "rising"), ("a6f0564", "scripted"),
+    ("34a1b20", "rising"), ("34a1b20", "scripted"), ("34a1b20", "earliest"),
+]  # fmt: skip
+#: The cases that the logs contain, as `outcomes` names them, by the first release that had them.
+OUTCOMES = {
+    ("a6f0564", "lock"): {
+        "acquire waiting", "acquire deadlock", "acquire locked", "acquire quota", "acquire replayed",
+        "acquire idempotency_key_reused", "late ok", "late timeout", "late cancelled", "cancel_wait cancelled",
+        "cancel_waits cancelled", "drop_waiters dropped", "force_release released", "release not_held", "renew ok",
+    },
+    ("34a1b20", "lock"): {
+        "shared", "acquire done", "late done", "acquire_many ok", "acquire_many waiting", "acquire_many locked",
+        "acquire_many deadlock", "acquire_many replayed", "late acquire_many ok", "late acquire_many timeout",
+        "late acquire_many cancelled",
+    },
+    ("a6f0564", "queue"): {
+        "enq quota", "enq replayed", "deq replayed", "deq waiting", "pop item", "ack ok", "ack stale_receipt",
+        "nack ok", "extend ok", "reject ok", "redrive moved", "purge purged", "delete deleted", "delete in_flight",
+    },
+    ("34a1b20", "queue"): {
+        "shared", "enq duplicate", "enq_batch duplicates", "ack_then ok", "config exists", "config queue_gone",
+        "schedule next_ms", "unschedule deleted", "move count", "move under_way", "cancel_move ok", "redrive more",
+        "enq with a group and a delay", "redrive with a dedup_id",
+    },
+    ("a6f0564", "cache"): {
+        "put version_mismatch", "put lease_lost", "put replayed", "mput ok", "fill hit", "fill lease", "fill filling",
+        "fill replayed", "fill quota", "incr not_an_integer", "incr out_of_range", "invalidate invalidated",
+    },
+    ("34a1b20", "cache"): {"commit ok", "commit version_mismatch", "commit quota", "commit replayed"},
+}  # fmt: skip
+
+each_group = pytest.mark.parametrize("group", SERVICES)
+each_release = pytest.mark.parametrize("release", RELEASES)
+each_log = pytest.mark.parametrize(("release", "name"), LOGS)
+
+
+@cache
+def recording_of(release: str, group: str) -> Recording:
+    return read(path_of(release, group))
+
+
+def log_of(release: str, group: str, name: str) -> Log:
+    return next(log for log in recording_of(release, group).logs if log.name == name)
+
+
+def commands_in(entry: Entry) -> Iterator[tuple[bytes, Any]]:
+    """Each command of an entry, with its recorded answer."""
+    if entry.command is not None:
+        op, parts, _, _ = unpack_command(entry.command)
+        answer = entry.result.answer
+        yield from zip(parts, answer, strict=True) if op == SHARED else [(entry.command, answer)]
+
+
+def all_commands(release: str, group: str) -> Iterator[bytes]:
+    entries = (entry for log in recording_of(release, group).logs for entry in log.entries)
+    return (command for entry in entries for command, _ in commands_in(entry))
+
+
+def check_entries(group: str, machine: ReplicatedMachine, log: Log, after: int, last: int) -> None:
+    for index, entry in enumerate(log.entries[after:last], after + 1):
+        context = ApplyContext(index, entry.time_ms)
+        result = apply(group, machine, context, entry.command, with_state=entry.result.state is not None)
+        assert entry.result == result, f"entry {index}: {entry.command and msgpack.decode(entry.command)!r:.500}"
+
+
+def outcomes(log: Log, fields: dict[str, list[str]]) -> Iterator[str]:
+    """`OP reason` for a refusal, and `OP field` for each field of an answer that is not false or empty."""
+    several, deduplicated = set(), set()
+    for entry in log.entries:
+        if isinstance(entry.result.answer, list):
+            yield SHARED
+        for command, answer in commands_in(entry):
+            op, values, _, _ = unpack_command(command)
+            yield from (f"{op} {value if name == 'reason' else name}" for name, value in answer.items() if value)
+            asked = dict(zip(fields[op], values, strict=False))
+            if op == "acquire_many":
+                several.add(asked["waiter"])
+            elif op == "enq" and answer["ok"] and asked.get("dedup_id"):
+                deduplicated.add(int(answer["msg_id"]))
+            elif op == "enq" and answer["ok"] and asked.get("group") and asked["delay_ms"]:
+                yield "enq with a group and a delay"
+            elif op == "redrive" and answer.get("moved") and deduplicated & {*asked.get("ids", ())}:
+                yield "redrive with a dedup_id"
+        for waiter, answer in entry.result.late_answers:
+            yield f"late {'acquire_many ' * (waiter in several)}{answer.get('reason', 'ok')}"
+
+
+@each_group
+@each_log
+def test_each_entry_has_the_recorded_answers_and_state(release: str, name: str, group: str) -> None:
+    """The state is compared byte for byte: a member with that release must be able to read today's snapshots."""
+    log = log_of(release, group, name)
+
+    check_entries(group, SERVICES[group].replicated(log.begins), log, 0, len(log.entries))
+
+
+@each_group
+@each_log
+def test_each_recorded_snapshot_restores_and_continues_in_the_same_way(release: str, name: str, group: str) -> None:
+    log = log_of(release, group, name)
+    indexes = list(log.snapshots)
+    assert len(indexes) >= 1
+
+    for index, next_index in zip(indexes, [*indexes[1:], len(log.entries)], strict=True):
+        machine = SERVICES[group].replicated(log.begins)
+        machine.restore(log.snapshots[index])
+        assert log.entries[index - 1].result.state == state_digest(group, machine), f"the snapshot at entry {index}"
+        check_entries(group, machine, log, index, next_index)
+
+
+@each_group
+@each_release
+def test_replicas_agree_after_an_upgrade_to_todays_version(release: str, group: str) -> None:
+    """One replica has applied the log, one has the snapshot of the release, and one a snapshot after the upgrade."""
+    log = log_of(release, group, "rising")
+    index = list(log.snapshots)[-3]
+    replayed, restored, later = (SERVICES[group].replicated() for _ in range(3))
+    for number, entry in enumerate(log.entries[:index], 1):
+        apply(group, replayed, ApplyContext(number, entry.time_ms), entry.command, with_state=False)
+    restored.restore(log.snapshots[index])
+    for machine in (replayed, restored):
+        machine.apply(ApplyContext(index + 1, log.entries[index].time_ms), encode_command(RaiseVersion(KNOWN)))
+    later.restore(replayed.snapshot())
+
+    for number, entry in enumerate(log.entries[index:], index + 2):
+        first, *others = (
+            apply(group, machine, ApplyContext(number, entry.time_ms), entry.command, with_state=True)
+            for machine in (replayed, restored, later)
+        )
+        assert [first, first] == others, f"entry {number}"
+
+
+@each_group
+@each_release
+def test_commands_are_encoded_and_fingerprinted_as_in_the_release(release: str, group: str) -> None:
+    """A member with that release must read today's entries, and a retry after the upgrade must find its answer."""
+    kinds = {kind.OP: kind for kind in (*SERVICES[group].machine().COMMANDS, SetLimits, RaiseVersion)}
+    fields = recording_of(release, group).fields
+
+    assert fields == {op: list(kinds[op].__struct_fields__[: len(names)]) for op, names in fields.items()}
+    for data in all_commands(release, group):
+        op, values, key, recorded = unpack_command(data)
+        command = kinds[op](*with_tuples(values))
+        if key is not None:
+            assert recorded == fingerprint(command), command
+        # Today's encoder may leave out more of the last fields that have their defaults.
+        written = unpack_command(encode_command(command))[1]
+        assert values[: len(written)] == written
+
+
+@each_group
+@each_release
+def test_the_logs_use_every_command_field_and_version_of_the_release(release: str, group: str) -> None:
+    """A field counts as used if it has at least two values. One of them may be the default that is not written."""
+    recording = recording_of(release, group)
+    seen = defaultdict[tuple[str, str], set[bytes | None]](set)
+    for data in all_commands(release, group):
+        op, values, _, _ = unpack_command(data)
+        for place, name in enumerate(recording.fields[op]):
+            seen[op, name].add(msgpack.encode(values[place]) if place < len(values) else None)
+
+    assert [] == [(op, name) for op, names in recording.fields.items() for name in names if len(seen[op, name]) < 2]
+    assert {msgpack.encode(each) for each in range(2, recording.known + 1)} == seen["raise_version", "version"]
+    assert [name for each, name in LOGS if each == release] == [log.name for log in recording.logs]
+
+
+@each_group
+@each_release
+def test_the_logs_contain_waits_refusals_and_retries(release: str, group: str) -> None:
+    """A log in which every command fails would protect nothing."""
+    recording = recording_of(release, group)
+    expected = set().union(*(OUTCOMES[each, group] for each in RELEASES[: RELEASES.index(release) + 1]))
+
+    assert set() == expected - {outcome for log in recording.logs for outcome in outcomes(log, recording.fields)}

@@ -1,0 +1,57 @@
+"""The interface between the workloads and `record`."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any, ClassVar, NamedTuple, TypeVar
+
+Answer = dict[str, Any]
+T = TypeVar("T")
+
+
+class Request(NamedTuple):
+    """A command by its `OP` and field names. `record` drops fields and commands that the log version lacks."""
+
+    op: str
+    fields: dict[str, Any]
+
+
+def request(op: str, **fields: Any) -> Request:
+    return Request(op, fields)
+
+
+#: One step of a script: a command, commands that share an entry, or milliseconds that pass.
+Step = Request | list[Request] | int
+
+
+class Workload:
+    """Generates the commands of one service. Later commands depend on earlier answers, as with real clients."""
+
+    #: Values for `set_limits` that are low enough to be reached.
+    LIMITS: ClassVar[dict[str, tuple[int, ...]]]
+
+    def __init__(self, random: Random, machine: Any) -> None:
+        self.random = random
+        #: The `ReplicatedMachine` of the release, for commands that a node derives from the state.
+        self.machine = machine
+
+    def chance(self, one_in: int) -> bool:
+        return self.random.randrange(one_in) == 0
+
+    def one_of(self, *values: T) -> T:
+        return self.random.choice(values)
+
+    def next(self) -> Request:
+        """A random command."""
+        raise NotImplementedError
+
+    def retry(self, first: Request) -> Request:
+        """The command that a node proposes when a client repeats `first` with the same idempotency key."""
+        return first
+
+    def on_answer(self, asked: Request, answer: Answer) -> None:
+        """Remember tokens, receipts and similar values for later commands."""
+        raise NotImplementedError
+
+    def script(self) -> Iterator[Step]:
+        """Cases that random commands rarely reach, and cases that exceed the bounds on the work of one entry."""
+        raise NotImplementedError
