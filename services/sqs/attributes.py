@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from services.queue.replicated.arrivals import FIFO
 from services.queue.replicated.commands import Configure
 from services.queue.replicated.state import Queue
 from services.sqs.addresses import arn_of, queue_of_arn
@@ -49,8 +50,6 @@ TOLD: dict[str, Callable[[Queue], object]] = {
     CREATED: lambda queue: label_of(queue, CREATED) or 0,
     MODIFIED: lambda queue: label_of(queue, MODIFIED) or 0,
 }
-#: The end of the name of a queue that keeps the order.
-FIFO = ".fifo"
 
 #: Highest `maxReceiveCount`.
 RECEIVES_MAX = 1_000

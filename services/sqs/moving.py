@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from services.operations.answers import check
 from services.operations.call import Call
 from services.queue.bodies import message_id_of
+from services.queue.replicated.arrivals import FIFO
 from services.queue.replicated.move_commands import CancelMove, Move
 from services.queue.replicated.moves import Moving, Trouble
 from services.queue.replicated.state import Queue
 from services.sqs import shapes
 from services.sqs.addresses import arn_of, queue_of_arn
-from services.sqs.attributes import FIFO
 from services.sqs.batches import check_range
 from services.sqs.errors import SqsError
 

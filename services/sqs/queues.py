@@ -8,9 +8,11 @@ from typing import Any
 from services.operations.answers import check
 from services.queue.node.consuming import store_of
 from services.queue.node.sweeping import swept
-from services.queue.replicated.commands import Configure, Delete, Purge
+from services.queue.replicated.arrivals import FIFO
+from services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
 from services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
 from services.queue.replicated.state import Queue
+from services.replicated.machine import machine_of
 from services.sqs import shapes
 from services.sqs.addresses import arn_of, queue_of_url, url_of
 from services.sqs.attributes import (
@@ -20,6 +22,7 @@ from services.sqs.attributes import (
     configure_of,
     label_of,
     new_queue,
+    number_of,
     policy_of,
     tags_of,
 )
@@ -178,7 +181,12 @@ async def get_queue_attributes(
 
 async def set_queue_attributes(call: SqsCall, asked: shapes.SetQueueAttributes) -> None:
     queue = await _present(call, queue_of_url(asked.queue_url))
+    old_s = number_of(queue, "DelaySeconds")
     await _configure(call, configure_of(queue.name, asked.attributes, store_of(call.node()).queues, _now_s(call)))
+    new_s = int(asked.attributes.get("DelaySeconds", old_s))
+    # Amazon applies the new delay of a FIFO queue to the messages that are already in it.
+    if new_s != old_s and queue.name.endswith(FIFO) and machine_of(call.node()).version >= ChangeDelay.SINCE:
+        check(await swept(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000), "changed"))
 
 
 async def _configure(call: SqsCall, command: Configure) -> None:

@@ -9,11 +9,12 @@ from raft.errors import NoLeader, NoQuorum, OutcomeUnknown
 from services.operations.answers import check
 from services.queue.node.consuming import consume, named_in, store_of
 from services.queue.node.measuring import count_deliveries
+from services.queue.replicated.arrivals import FIFO
 from services.queue.replicated.commands import Dequeue
 from services.queue.replicated.messages import Message
 from services.sqs import headers, shapes
 from services.sqs.addresses import ACCOUNT, arn_of
-from services.sqs.attributes import FIFO, NUMBERS, number_of
+from services.sqs.attributes import NUMBERS, number_of
 from services.sqs.batches import BATCH_MAX, check_range, visibility_ms_of
 from services.sqs.call import SqsCall
 from services.sqs.checksums import md5_of_attributes, md5_of_text

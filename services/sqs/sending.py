@@ -13,10 +13,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from services.queue.node.measuring import count_put
+from services.queue.replicated.arrivals import FIFO
 from services.queue.replicated.commands import EnqueueBatch, More, NewFields
 from services.queue.replicated.state import Queue
 from services.sqs import headers, shapes
-from services.sqs.attributes import FIFO, NUMBERS, label_of, number_of
+from services.sqs.attributes import NUMBERS, label_of, number_of
 from services.sqs.batches import check_range, read_entries
 from services.sqs.call import SqsCall
 from services.sqs.checksums import md5_of_attributes, md5_of_text
@@ -148,7 +149,7 @@ def _delay_ms(queue: Queue, asked_s: int | None) -> int:
     if queue.name.endswith(FIFO):
         if asked_s:
             raise SqsError("InvalidParameterValue", "In a FIFO queue, DelaySeconds is an attribute of the queue.")
-        # None at all would let it overtake those before it in its group.
+        # Some SDKs always send 0. The delay of the queue applies.
         asked_s = None
     return 1_000 * (number_of(queue, "DelaySeconds") if asked_s is None else asked_s)
 

@@ -328,7 +328,7 @@ class _Judge:
         for members in groups.values():
             for (sent, life), (other, later) in permutations(members, 2):
                 for taken in (*later.deliveries, *later.pops):
-                    if self._is_under_way(sent, life, taken):
+                    if self._is_under_way(life, taken):
                         yield f"{taken} of {other} came while another one of its group was under way: {life}"
                 first = life.first
                 if first is None or later.first is None or sent.told_us is None or sent.told_us >= other.asked_us:
@@ -337,16 +337,15 @@ class _Judge:
                 if later.first.told_us < first.asked_us and not is_moved:
                     yield f"{later.first} of {other} overtook {first} of {sent}, of one group"
 
-    def _is_under_way(self, sent: Sent, life: Life, taken: Delivery | Popped) -> bool:
-        """Whether a message was certainly with a consumer, or on its way to the next one, when another was taken. An
-        earlier one that was redriven since it was put in goes first once it comes back."""
+    def _is_under_way(self, life: Life, taken: Delivery | Popped) -> bool:
+        """Whether a message was certainly with a consumer, or on its way to the next one, when another was taken."""
         for delivery in life.deliveries:
             if delivery.told_us < taken.asked_us and taken.told_us < life.out_until_us[delivery.receipt]:
                 return True
         return any(
             one.told_us < taken.asked_us
             and taken.told_us < following.asked_us
-            and not self._redriven(life.queue, sent.asked_us, following.told_us)
+            and not self._redriven(life.queue, one.asked_us, following.told_us)
             for one, following in pairwise([*life.deliveries, *life.pops])
         )
 

@@ -98,6 +98,13 @@ SECOND = {"number": 2}
 ONCE = {"enqueued": 1, "delivered": 1, "acknowledged": 1}
 
 BREAKS = [
+    # A redriven message goes to the end of its group
+    (
+        "another one of its group was under way",
+        ("put", "a", 1, 2, {"group": "g"}), ("put", "b", 3, 4, {"group": "g"}), ("redriven", 5, 6),
+        ("got", "b", 2, 7, 8, {"visibility_s": 1.0}), ("got", "a", 3, 10, 11), ("ended", "ack", 3, 12, 13),
+        ("got", "b", 4, 14, 15, SECOND),
+    ),
     # Nothing is invented
     ("was put in by nobody", ("got", "b", 1, 3, 4)),
     ("told that it was not put in", ("put", "b", 1, {"not_done": True}), ("got", "b", 1, 3, 4)),
@@ -225,11 +232,6 @@ HOLDS = {
     ],
     "told again before it was over": [BRIEF, ("ended", "ack", 1, 5, 6), ("again", 1, 5.5)],
     "told again when it was extended": [BRIEF, ("ended", "extend", 1, 5, 6), ("again", 1, 7)],
-    "an earlier one of its group was redriven before it was taken": [
-        ("put", "a", 1, 2, {"group": "g"}), ("put", "b", 3, 4, {"group": "g"}), ("redriven", 5, 6),
-        ("got", "b", 2, 7, 8, {"visibility_s": 1.0}), ("got", "a", 3, 10, 11), ("ended", "ack", 3, 12, 13),
-        ("got", "b", 4, 14, 15, SECOND),
-    ],
 }  # fmt: skip
 
 

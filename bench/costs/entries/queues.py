@@ -10,6 +10,7 @@ from services.queue.replicated.commands import (
     AckBatch,
     AckThen,
     Cancel,
+    ChangeDelay,
     Configure,
     Delete,
     Dequeue,
@@ -24,7 +25,7 @@ from services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from services.queue.replicated.limits import BATCH_MAX
+from services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX
 from services.queue.replicated.machine import QueueMachine
 from services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from services.queue.replicated.move_commands import CancelMove, Move, MoveOn, Step
@@ -121,6 +122,19 @@ def put_in_many_again() -> Ready:
     group = filled(only_id)
     group.apply(Configure("q", message_ttl_ms=MINUTE_MS))
     return Ready(group, (batch(MANY - BATCH_MAX, only_id),), after_ms=2 * MINUTE_MS)
+
+
+def put_in_many_after_redrives() -> Ready:
+    """Several expired messages have each of their ids."""
+    group = Group(QueueMachine)
+    for _ in range(DEDUP_HOLDERS_CHECKED_MAX + 1):
+        group.apply(batch(0, only_id))
+        for message_id, receipt in deliver(group, BATCH_MAX):
+            group.apply(Reject(message_id, receipt))
+    while group.apply(Redrive("q"))["more"]:
+        pass
+    group.apply(Configure("q", message_ttl_ms=MINUTE_MS))
+    return Ready(group, (batch(0, only_id),), after_ms=2 * MINUTE_MS)
 
 
 def put_in_behind_old_ones() -> Ready:
@@ -231,6 +245,13 @@ def keep_no_dead_letters() -> Ready:
     return Ready(dead(), (Configure("q", max_dead=0),))
 
 
+def change_the_delay() -> Ready:
+    group = Group(QueueMachine)
+    for start in range(0, MANY, BATCH_MAX):
+        group.apply(batch(start, own_group, queue="q.fifo", delay_ms=MINUTE_MS))
+    return Ready(group, (ChangeDelay("q.fifo", MINUTE_MS, 0),), key="key")
+
+
 def redrive() -> Ready:
     return Ready(dead(), (Redrive("q"),), key="key")
 
@@ -323,6 +344,7 @@ def queues_are_idle() -> Ready:
 CASES = (
     Case("put in 1,000 messages with all that they can have", (EnqueueBatch,), put_in_many),
     Case("put in 1,000 messages whose ids old ones have", (EnqueueBatch,), put_in_many_again),
+    Case("put in 1,000 messages whose ids 5,000 redriven ones have", (EnqueueBatch,), put_in_many_after_redrives),
     Case("put 1,000 messages into 1,000 new queues", (EnqueueBatch,), put_into_many_queues),
     Case("put a message into a group with 5,000 that are too old", (Enqueue,), put_in_behind_old_ones),
     Case("take 1,000 messages of 1,000 groups", (Dequeue,), take_many),
@@ -341,6 +363,7 @@ CASES = (
     Case("cancel 1,000 messages", (Cancel,), cancel_many),
     Case("let 5,000 messages be too old", (Configure,), shorten_the_time_to_live),
     Case("keep none of 5,000 dead letters", (Configure,), keep_no_dead_letters),
+    Case("end the delay of 5,000 messages of a FIFO queue", (ChangeDelay,), change_the_delay),
     Case("put 5,000 dead letters back", (Redrive,), redrive),
     Case("purge 5,000 messages", (Purge,), purge),
     Case("purge 5,000 dead letters", (Purge,), purge_dead_letters),

@@ -21,14 +21,19 @@ Answer = dict[str, Any]
 #: What a message has that says no more.
 PLAIN: More = ("", "", False, b"")
 
+#: The end of the name of a FIFO queue. In such a queue, a delayed message holds up the later messages of its group,
+#: from version `FIFO_SINCE` of the log on.
+FIFO = ".fifo"
+FIFO_SINCE = 8
+
 
 class Arrivals:
     """Messages that are put in together, and what `more` says of each."""
 
-    def __init__(self, messages: Sequence[NewFields], more: Sequence[More]) -> None:
+    def __init__(self, context: ApplyContext, messages: Sequence[NewFields], more: Sequence[More]) -> None:
         self._messages = messages
         self._more = more
-        self._details = [_details_of(each) for each in more]
+        self._details = [_details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
         #: What these count for.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
         #: For each, the earlier message that has its `dedup_id`; None where it is to be put in. `refusal` finds them.
@@ -123,11 +128,13 @@ class Arrivals:
         return firsts
 
 
-def _details_of(more: More) -> Details | None:
+def _details_of(new: NewFields, more: More, version: int) -> Details | None:
     group, dedup_id, until_done, headers = more
     if not until_done:
         # The queue has the id, and the message does not.
         dedup_id = ""
+    if group and new[3] and new[0].endswith(FIFO) and version >= FIFO_SINCE:
+        return Details(group, dedup_id, headers=headers, keeps_position=True)
     return Details(group, dedup_id, headers=headers) if group or dedup_id or headers else None
 
 
@@ -140,9 +147,9 @@ def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -
     recent_id = queue.dedup.recent_of(dedup_id, store.time_ms - queue.settings.dedup_window_ms)
     if recent_id is not None:
         return recent_id
-    queued_id = queue.dedup.queued_of(dedup_id)
-    if queued_id is None or queued_id == done_id:
-        return None
-    message = store.messages.get(queued_id)
-    # One that is not there yet is to be put in together with this one.
-    return queued_id if message is None or not store.is_expired(queue, message) else None
+    for holder_id in queue.dedup.holders_of(dedup_id):
+        message = store.messages.get(holder_id)
+        # A message that does not exist yet is part of the same command.
+        if holder_id != done_id and (message is None or not store.is_expired(queue, message)):
+            return holder_id
+    return None

@@ -206,6 +206,20 @@ class Configure(Struct, frozen=True):
     begins: bool | None = None
 
 
+class ChangeDelay(Struct, frozen=True):
+    """Give the messages that are still in an initial delay of `old_ms` a delay of `new_ms`, counted from their send.
+    One entry checks `DUE_ALONE_MAX` messages at most."""
+
+    OP: ClassVar[str] = "change_delay"
+    SINCE: ClassVar[int] = 8
+    queue: str
+    old_ms: int
+    new_ms: int
+    #: As in `Purge`.
+    before_id: int = 0
+    after_id: int = 0
+
+
 class Redrive(Struct, frozen=True):
     """Put dead letters, at most `SWEEP_PER_ENTRY_MAX`, back into their queue as if they were new."""
 

@@ -36,6 +36,9 @@ from services.queue.replicated.schedules import Schedules
 from services.queue.replicated.state import Queue, QueueSettings, labels_bytes
 from services.replicated.versions import BOUNDED_SINCE
 
+#: From this version of the log on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
+REQUEUE_SINCE = 8
+
 
 class QueueContents:
     """The replicated state of the group, and the few changes that there are of it."""
@@ -115,7 +118,7 @@ class QueueContents:
         id has been popped by the caller."""
         self.drop(queue, message_id, message)
         queue.counters.moved += 1
-        kept = None if details == NO_DETAILS else details
+        kept = self._requeued(context, details)
         moved = new_message(to.name, message.enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
         self.add_one(context, to, moved, message_id)
 
@@ -170,7 +173,7 @@ class QueueContents:
             queue.bytes += size
             self.bytes += size
         if new.details is not None:
-            self._move_details(queue, new)
+            self._move_details(queue, message_id, new)
         if old.consumer is not None:
             self.consumers.remove_message(old.consumer)
         if new.consumer is not None:
@@ -200,7 +203,7 @@ class QueueContents:
         size = MESSAGE_OVERHEAD_BYTES + len(message.payload)
         if message.details is not None:
             size += message.details.counted_bytes
-            self._drop_details(queue, message)
+            self._drop_details(queue, message_id, message)
         queue.bytes -= size
         self.bytes -= size
         if not queue.bytes:
@@ -236,9 +239,9 @@ class QueueContents:
             self.leavings += queue.dedup.forget_recent()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
-        """Another message is to have this id. The one that has it, if any, is too old or cancelled: it goes, or ends
-        without the id where a consumer has it."""
-        message_id = queue.ids.queued_of(dedup_id)
+        """Another message is to have this id. The newest one that has it, if any, is too old or cancelled: it
+        goes, or ends without the id if a consumer has it."""
+        message_id = next(iter(queue.ids.holders_of(dedup_id)), None)
         message = None if message_id is None else self.messages.get(message_id)
         if message_id is None or message is None:
             return
@@ -247,41 +250,51 @@ class QueueContents:
             queue.counters.expired += 1
             return
         assert message.details is not None, "it has an id"
-        queue.ids.release(dedup_id)
+        queue.ids.release(dedup_id, message_id)
         without = msgspec.structs.replace(message.details, dedup_id="")
         self.move(queue, message_id, message, msgspec.structs.replace(message, details=without))
 
-    def renewed(self, queue: Queue, message_id: int, dead: Message) -> Details | None:
-        """What a dead letter keeps that is put in again. Its `dedup_id` only where no other message has it by now."""
+    def renewed(self, context: ApplyContext, queue: Queue, message_id: int, dead: Message) -> Details | None:
+        """The details of a dead letter after a redrive. Takes its `dedup_id` again."""
         if dead.details is None:
             return None
         group, dedup_id = dead.details.group, dead.details.dedup_id
-        if dedup_id and not queue.ids.take_until_done(dedup_id, message_id):
+        if dedup_id and context.version < REQUEUE_SINCE and queue.ids.holders_of(dedup_id):
             dedup_id = ""
         kept = Details(group, dedup_id, headers=dead.details.headers, source=dead.details.source)
-        return None if kept == NO_DETAILS else kept
+        if kept.taken_id:
+            queue.ids.take_until_done(dedup_id, message_id)
+        return self._requeued(context, kept)
+
+    def _requeued(self, context: ApplyContext, details: Details) -> Details | None:
+        """The details of an existing message that goes to the end of a queue, and so to the end of its group."""
+        if not details.group or context.version < REQUEUE_SINCE:
+            return None if details == NO_DETAILS else details
+        position = self.next_id
+        self.next_id = position + 1
+        return msgspec.structs.replace(details, position=position)
 
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
         """A message that has some is there."""
         assert message.details is not None, "it has some"
-        if message.details.dedup_id and message.state != DEAD:
-            queue.ids.take_until_done(message.details.dedup_id, message_id)
+        if message.state != DEAD and (dedup_id := message.details.taken_id):
+            queue.ids.take_until_done(dedup_id, message_id)
         if message.state == READY:
             # With a delay, it would give its group a place before those that came earlier in a batch.
             self._note_group(queue, message)
 
-    def _move_details(self, queue: Queue, new: Message) -> None:
+    def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
         """It is in another state."""
         assert new.details is not None, "it has some"
-        if new.details.dedup_id and new.state == DEAD:
-            queue.ids.release(new.details.dedup_id)
+        if new.state == DEAD and (dedup_id := new.details.taken_id):
+            queue.ids.release(dedup_id, message_id)
         self._note_group(queue, new)
 
-    def _drop_details(self, queue: Queue, message: Message) -> None:
+    def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
         """It is gone."""
         assert message.details is not None, "it has some"
-        if message.details.dedup_id and message.state != DEAD:
-            queue.ids.release(message.details.dedup_id)
+        if message.state != DEAD and (dedup_id := message.details.taken_id):
+            queue.ids.release(dedup_id, message_id)
         self._note_group(queue, message)
 
     def _note_group(self, queue: Queue, message: Message) -> None:
@@ -299,12 +312,15 @@ class QueueContents:
             waiting = None if groups is None else groups.ready_of(group)
             if groups is None or waiting is None or not groups.is_free(group, waiting):
                 continue
-            while (message_id := waiting.first_waiting()) is not None:
+            while (position := waiting.first_waiting()) is not None:
+                message_id = groups.id_at(position)
                 message = self.messages.get(message_id)
                 assert message is not None, message_id
+                if message.state != READY:
+                    break
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not may_expire or not left or not self.is_expired(queue, message):
-                    groups.line_up(waiting, message_id)
+                    groups.line_up(waiting, position)
                     queue.let_in_line(message_id, message)
                     ready[queue] = ready.get(queue, 0) + 1
                     break

@@ -3,14 +3,18 @@
 The rule of the file: an id is taken either as long as its message is in the queue, dead letters aside, or for the
 queue's `dedup_window` from when it was put in, whatever becomes of the message. The first follows from the messages,
 except in a snapshot: the second alone is there.
+
+A redrive or a move can add a message whose id is already taken. The id is then taken until all its messages are done.
 """
 
+from collections.abc import Sequence
+from itertools import islice
 from typing import Any
 
 from msgspec import Struct
 
 from common.sorted_set import SortedSet
-from services.queue.replicated.limits import DEDUP_ID_OVERHEAD_BYTES
+from services.queue.replicated.limits import DEDUP_HOLDERS_CHECKED_MAX, DEDUP_ID_OVERHEAD_BYTES
 from services.queue.replicated.spread import SpreadTable
 from services.replicated.limits import text_bytes
 
@@ -29,8 +33,8 @@ class DedupIds:
     __slots__ = ("_by_age", "_queued", "_recent", "bytes")
 
     def __init__(self) -> None:
-        #: By id, the message that has it until it is done.
-        self._queued: SpreadTable[int] = SpreadTable()
+        #: By id, the message that has it until it is done. The ids of several are negated, so the newest is first.
+        self._queued: SpreadTable[int | SortedSet[int]] = SpreadTable()
         #: By id, who has it for a window.
         self._recent: SpreadTable[Recent] = SpreadTable()
         #: The same, the oldest first: message, since when, and id.
@@ -43,20 +47,32 @@ class DedupIds:
         recent = self._recent.get(dedup_id)
         return None if recent is None or recent.since_ms <= after_ms else recent.message_id
 
-    def queued_of(self, dedup_id: str) -> int | None:
-        """The message that has this id until it is done."""
-        return self._queued.get(dedup_id)
+    def holders_of(self, dedup_id: str) -> Sequence[int]:
+        """The messages that have this id until they are done, newest first; `DEDUP_HOLDERS_CHECKED_MAX` at most."""
+        holders = self._queued.get(dedup_id)
+        if holders is None:
+            return ()
+        if isinstance(holders, int):
+            return (holders,)
+        return [-each for each in islice(holders, DEDUP_HOLDERS_CHECKED_MAX)]
 
-    def take_until_done(self, dedup_id: str, message_id: int) -> bool:
-        """Whether the message has the id from now on: nobody else did."""
-        known_id = self._queued.get(dedup_id)
-        if known_id is None:
+    def take_until_done(self, dedup_id: str, message_id: int) -> None:
+        """Add a message to those that have this id. Does nothing if it has the id already."""
+        holders = self._queued.get(dedup_id)
+        if holders is None:
             self._queued.set(dedup_id, message_id)
-        return known_id is None or known_id == message_id
+        elif isinstance(holders, int):
+            if holders != message_id:
+                self._queued.set(dedup_id, SortedSet(sorted((-holders, -message_id))))
+        elif -message_id not in holders:
+            holders.add(-message_id)
 
-    def release(self, dedup_id: str) -> None:
-        """The message that has this id until it is done is done."""
-        self._queued.remove(dedup_id)
+    def release(self, dedup_id: str, message_id: int) -> None:
+        """Remove a message from those that have this id."""
+        holders = self._queued.remove(dedup_id)
+        if not isinstance(holders, int):
+            holders.remove(-message_id)
+            self._queued.set(dedup_id, holders if len(holders) > 1 else -holders.pop_first())
 
     def take_for_window(self, dedup_id: str, recent: Recent) -> int:
         """The message, which is newer than all that have one, has the id for the length of the window. By how much

@@ -100,6 +100,10 @@ DEDUP_BYTES_MAX = 64 << 20
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 DEDUP_WINDOW_MS_MAX = 7 * 86_400_000
 
+#: Messages with the same `dedup_id` that a send checks, newest first. Only a redrive or a move creates several. If
+#: all of these are expired or cancelled, the new message is accepted.
+DEDUP_HOLDERS_CHECKED_MAX = 4
+
 #: Dead letters that a queue keeps unless configured otherwise, and their bytes: the oldest make room.
 DEAD_MAX_DEFAULT = 100_000
 DEAD_BYTES_MAX_DEFAULT = 64 << 20

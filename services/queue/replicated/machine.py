@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from raft.state_machine import ApplyContext
-from services.queue.replicated import aging, commands, firing, moving, snapshots, sweeps
+from services.queue.replicated import aging, commands, delays, firing, moving, snapshots, sweeps
 from services.queue.replicated.arrivals import PLAIN, Arrivals
 from services.queue.replicated.limits import (
     DELIVERY_BYTES_MAX,
@@ -29,7 +29,15 @@ from services.queue.replicated.limits import (
     OLD_PER_ENTRY_MAX,
     SHARED_DELIVERIES_MAX,
 )
-from services.queue.replicated.messages import CANCELLED_MS, DEAD, IN_FLIGHT, Consumer, Message, new_message
+from services.queue.replicated.messages import (
+    CANCELLED_MS,
+    DEAD,
+    IN_FLIGHT,
+    READY,
+    Consumer,
+    Message,
+    new_message,
+)
 from services.queue.replicated.room import Room, too_many_in_flight
 from services.queue.replicated.state import Queue, merged
 from services.queue.replicated.store import QueueStore
@@ -44,6 +52,9 @@ SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
 ))  # fmt: skip
 
+#: The commands that other modules carry out.
+HANDLERS = {**firing.HANDLERS, **moving.HANDLERS, **delays.HANDLERS}
+
 
 class QueueMachine:
     """All queues of the group. Answers are as the HTTP contract has them, except that `payload` and `item` are
@@ -52,8 +63,7 @@ class QueueMachine:
     COMMANDS: tuple[type, ...] = (
         commands.Enqueue, commands.EnqueueBatch, commands.Dequeue, commands.Pop, commands.Ack, commands.AckBatch,
         commands.AckThen, commands.Nack, commands.GiveBack, commands.Extend, commands.Reject, commands.Cancel,
-        commands.Configure, commands.Redrive, commands.Purge, commands.Delete, *firing.HANDLERS,
-        *moving.HANDLERS,
+        commands.Configure, commands.Redrive, commands.Purge, commands.Delete, *HANDLERS,
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -77,8 +87,7 @@ class QueueMachine:
             commands.Redrive: self._redrive,
             commands.Purge: self._purge,
             commands.Delete: self._delete,
-            **dict.fromkeys(firing.HANDLERS, self._on_schedule),
-            **dict.fromkeys(moving.HANDLERS, self._on_move),
+            **dict.fromkeys(HANDLERS, self._delegate),
         }
 
     def apply(self, context: ApplyContext, command: Any) -> Answer:
@@ -218,7 +227,7 @@ class QueueMachine:
     def _put_in(
         self, context: ApplyContext, messages: tuple[commands.NewFields, ...], more: tuple[commands.More, ...]
     ) -> Answer:
-        new = Arrivals(messages, more)
+        new = Arrivals(context, messages, more)
         return new.refusal(self.store, self._room) or new.put_in(self.store, context)
 
     def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> Answer:
@@ -272,9 +281,12 @@ class QueueMachine:
         """What follows in one of these groups, which take turns. None where nothing does."""
         while groups and queue.groups is not None:
             ready = queue.groups.ready_of(groups.popleft())
-            message_id = None if ready is None else ready.first_waiting()
-            message = None if message_id is None else self.store.messages.get(message_id)
-            if message_id is not None and message is not None and not self.store.is_expired(queue, message):
+            position = None if ready is None else ready.first_waiting()
+            if position is None:
+                continue
+            message_id = queue.groups.id_at(position)
+            message = self.store.messages.get(message_id)
+            if message is not None and message.state == READY and not self.store.is_expired(queue, message):
                 return message_id, message
         return None
 
@@ -340,7 +352,7 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return message
-        new = Arrivals(command.messages, command.more or (PLAIN,) * len(command.messages))
+        new = Arrivals(context, command.messages, command.more or (PLAIN,) * len(command.messages))
         refusal = new.refusal(self.store, self._room, done_id=command.msg_id)
         if refusal is not None:
             return refusal
@@ -473,10 +485,5 @@ class QueueMachine:
     def _delete(self, context: ApplyContext, command: commands.Delete) -> Answer:
         return sweeps.delete(self.store, context, command)
 
-    # Schedules and moves
-
-    def _on_schedule(self, context: ApplyContext, command: Any) -> Answer:
-        return firing.HANDLERS[type(command)](self.store, self._room, context, command)
-
-    def _on_move(self, context: ApplyContext, command: Any) -> Answer:
-        return moving.HANDLERS[type(command)](self.store, self._room, context, command)
+    def _delegate(self, context: ApplyContext, command: Any) -> Answer:
+        return HANDLERS[type(command)](self.store, self._room, context, command)

@@ -120,6 +120,16 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     source: str = ""
     #: When it was first delivered to somebody who wanted to know, by the clock of that node; 0: never.
     first_ms: int = 0
+    #: Its position in its group if it was redriven or moved; 0: its id is its position. Positions are taken from the
+    #: sequence of message ids, so the two can be compared.
+    position: int = 0
+    #: Later messages of its group wait for it even during its initial delay.
+    keeps_position: bool = False
+
+    @property
+    def taken_id(self) -> str:
+        """The `dedup_id` that it takes in its queue. A dead letter of another queue takes none."""
+        return "" if self.source else self.dedup_id
 
     @property
     def counted_bytes(self) -> int:

@@ -2,9 +2,9 @@
 
 The rule: a step of a move says how many were moved before it. So what two leaders say of one step counts once.
 
-A message that is moved is a new one there, apart from its id and a time to live of its own: the `message_ttl` of that
-queue begins anew, and so does the count of its deliveries. Messages are taken in the order of delivery, so groups
-stay in order.
+A message that is moved is a new one there, apart from its id, its `dedup_id` and a time to live of its own: the
+`message_ttl` of that queue begins anew, and so does the count of its deliveries. Messages are taken in the order of
+delivery, so groups stay in order.
 """
 
 from collections.abc import Callable
@@ -13,6 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raft.state_machine import ApplyContext
+from services.queue.replicated.contents import REQUEUE_SINCE
 from services.queue.replicated.messages import NO_DETAILS, Details, Message
 from services.queue.replicated.move_commands import CancelMove, Move, MoveOn, Step
 from services.queue.replicated.moves import MOVES_MAX, Moving, Trouble
@@ -83,7 +84,7 @@ def _moved_on(store: QueueStore, context: ApplyContext, before: Moving, count_ma
         lane.pop()
         fresh = replace(message, enqueued_ms=context.time_ms)
         ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
-        store.transfer(context, queue, message_id, fresh, to, _kept(message, to), ttl_ms)
+        store.transfer(context, queue, message_id, fresh, to, _kept(context, message, to), ttl_ms)
         after = replace(after, moved=after.moved + 1)
     return replace(after, state="completed") if after.moved == after.count else after
 
@@ -113,11 +114,12 @@ def _way_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
     return "queue_full" if queue.lacks(1, len(message.payload) + details.counted_bytes) else queue
 
 
-def _kept(message: Message, to: Queue) -> Details:
-    """What it still has there. Where it came from, unless it is back; a `dedup_id` is of one queue only."""
+def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
+    """The details of a message in the queue `to`. It keeps its `source` unless it returns to that queue."""
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
-    return Details(details.group, headers=details.headers, source=source)
+    dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""
+    return Details(details.group, dedup_id, headers=details.headers, source=source)
 
 
 #: What each command does.

@@ -95,7 +95,7 @@ def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
         return None
     heads = [head for lane in queue.lanes for head in lane.heads(store.messages.__contains__)]
     if queue.groups is not None and (waiting := queue.groups.waiting.first()) is not None:
-        heads.append(waiting)
+        heads.append(queue.groups.id_at(waiting))
     oldest = store.messages.get(min(heads))
     assert oldest is not None, "what is at the head is there"
     return oldest.enqueued_ms
@@ -149,11 +149,13 @@ class Place(NamedTuple):
     priority: int = 0
     #: Whether it came back from a delivery: these lie before those that were never delivered.
     came_back: bool = False
+    #: Its position in its group, if it waits for that group.
+    position: int = 0
 
     def written(self, state: str) -> str:
         """As `place_of` reads it."""
         if state != "ready" or self.priority == HELD_UP:
-            return str(self.msg_id)
+            return str(self.position or self.msg_id)
         return f"{self.priority}.{int(self.came_back)}.{self.msg_id}"
 
 
@@ -237,8 +239,8 @@ def _ready(queue: Queue, after: Place | None) -> Iterator[Place]:
             yield Place(message_id, lane.priority)
     if queue.groups is not None:
         after_id = after.msg_id if after is not None and after.priority == HELD_UP else 0
-        for message_id in queue.groups.waiting.after(after_id):
-            yield Place(message_id, HELD_UP)
+        for position in queue.groups.waiting.after(after_id):
+            yield Place(queue.groups.id_at(position), HELD_UP, position=position)
 
 
 def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:

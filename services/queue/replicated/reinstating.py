@@ -129,9 +129,9 @@ class Reinstating:
             return
         for message_id in ids:
             message = self._store.messages.get(message_id)
-            ready = queue.groups.ready_of(message.group) if message is not None and message.group else None
-            if ready is not None:
-                queue.groups.line_up(ready, message_id)
+            details = None if message is None else message.details
+            if details is not None and (ready := queue.groups.ready_of(details.group)) is not None:
+                queue.groups.line_up(ready, details.position or message_id)
                 queue.held_up -= 1
 
     def _line_up_returned(self) -> None:
@@ -141,10 +141,11 @@ class Reinstating:
             ready = None if queue.groups is None else queue.groups.ready_of(group)
             if queue.groups is None or ready is None or not queue.groups.is_free(group, ready):
                 continue
-            for message_id in ready.waiting:
+            for position in ready.waiting:
+                message_id = queue.groups.id_at(position)
                 message = store.messages.get(message_id)
                 if message is not None and message.receipt:
-                    queue.groups.line_up(ready, message_id)
+                    queue.groups.line_up(ready, position)
                     queue.let_in_line(message_id, message)
                     break
         store.groups_moved.clear()

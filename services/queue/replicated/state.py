@@ -308,10 +308,12 @@ class Queue:
         """The same for messages that have just been put in; gives how many of them are ready and in no group."""
         ready, held_up, lane = 0, 0, None
         for message_id, message in zip(ids, messages, strict=True):
+            details = message.details
             if message.state != READY:
                 self.delayed.add(message_id)
+                if details is not None and details.keeps_position:
+                    self._enter_group(message_id, message)
                 continue
-            details = message.details
             if details is not None and details.group:
                 self._known_groups().enter_ready(details.group, message_id)
                 held_up += 1

@@ -3,11 +3,19 @@
 All of it is made of the few changes of `QueueContents`. Pure: time is an argument.
 """
 
-import msgspec
 
 from raft.state_machine import ApplyContext
-from services.queue.replicated.contents import QueueContents
-from services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Failure, Message
+from services.queue.replicated.contents import REQUEUE_SINCE, QueueContents
+from services.queue.replicated.messages import (
+    DEAD,
+    DELAYED,
+    IN_FLIGHT,
+    NO_DETAILS,
+    READY,
+    Details,
+    Failure,
+    Message,
+)
 from services.queue.replicated.state import Queue
 
 #: From this version of the log on, dead letters say how their last delivery ended.
@@ -119,7 +127,9 @@ class QueueStore(QueueContents):
         to = self.queues.get(queue.settings.dead_letter_queue)
         if to is None or to is queue:
             return False
-        details = msgspec.structs.replace(dead.details or NO_DETAILS, dedup_id="", source=queue.name, first_ms=0)
+        before = dead.details or NO_DETAILS
+        dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
+        details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
         if to.lacks(1, len(dead.payload) + details.counted_bytes):
             return False
         # It has failed for a while by now, and is to live there as long as a new message.
@@ -136,12 +146,20 @@ class QueueStore(QueueContents):
         queue = self.queues[message.queue]
         if message.state == IN_FLIGHT:
             self.give_back(context, queue, message_id, message, is_late=True)
-        elif message.state == DELAYED and message.due_ms <= context.time_ms and not self.is_expired(queue, message):
-            self.move(queue, message_id, message, message.moved(READY, 0, message.receipt, message.deliveries))
-            self._tell_of(context, queue, message)
+        elif message.state == DELAYED and message.due_ms <= context.time_ms:
+            self.end_delay(context, queue, message_id, message)
         else:
             self.remove(queue, message_id, message)
             queue.counters.expired += 1
+
+    def end_delay(self, context: ApplyContext, queue: Queue, message_id: int, message: Message) -> None:
+        """Make a delayed message ready, or drop it if it has expired."""
+        if self.is_expired(queue, message):
+            self.remove(queue, message_id, message)
+            queue.counters.expired += 1
+        else:
+            self.move(queue, message_id, message, message.moved(READY, 0, message.receipt, message.deliveries))
+            self._tell_of(context, queue, message)
 
 
 def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:

@@ -47,7 +47,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
             state=READY,
             receipt=0,
             deliveries=0,
-            details=store.renewed(queue, message_id, dead),
+            details=store.renewed(context, queue, message_id, dead),
         )
         store.move(queue, message_id, dead, fresh)
         alone += not fresh.group

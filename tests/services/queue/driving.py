@@ -4,6 +4,7 @@ from typing import Any
 
 from raft.state_machine import ApplyContext
 from services.queue.replicated.machine import QueueMachine
+from services.replicated.versions import KNOWN
 from tests.services.log import MachineLog
 
 
@@ -13,12 +14,15 @@ class Driver(MachineLog):
     def __init__(self, machine: QueueMachine | None = None, time_ms: int = 1_000_000) -> None:
         super().__init__(machine or QueueMachine())
         self.time_ms = time_ms
+        #: The version of the log that is in force.
+        self.version = KNOWN
 
     __call__ = MachineLog.apply
 
     def entry(self, after_ms: int = 0) -> ApplyContext:
         events = self.events
         super().entry(after_ms).events = events
+        self.context.version = self.version
         return self.context
 
     def restored(self) -> "Driver":
@@ -26,7 +30,7 @@ class Driver(MachineLog):
         machine = QueueMachine()
         machine.restore(list(self.machine.snapshot()))
         twin = Driver(machine, self.time_ms)
-        twin.index, twin.joins = self.index, self.joins
+        twin.index, twin.joins, twin.version = self.index, self.joins, self.version
         return twin
 
     def state(self) -> list[Any]:

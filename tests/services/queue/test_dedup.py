@@ -14,7 +14,6 @@ from services.queue.replicated.commands import (
     Dequeue,
     Enqueue,
     Nack,
-    Redrive,
     Reject,
 )
 from tests.services.queue.driving import Driver
@@ -50,21 +49,13 @@ def test_an_id_is_taken_until_its_message_is_done(is_restarted: bool) -> None:
 
 
 def test_a_dead_letter_does_not_take_its_id() -> None:
-    """Else nothing could be put in until somebody looks. Put back beside a newer one, it goes without."""
+    """Otherwise a failed job would block new ones until an operator removes it."""
     queue = Driver()
     queue(once(b"1"))
     queue(Dequeue("q"))
     queue(Reject(1))
-    second = queue(once(b"2"))
 
-    queue(Redrive("q"))
-
-    assert second == {"ok": True, "msg_id": "2"}
-    assert [each["payload"] for each in queue(Dequeue("q", 9))["messages"]] == [b"2", b"1"]
-    queue(Ack(1))
-    assert queue(once())["duplicate"], "the newer one has it still"
-    queue(Ack(2))
-    assert "duplicate" not in queue(once())
+    assert queue(once(b"2")) == {"ok": True, "msg_id": "2"}
 
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])

@@ -12,9 +12,11 @@ from services.queue.replicated.messages import State
 from tests.services.queue.driving import Driver
 from tests.services.queue.twin import TwinQueues
 
-QUEUES = ("orders", "mail", "ünïcode")
+QUEUES = ("orders.fifo", "mail", "ünïcode")
 #: Messages come here by failing alone, so it may be full.
 FAILED = "failed"
+#: Delays that several messages share.
+DELAYS_MS = (1_000, 4_000)
 REASONS = ("", "no such address", "zu spät")
 #: And the nodes that they ask; the first does not say who it is.
 CONSUMERS = (("", ""), ("worker-1", "node1"), ("worker-1", "node2"), ("wörker", "node2"))
@@ -55,6 +57,8 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
         return commands.Nack(message_id, named, delay_ms, unseen, rng.choice(REASONS))
     if kind < 0.92:
         return commands.Cancel((message_id, rng.randint(0, next_id + 1)))
+    if kind < 0.93:
+        return commands.ChangeDelay(queue, rng.choice(DELAYS_MS), rng.choice((0, *DELAYS_MS)))
     if kind < 0.95:
         return commands.Extend(message_id, named, rng.choice((100, 2000, 9000)))
     if kind < 0.965:
@@ -95,7 +99,8 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
 
 def random_message(rng: random.Random) -> tuple[bytes, int, int, int]:
     """Payload, priority, delay and time to live."""
-    delay_ms, ttl_ms = rng.choice((0, 0, 0, rng.randint(1, 5000))), rng.choice((0, 0, 0, rng.randint(1, 8000)))
+    delay_ms = rng.choice((0, 0, 0, rng.choice((rng.randint(1, 5000), *DELAYS_MS))))
+    ttl_ms = rng.choice((0, 0, 0, rng.randint(1, 8000)))
     return b'{"n":%d}' % rng.randint(0, 10**9), rng.choice((0, 0, 0, 5, 9)), delay_ms, ttl_ms
 
 
@@ -147,7 +152,7 @@ def assert_groups_in_order(driver: Driver, twin: TwinQueues, queue: str) -> None
     held = driver.machine.store.queues.get(queue)
     waiting = [] if held is None or held.groups is None else list(held.groups.waiting)
     ready = {m["id"]: m for m in twin.messages if m["queue"] == queue and m["state"] == "ready"}
-    assert waiting == sorted(id for id, message in ready.items() if not message["in_line"])
+    assert waiting == sorted(message["position"] for message in ready.values() if not message["in_line"])
     assert held is None or held.held_up == len(waiting)
 
 

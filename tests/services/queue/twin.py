@@ -4,6 +4,7 @@ It says the same things as `QueueMachine` in the plainest way there is: no heap,
 """
 
 from collections import Counter
+from itertools import takewhile
 from typing import Any
 
 from services.queue.replicated import commands
@@ -43,8 +44,8 @@ class TwinQueues:
         _, _, message = min(due, key=lambda entry: entry[:2])
         if message["state"] == "in_flight":
             self._give_back(now_ms, message)
-        elif message["state"] == "delayed" and message["due"] <= now_ms and not self._is_expired(now_ms, message):
-            self._make_ready(message)
+        elif message["state"] == "delayed" and message["due"] <= now_ms:
+            self._end_delay(now_ms, message)
         else:
             self._drop(message)
         return True
@@ -77,7 +78,7 @@ class TwinQueues:
 
     def oldest_age_s(self, now_ms: int, queue: str) -> float | None:
         held_up = [m for m in self.messages if m["queue"] == queue and m["state"] == "ready" and not m["in_line"]]
-        oldest = [*self._heads(queue), *sorted(held_up, key=lambda m: m["id"])[:1]]
+        oldest = [*self._heads(queue), *sorted(held_up, key=lambda m: m["position"])[:1]]
         return (now_ms - min(oldest, key=lambda m: m["id"])["enqueued"]) / 1000 if oldest else None
 
     def next_due_ms(self) -> int | None:
@@ -118,6 +119,7 @@ class TwinQueues:
             "receipt": 0,
             "deliveries": 0,
             "place": 0,
+            "position": self.next_id,
             "cancelled": False,
             "group": command.group,
             "dedup_id": command.dedup_id if command.until_done else "",
@@ -139,9 +141,11 @@ class TwinQueues:
             if (of, id) == (queue, dedup_id) and since_ms + window_ms > now_ms:
                 return message_id
         there = [m for m in self.messages if (m["queue"], m["dedup_id"]) == (queue, dedup_id)]
-        for message in [m for m in there if m["state"] != "dead"]:
+        holders = [m for m in reversed(there) if m["state"] != "dead" and not m["source"]]
+        for message in holders:
             if not message["cancelled"] and not self._is_expired(now_ms, message):
                 return message["id"]
+        for message in holders[:1]:
             # Nobody gets it any more.
             message["dedup_id"] = ""
             self._note(message)
@@ -296,16 +300,27 @@ class TwinQueues:
     def on_redrive(self, now_ms: int, command: commands.Redrive) -> dict[str, Any]:
         dead = [m for m in self.messages if m["queue"] == command.queue and m["state"] == "dead"]
         dead = [m for m in dead if not command.ids or m["id"] in command.ids]
+        before_id = self.next_id
         for message in sorted(dead, key=lambda m: m["id"]):
             ttl_ms = self.settings[command.queue]["message_ttl_ms"]
             message.update(receipt=0, deliveries=0, failure=(), expires=now_ms + ttl_ms if ttl_ms else 0, first_ms=0)
-            if message["dedup_id"] and any(
-                (m["queue"], m["dedup_id"]) == (command.queue, message["dedup_id"]) and m["state"] != "dead"
-                for m in self.messages
-            ):
-                message["dedup_id"] = ""
-            self._make_ready(message)
-        return {"ok": True, "moved": len(dead), "more": False, "before_id": self.next_id}
+            self._requeue(message)
+        return {"ok": True, "moved": len(dead), "more": False, "before_id": before_id}
+
+    def on_change_delay(self, now_ms: int, command: commands.ChangeDelay) -> dict[str, Any]:
+        if command.queue not in self.settings:
+            return {"ok": True, "changed": 0, "more": False}
+        delayed = [m for m in self.messages if (m["queue"], m["state"]) == (command.queue, "delayed")]
+        changed = [m for m in delayed if not m["receipt"] and m["due"] - m["enqueued"] == command.old_ms]
+        for message in changed:
+            message["due"] = message["enqueued"] + command.new_ms
+            self._note(message)
+            if message["due"] <= now_ms:
+                self._end_delay(now_ms, message)
+        return {"ok": True, "changed": len(changed), "more": False, "before_id": self.next_id}
+
+    def _end_delay(self, now_ms: int, message: dict[str, Any]) -> None:
+        (self._drop if self._is_expired(now_ms, message) else self._make_ready)(message)
 
     def ids(self, queue: str, state: str) -> list[int]:
         """In order of delivery for ready messages, else by id."""
@@ -319,7 +334,7 @@ class TwinQueues:
         ids = self.ids(queue, state)
         if state == "ready":
             there = [m for m in self.messages if m["queue"] == queue and m["state"] == state]
-            ids += sorted(m["id"] for m in there if not m["in_line"])
+            ids += [m["id"] for m in sorted(there, key=lambda m: m["position"]) if not m["in_line"]]
         return [id for id in ids if state == "in_flight" or not self._is_expired(now_ms, messages[id])]
 
     def consumers(self) -> dict[int, tuple[str, str] | None]:
@@ -357,7 +372,11 @@ class TwinQueues:
         return None
 
     def _waiting(self, queue: str, group: str) -> list[dict[str, Any]]:
+        """The ready messages of a group in order; in a FIFO queue only those before the first delayed one."""
         of_group = [m for m in self.messages if (m["queue"], m["group"]) == (queue, group)]
+        of_group.sort(key=lambda m: m["position"])
+        if queue.endswith(".fifo"):
+            of_group = [*takewhile(lambda m: m["state"] != "delayed" or m["receipt"], of_group)]
         return [m for m in of_group if m["state"] == "ready" and not m["in_line"]]
 
     def _let_in_line(self, now_ms: int) -> None:
@@ -397,12 +416,18 @@ class TwinQueues:
         self._note(message)
         queue = message["queue"]
         to = self.settings[queue]["dead_letter_queue"]
-        anew = {"dedup_id": "", "first_ms": 0, "receipt": 0, "deliveries": 0}
+        anew = {"first_ms": 0, "receipt": 0, "deliveries": 0}
         moved = {**message, **anew, "queue": to, "source": queue}
         if to in self.settings and to != queue and self._has_room(moved):
             ttl_ms = self.settings[to]["message_ttl_ms"]
             message.update(moved, expires=now_ms + ttl_ms if ttl_ms else 0)
-            self._make_ready(message)
+            self._requeue(message)
+
+    def _requeue(self, message: dict[str, Any]) -> None:
+        if message["group"]:
+            message["position"] = self.next_id
+            self.next_id += 1
+        self._make_ready(message)
 
     def _has_room(self, new: dict[str, Any]) -> bool:
         """Whether its queue takes it in."""

@@ -9,6 +9,7 @@ import pytest
 import pytest_asyncio
 
 from services.queue.node.waiting import WaitingRoom
+from services.queue.replicated import delays
 from tests.helpers import eventually
 from tests.services.sqs.hosting import Sqs, serving_sqs
 
@@ -219,6 +220,36 @@ async def test_no_message_overtakes_its_group_by_a_delay_of_none(sqs: Sqs) -> No
             QueueUrl=url, MessageBody=body, MessageGroupId="a", MessageDeduplicationId=body, **delay
         )
     assert await sqs.received(url) == []
+
+
+@pytest.mark.parametrize(("old_s", "new_s"), [(900, 0), (900, 60), (60, 900)])
+async def test_a_new_delay_applies_to_the_messages_in_a_fifo_queue(
+    sqs: Sqs, monkeypatch: pytest.MonkeyPatch, old_s: int, new_s: int
+) -> None:
+    """As at Amazon. The group keeps its order."""
+    monkeypatch.setattr(delays, "DUE_ALONE_MAX", 1)
+    url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true", DelaySeconds=str(old_s))
+    for body in "12":
+        await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId="a")
+
+    await sqs.set_queue_attributes(QueueUrl=url, Attributes={"DelaySeconds": str(new_s)})
+    await sqs.send_message(QueueUrl=url, MessageBody="3", MessageGroupId="a")
+
+    if new_s:
+        sqs.node.log.advance(new_s * 1_000 - 1_000)
+        assert await sqs.received(url) == []
+        sqs.node.log.advance(1_000)
+    assert [each["Body"] for each in await sqs.received(url)] == ["1", "2", "3"]
+
+
+async def test_a_new_delay_does_not_apply_to_the_messages_in_a_standard_queue(sqs: Sqs) -> None:
+    url = await sqs.queue(DelaySeconds="900")
+    await sqs.send_message(QueueUrl=url, MessageBody="1")
+
+    await sqs.set_queue_attributes(QueueUrl=url, Attributes={"DelaySeconds": "0"})
+    await sqs.send_message(QueueUrl=url, MessageBody="2")
+
+    assert [each["Body"] for each in await sqs.received(url)] == ["2"]
 
 
 async def test_what_a_fifo_queue_needs_and_another_refuses(sqs: Sqs) -> None:

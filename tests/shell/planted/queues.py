@@ -162,7 +162,7 @@ PLANTED = [
         "queue",
         (
             (
-                f"{_STORE}.on_due",
+                f"{_STORE}.end_delay",
                 _DELAY_ENDED,
                 _DELAY_ENDED.replace("            self._tell_of(context, queue, message)\n", ""),
             ),
