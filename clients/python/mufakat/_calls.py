@@ -30,6 +30,9 @@ ANSWER_SECONDS = 3.0
 SAID_AGAIN_SECONDS = 1.0
 #: What is left of a wait that is over. None at all would make another request of it, under the same key.
 WAIT_SECONDS_MIN = 0.001
+#: Operations that accept a shorter `wait` under the same idempotency key. All others are retried with the same body:
+#: the cluster would refuse a changed one with `idempotency_key_reused`.
+WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
 
 #: Of Linux, and of macOS, where CLOCK_MONOTONIC may step back.
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", None))
@@ -174,8 +177,8 @@ class Calls:
                     except Unreachable as error:
                         tried = Try(Unavailable(f"No node of `{group}` can be reached ({error})."))
                         continue
-                    if wait and tried is not None and (key is None or operation != "lock.acquire"):
-                        # Who waits waits no longer for a node that went. A lock's key stands for its wait, too.
+                    if wait and tried is not None and (key is None or operation in WAIT_MAY_CHANGE):
+                        # The loss of a node must not make the wait longer.
                         wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
                         body = {**body, "wait": wait}
                     is_asked = True
