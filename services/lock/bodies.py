@@ -10,6 +10,7 @@ from msgspec import Meta, Raw, Struct, field
 from common.api_error import bad_request
 from common.names import Name, NewName, check_name, check_spelling
 from services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease
+from services.lock.replicated.limits import LOCKS_MAX
 from services.node.host import Host
 from services.operations.vocabulary import Mode, is_exclusive, name_of
 
@@ -18,8 +19,6 @@ TTL_S_MAX = 30 * 24 * 3600
 WAIT_S_MAX = 3600
 #: Slots that a lock may have.
 SLOTS_MAX = 1000
-#: Locks that one request may ask for together.
-LOCKS_MAX = 32
 #: Rows that one list answers.
 LIST_MAX = 1000
 #: Edges with which a page of the wait-for graph ends; its last lock may take it beyond.

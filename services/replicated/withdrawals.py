@@ -8,7 +8,6 @@ leaves.
 
 import asyncio
 from collections.abc import Callable, Hashable
-from itertools import islice
 from typing import Generic, TypeVar
 
 from common.logs import get_logger
@@ -39,6 +38,7 @@ class Withdrawals(Generic[Item]):
         command_of: makes the command that withdraws these.
         earliest_of: makes the one that withdraws one of them where the group's log has version 0.
         background: where tasks that outlive a request are kept.
+        size_of: how much an item counts against `WITHDRAWN_PER_ENTRY_MAX`. An item is never split over two entries.
     """
 
     def __init__(
@@ -47,11 +47,13 @@ class Withdrawals(Generic[Item]):
         command_of: Callable[[tuple[Item, ...]], Command],
         earliest_of: Callable[[Item], Command],
         background: Background,
+        size_of: Callable[[Item], int] = lambda item: 1,
     ) -> None:
         self._node = node
         self._command_of = command_of
         self._earliest_of = earliest_of
         self._background = background
+        self._size_of = size_of
         #: By name, in order of their arrival.
         self._items: dict[Hashable, Item] = {}
         self._running: asyncio.Task[None] | None = None
@@ -89,10 +91,21 @@ class Withdrawals(Generic[Item]):
             # Here and not when the loop says that this task is done: what is added in between would wait for ever.
             self._running = None
 
+    def _oldest(self, size_max: int) -> list[tuple[Hashable, Item]]:
+        """The oldest items that fit into one entry, with their names; at least one."""
+        batch: list[tuple[Hashable, Item]] = []
+        size = 0
+        for name, item in self._items.items():
+            size += self._size_of(item)
+            if batch and size > size_max:
+                break
+            batch.append((name, item))
+        return batch
+
     async def _withdraw_all(self) -> None:
         while self._items:
             is_earliest = machine_of(self._node).version == EARLIEST_VERSION
-            batch = tuple(islice(self._items.items(), 1 if is_earliest else WITHDRAWN_PER_ENTRY_MAX))
+            batch = self._oldest(1 if is_earliest else WITHDRAWN_PER_ENTRY_MAX)
             items = tuple(item for _, item in batch)
             command = self._earliest_of(items[0]) if is_earliest else self._command_of(items)
             try:

@@ -199,7 +199,8 @@ def waits_in(machine: LockMachine) -> dict[str, set[str]]:
                 continue
             behind = {owner for owner, exclusive in before if exclusive or place.exclusive}
             waits.setdefault(place.owner, set()).update(behind)
-            before.append((place.owner, place.exclusive))
+            # A request for several locks blocks all places behind it, whatever their mode.
+            before.append((place.owner, place.exclusive or bool(place.also)))
     return waits
 
 

@@ -42,6 +42,8 @@ class LockRecord:
     refused: dict[tuple[str, str], list[Try]] = field(default_factory=dict)
     #: Keys and owners that do not ask again, as they were told that nothing was done. They would not have waited.
     never: set[tuple[str, str]] = field(default_factory=set)
+    #: Owners that take all their locks in one request. They hold nothing while they wait, so no deadlock has them.
+    together: set[str] = field(default_factory=set)
     #: Of what is to be done once, the tokens of those who were told that they have done it.
     done: dict[str, set[int]] = field(default_factory=dict)
     #: Of locks with slots, by key: from when until when somebody knew that it had so many, in microseconds.
@@ -156,8 +158,10 @@ class LockClient(Client):
         keys = random.sample([f"lock{number}" for number in range(self.run.plan.key_count)], 2)
         ttl_s, wait_s, asked_us = random.choice((0.3, 0.8, 2.0)), random.choice(WAITS_S), self.now_us
         body = {"locks": [{"key": key} for key in keys], "client_id": owner, "ttl": ttl_s, "wait": wait_s}
+        self.run.locks.together.add(owner)
         told = await self.settle("/lock/acquire_many", body, wait_s=wait_s, key=self.new_key())
         if not told["ok"]:
+            self._check_cycle(told)
             return
         if [each["key"] for each in told["locks"]] != keys:
             self.run.fail(f"{owner} asked for {keys}, and was granted {told}")
@@ -172,6 +176,11 @@ class LockClient(Client):
         for hold in holds:
             hold.until_us = min(hold.until_us, self.now_us)
             await self.settle("/lock/release", {"key": hold.key, "client_id": owner, "token": hold.token})
+
+    def _check_cycle(self, told: dict[str, Any]) -> None:
+        for step in told.get("cycle", ()):
+            if step["owner"] in self.run.locks.together:
+                self.run.fail(f"{step['owner']} takes its locks together, and is part of a deadlock: {told}")
 
     def leave(self) -> None:
         self._forget()
@@ -272,6 +281,7 @@ class LockClient(Client):
         """Another one holds the lock. Where that one forgot it, and it never ends, an operator gives it back."""
         if told["reason"] == "deadlock":
             self.world.count("deadlock told")
+            self._check_cycle(told)
             if not self.held:
                 self.run.fail(f"{self.owner} was told of a deadlock over {key}, and holds nothing: {told}")
         for holder in told.get("holders", ()):

@@ -1,5 +1,7 @@
 """The locks' most expensive entries."""
 
+from functools import partial
+
 from bench.costs.entries.case import Case, Group, Ready
 from services.lock.replicated.commands import (
     Acquire,
@@ -109,6 +111,31 @@ def several_behind_lines() -> Ready:
     return Ready(group, (AcquireMany(locks, "asks", None, HOUR_MS, "w", "n1", "boot"),))
 
 
+def passing(count: int, width: int = 1) -> Ready:
+    """The owner holds a lock for which `count` others wait, each for `width` locks. It passes the first of them.
+    The cases have nearly as many as the step limit of the search allows."""
+    group = Group(LockMachine)
+    group.apply(Acquire("key-0", "asks"))
+    group.apply(AcquireMany((("key-0", True), ("free", True)), "first", None, HOUR_MS, "first", "n1", "boot"))
+    locks = tuple((f"key-{number}", True) for number in range(width))
+    for number in range(count):
+        name = f"owner-{number}"
+        group.apply(AcquireMany(locks, name, None, HOUR_MS, name, "n1", "boot"))
+    return Ready(group, (Acquire("free", "asks", True, None, HOUR_MS, "w", "n1", "boot"),))
+
+
+def passing_with_readers(count: int) -> Ready:
+    """Readers hold the lock that the owner needs. Each of them waits behind a request that waits for the owner."""
+    group = Group(LockMachine)
+    group.apply(Acquire("own", "asks"))
+    group.apply(AcquireMany((("own", True), ("free", True)), "first", None, HOUR_MS, "first", "n1", "boot"))
+    for number in range(count):
+        name = f"reader-{number}"
+        group.apply(Acquire("key", name, exclusive=False))
+        group.apply(Acquire("free", name, False, None, HOUR_MS, name, "n1", "boot"))
+    return Ready(group, (Acquire("key", "asks", True, None, HOUR_MS, "w", "n1", "boot"),))
+
+
 def force_release() -> Ready:
     group = Group(LockMachine)
     for number in range(HOLDERS):
@@ -132,6 +159,16 @@ def cancel_many() -> Ready:
     group = waiting_for_several(LINE, exclusive=True)
     waits = [(f"key-{key}", f"owner-{number}", f"owner-{number}") for number in range(LINE) for key in range(SEVERAL)]
     return Ready(group, (CancelWaits(tuple(waits[:WITHDRAWN_PER_ENTRY_MAX])),))
+
+
+def cancel_granted() -> Ready:
+    """Each withdrawn hold belongs to an owner with other holds, and has an owner in its line."""
+    group = Group(LockMachine)
+    names = [f"name-{number}" for number in range(WITHDRAWN_PER_ENTRY_MAX)]
+    for name in names:
+        group.apply(Acquire(name, "holder", True, HOUR_MS, HOUR_MS, name, "n1", "boot"))
+        group.apply(Acquire(name, name, True, HOUR_MS, HOUR_MS, f"behind-{name}", "n1", "boot"))
+    return Ready(group, (CancelWaits(tuple((name, "holder", name) for name in names)),))
 
 
 def drop_node() -> Ready:
@@ -168,9 +205,13 @@ CASES = (
     Case("wait behind 9,999 others while 9,999 others wait for the owner", (Acquire,), engaged_behind_a_line),
     Case("the same behind 10,000 readers as well", (Acquire,), engaged_behind_readers),
     Case("wait for 32 locks behind 9,999 others", (AcquireMany,), several_behind_lines),
+    Case("pass an owner behind which 7,900 others wait", (Acquire,), partial(passing, 7_900)),
+    Case("pass an owner behind which 240 others wait for 32 locks", (Acquire,), partial(passing, 240, SEVERAL)),
+    Case("pass an owner together with 1,200 readers", (Acquire,), partial(passing_with_readers, 1_200)),
     Case("take a lock away from 10,000 readers", (ForceRelease,), force_release),
     Case("a writer leaves a line in which 9,998 readers wait", (CancelWait,), cancel_first_writer),
     Case("requests for 32 locks are withdrawn, 500 locks in all", (CancelWaits,), cancel_many),
+    Case("500 granted requests are withdrawn", (CancelWaits,), cancel_granted),
     Case("a node has gone at which 9,999 requests wait", (DropWaiters,), drop_node),
     Case("a node has gone at which 9,999 requests for 32 locks wait", (DropWaiters,), drop_node_of_several),
     Case("take one more of 700,000 locks", (Acquire,), one_more, is_counted=False),

@@ -10,9 +10,8 @@ request that is not here any more is given back. To ask again is safe: the machi
 """
 
 import asyncio
-from collections.abc import Iterable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -39,8 +38,23 @@ WAIT_GRACE_S = 2.0
 
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
-#: Key, owner and id of a request.
-Withdrawn = tuple[str, str, str]
+
+class Withdrawn(NamedTuple):
+    """A request to withdraw. All its keys go into one entry, so a retry never finds a part of its holds."""
+
+    keys: tuple[str, ...]
+    owner: str
+    waiter: str
+
+
+def _cancel_all(requests: tuple[Withdrawn, ...]) -> CancelWaits:
+    """Names every key: one hold may have ended already, and before version 8 of the log only named holds end."""
+    return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
+
+
+def _cancel_one(request: Withdrawn) -> CancelWait:
+    """For a log of version 0, in which each request has one key."""
+    return CancelWait(request.keys[0], request.owner, request.waiter)
 
 
 class Wait:
@@ -97,7 +111,7 @@ class LockWaits:
         self._background = background
         self._waits: dict[str, Wait] = {}
         self._withdrawals: Withdrawals[Withdrawn] = Withdrawals(
-            node, CancelWaits, lambda withdrawn: CancelWait(*withdrawn), background
+            node, _cancel_all, _cancel_one, background, size_of=lambda request: len(request.keys)
         )
         node.subscribe(TOLD_TOPIC, self._on_told)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
@@ -202,12 +216,7 @@ class LockWaits:
             raise OutcomeUnknown("the wait was not decided in time; ask again with the same key") from None
 
     def _withdraw(self, command: Acquire | AcquireMany) -> None:
-        self._withdraw_from(command.keys, command.owner, command.waiter)
-
-    def _withdraw_from(self, keys: Iterable[str], owner: str, waiter: str) -> None:
-        """Out of all lines at once, or each hold by itself, as its client would give it back."""
-        for key in keys:
-            self._withdrawals.add((waiter, key), (key, owner, waiter))
+        self._withdrawals.add(command.waiter, Withdrawn(command.keys, command.owner, command.waiter))
 
     def _on_told(self, told: Told) -> None:
         wait = self._waits.get(told.waiter)
@@ -215,8 +224,8 @@ class LockWaits:
             wait.tell(told.answer)
         elif told.answer["ok"] and told.waiter.startswith(self._prefix):
             # Its client had gone before it came into line, or was granted the lock at once.
-            keys = [each["key"] for each in told.answer.get("locks", ())]
-            self._withdraw_from(keys or [told.key], told.owner, told.waiter)
+            keys = tuple(each["key"] for each in told.answer.get("locks", ())) or (told.key,)
+            self._withdrawals.add(told.waiter, Withdrawn(keys, told.owner, told.waiter))
 
     def _on_restored(self, _: Any) -> None:
         """A snapshot stands for the entries that decided some waits: nobody tells of these any more. One of them may

@@ -112,7 +112,7 @@ class ForceRelease(Struct, frozen=True):
 
 class CancelWait(Struct, frozen=True):
     """The client behind a waiting `Acquire` has gone: leave the line, and give back what that very request was
-    granted in the meantime, where nobody else knows of it."""
+    granted in the meantime, where nobody else knows of it. For an `AcquireMany`, `key` is any of its keys."""
 
     OP: ClassVar[str] = "cancel_wait"
 

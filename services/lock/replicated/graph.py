@@ -1,9 +1,10 @@
 """The wait-for graph: owners are the nodes, and a place in line is an edge to everyone it waits behind.
 
 An owner waits for the holders and for the earlier places that it conflicts with. Granting, releasing and giving up
-only take edges away, so a cycle can only be closed by an owner that joins a line: checking there, and refusing the
-one that would close it, keeps the graph free of cycles for ever. An owner stands for one thread of work, and has one
-place in a line however often it asks, so no request is let in unchecked on behalf of another that may go first.
+only take edges away, so a cycle can only be closed by an owner that joins a line: a check at that moment keeps the
+graph free of cycles. A request that would close one passes others in line (`passing`), or is refused. An owner stands
+for one thread of work, and has one place in a line however often it asks, so no request is let in unchecked on behalf
+of another that may go first.
 
 Of a lock with slots, any holder may make room. There a cycle is not enough: somebody on it may go on once another one
 has released. So it is looked at as well whether the owner would wait for ever.
@@ -93,7 +94,7 @@ class Search:
             for blocker in self._blockers(self._locks[key], waiter):
                 owner = blocker.owner
                 if owner == request.owner:
-                    return _path(reached, waiter, request)
+                    return path_to(reached, waiter, request)
                 if owner in reached or owner == waiter.owner:
                     continue
                 reached[owner] = waiter
@@ -159,7 +160,7 @@ class Search:
             lines[key] = [place for place in places if place is not None]
             engaged: list[Hold | Waiter] = [*lock.holds(), *lines[key]]
             for each in engaged:
-                self._step()
+                self.spend(1)
                 pending.extend(place.key for place in self._waits.get(each.owner, {}).values())
         for place in request.places():
             lines[place.key].append(place)
@@ -169,20 +170,21 @@ class Search:
         """The owners in a line whose turn does not come as long as those that are `left` release nothing."""
         kept, lock = Lock(), self._locks.get(key)
         for hold in [] if lock is None else lock.holds():
-            self._step()
+            self.spend(1)
             if hold.owner in left and not hold.has_ended(self._now_ms):
                 kept.add(hold)
         is_behind = is_behind_one_alone = False
         for place in line:
-            self._step()
+            self.spend(1)
             alone = _is_alone(place)
             if is_behind_one_alone or (alone and is_behind) or not kept.admits(place):
                 yield place.owner
             if place.owner in left:
                 is_behind, is_behind_one_alone = True, is_behind_one_alone or alone or bool(place.also)
 
-    def _step(self) -> None:
-        self.steps += 1
+    def spend(self, steps: int) -> None:
+        """Count work against the limit. Raises: GraphTooLarge."""
+        self.steps += steps
         if self.steps > self.steps_max:
             raise GraphTooLarge
 
@@ -233,7 +235,8 @@ def shown(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[dict[st
     ]
 
 
-def _path(reached: Mapping[str, Waiter], last: Waiter, request: Waiter) -> list[Waiter]:
+def path_to(reached: Mapping[str, Waiter], last: Waiter, request: Waiter) -> list[Waiter]:
+    """The places from the requester's to `last`. `reached` has the place through which each owner was reached."""
     path = [last]
     while path[-1].owner != request.owner:
         path.append(reached[path[-1].owner])

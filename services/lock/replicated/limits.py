@@ -40,6 +40,8 @@ LIMITS = (
         "320 for a period that is done.",
     ),
 )  # fmt: skip
+#: Locks that one request may ask for together.
+LOCKS_MAX = 32
 #: The share of `bytes_max` that periods may take which are known to be done: names that are used once must not keep
 #: others from taking locks. Beyond it, no lock of a new name is given for a period.
 PERIODS_SHARE = 1 / 4

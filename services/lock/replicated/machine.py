@@ -3,7 +3,7 @@
 A pure function of the log over `LockTables`. The rules, each with a test of its own:
 
 - A request waits behind every earlier one that it conflicts with. A key with a line therefore admits nobody
-  past the line, readers included.
+  past the line, readers included. The exception is a request that passes others to resolve a cycle (`passing`).
 - An owner has one place in a line. If it asks again while it waits, the new request joins its place, and all requests
   in the place are answered together. A request that is withdrawn leaves the place, and takes back the hold that the
   place was granted if it was the last that could know of it: what was answered to somebody stands.
@@ -45,7 +45,7 @@ from services.lock.replicated.commands import (
     Release,
     Renew,
 )
-from services.lock.replicated.limits import PERIODS_SHARE
+from services.lock.replicated.limits import LOCKS_MAX, PERIODS_SHARE
 from services.lock.replicated.lines import STEPS_PER_ENTRY_MAX, TOLD_TOPIC, Told, done, granted
 from services.lock.replicated.places import full, new_place, refuse_deadlock
 from services.lock.replicated.queries import Answer
@@ -57,6 +57,8 @@ from services.replicated.versions import BOUNDED_SINCE
 
 #: Requests that one `DropWaiters` ends.
 DROPPED_PER_ENTRY_MAX = 1_000
+#: From this version of the log on, a withdrawal that names one key of a request ends its holds of all keys.
+WITHDRAWN_TOGETHER_SINCE = 8
 #: Who waits in a line that may move in an entry with others: eight times as many take little of a node's turn.
 SHORT_LINE = 100
 DONE_WITHOUT_PERIOD = "The field `done` needs a lock that was acquired with a `period`; release this one without it."
@@ -283,13 +285,35 @@ class LockMachine(SeveralLocks):
         hold = self._hold_of(context, key, owner)
         if hold is None or waiter not in hold.unheard:
             return None
+        holds = self._granted_with(hold, waiter) if context.version >= WITHDRAWN_TOGETHER_SINCE else [hold]
+        ended = [each for each in holds if self._take_back(each, waiter)]
+        if not ended:
+            return None
+        first, *others = ended
+        self._tables.left += [each.key for each in others]
+        self._serve(context, first.key, self._tables.locks[first.key])
+        context.spend(len(others))
+        context.decided.append((first.waiter, cancelled()))
+        return "granted"
+
+    def _granted_with(self, hold: Hold, waiter: str) -> list[Hold]:
+        """The holds of one grant that the request `waiter` can still take back. One grant has consecutive tokens, so
+        the cost does not depend on how many locks the owner holds."""
+        tables = self._tables
+        held = tables.held_by(hold.owner)
+        near = range(hold.token - LOCKS_MAX + 1, hold.token + LOCKS_MAX)
+        holds = [tables.holds[token] for token in (held if len(held) == 1 else near) if token in held]
+        return [each for each in holds if each.waiter == hold.waiter and waiter in each.unheard]
+
+    def _take_back(self, hold: Hold, waiter: str) -> bool:
+        """Remove a request from a hold. Returns True if it was the last one: the hold has ended, and the caller
+        serves its lock."""
         unheard = tuple(id for id in hold.unheard if id != waiter)
         if unheard:
             self._tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
-            return None
-        self._serve(context, key, self._tables.remove_hold(hold))
-        context.decided.append((hold.waiter, cancelled()))
-        return "granted"
+            return False
+        self._tables.remove_hold(hold)
+        return True
 
     def _drop_waiters(self, context: ApplyContext, command: DropWaiters) -> Answer:
         node, boot_kept = command.node, command.boot_kept

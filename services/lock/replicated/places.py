@@ -20,7 +20,8 @@ from services.lock.replicated.graph import (
     shown,
 )
 from services.lock.replicated.limits import LIMITS
-from services.lock.replicated.lines import LockLines, granted
+from services.lock.replicated.lines import LockLines, granted, granted_all
+from services.lock.replicated.passing import Passing, is_of_holders
 from services.lock.replicated.queries import Answer
 from services.lock.replicated.records import Hold, Listener, Waiter
 from services.replicated.limits import Limits
@@ -29,6 +30,8 @@ from services.replicated.versions import BOUNDED_SINCE
 #: The version of the log from which on nothing is searched where no cycle can be. Before that, a search that was too
 #: long could refuse the request.
 FEWER_SEARCHES_SINCE = 7
+#: From this version of the log on, a request passes others if that resolves a cycle (`passing`).
+PASSING_SINCE = 8
 #: What a search looks at in the time of one thing (`ApplyContext.spend`).
 STEPS_PER_WORK = 8
 
@@ -42,7 +45,7 @@ class LockPlaces(LockLines):
         self._limit = self.limits.in_force
 
     def _stand(self, context: ApplyContext, place: Waiter) -> Answer:
-        """Put an owner at the end of its line, or of all its lines."""
+        """Put an owner at the end of its line, or of all its lines, unless that closes a cycle."""
         tables = self._tables
         longest = max(lock.queue_length for key in place.keys if (lock := tables.locks.get(key)) is not None)
         if longest >= self._limit["waiters_per_key_max"]:
@@ -51,18 +54,43 @@ class LockPlaces(LockLines):
             return self._full("overloaded", "waiters_max")
         if tables.bytes >= self._limit["bytes_max"]:
             return self._full("quota", "bytes_max")
+        if context.version >= PASSING_SINCE:
+            place = replace(place, arrived_index=tables.next_arrived_index(context.index))
         if tables.is_engaged(place.owner) and self._may_close_a_cycle(context, place):
             search = Search(tables.locks, tables.waits, context.time_ms)
             try:
                 cycle = search.find_cycle(place)
+                if cycle is not None:
+                    return self._pass_or_refuse(context, place, cycle, search)
             except GraphTooLarge:
                 return full("overloaded", "wait_graph_max", STEPS_MAX)
             finally:
                 context.spend(search.steps // STEPS_PER_WORK)
-            if cycle is not None:
-                return refuse_deadlock(context, cycle)
         tables.add_waiter(place)
         return {"waiting": True}
+
+    def _pass_or_refuse(self, context: ApplyContext, place: Waiter, cycle: list[Waiter], search: Search) -> Answer:
+        """The answer to a request that would close `cycle` at the end of its lines.
+
+        Raises: GraphTooLarge, before anything has changed.
+        """
+        tables = self._tables
+        # An owner has one place in a line, so it cannot pass its own.
+        has_place = tables.place_of(place.key, place.owner) is not None
+        if context.version < PASSING_SINCE or has_place or is_of_holders(tables, cycle):
+            return refuse_deadlock(context, cycle)
+        passing = Passing(tables, place, search)
+        order = passing.new_order()
+        if order is None:
+            return refuse_deadlock(context, passing.cycle or cycle)
+        tables.add_waiter(place)
+        tables.move_to_end(order)
+        tables.left += [key for each in order if passing.passes(each) for key in each.keys]
+        self._serve(context, place.key, tables.locks[place.key])
+        if place.id in tables.waiters:
+            return {"waiting": True}
+        holds = [hold for key in place.keys if (hold := tables.locks[key].hold_of(place.owner)) is not None]
+        return granted_all(holds) if place.also else granted(holds[0])
 
     def _may_close_a_cycle(self, context: ApplyContext, place: Waiter) -> bool:
         """Whether a search is needed. Each version of the log says so more rarely: a search that takes too long

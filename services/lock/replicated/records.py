@@ -76,7 +76,8 @@ class Waiter(Struct, frozen=True, gc=False):
     #: Of its newest request.
     node: str
     boot: str
-    #: Log index of its first request: rises along every line.
+    #: Rises along every line and along `LockTables.waiters`. It is the log index of the first request, or a higher
+    #: number after a request has passed others (`passing`).
     arrived_index: int
     #: Its requests, first come first; never none.
     listeners: tuple[Listener, ...] = ()

@@ -1,9 +1,9 @@
 """Several locks for one owner: all of them in one moment, or none.
 
 A request that has to wait stands in the lines of all its locks from one entry on. So all lines have the same order,
-two such requests never wait for each other, and who asks for one of the locks later does not pass. It is granted by
-the entry by which it stands first in each line and conflicts with no holder. From then on each hold is one like any
-other: it is renewed and released by itself.
+two such requests never wait for each other, and a later request passes only to resolve a cycle (`passing`). It is
+granted by the entry by which it stands first in each line and conflicts with no holder. From then on each hold is
+renewed and released by itself. If the request is withdrawn, all its holds end in one entry.
 """
 
 from raft.state_machine import ApplyContext

@@ -63,7 +63,7 @@ class LockTables:
         #: Every hold by its token, lowest first. Replicated.
         self.holds: NumberDict[Hold] = NumberDict()
         self.hold_count = 0
-        #: Every place in line by its id, first come first. Replicated.
+        #: Every place in line by its id, in the order that all lines have. Replicated.
         self.waiters: dict[str, Waiter] = {}
         #: What was done, and is not to be done again. Replicated.
         self.periods = DonePeriods()
@@ -240,6 +240,23 @@ class LockTables:
         self._set_waiter(waiter)
         self.bytes += waiter_bytes(waiter)
         self._count_boots(waiter, 1)
+
+    def next_arrived_index(self, index: int) -> int:
+        """The `arrived_index` for a place that the entry at `index` puts behind all others."""
+        last = next(reversed(self.waiters.values()), None)
+        return index if last is None else max(index, last.arrived_index + 1)
+
+    def move_to_end(self, waiters: Iterable[Waiter]) -> None:
+        """Move places behind all others, in the given order. The caller serves the lines whose order has changed."""
+        for arrived_index, waiter in enumerate(waiters, self.next_arrived_index(0)):
+            del self.waiters[waiter.id]
+            moved = self.waiters[waiter.id] = replace(waiter, arrived_index=arrived_index)
+            places = self.waits[waiter.owner]
+            for place in moved.places() if moved.also else (moved,):
+                queue = self.locks[place.key].queue
+                assert queue is not None, "a waiter is in the line of each of its keys"
+                queue[place.id] = places[place.key] = place
+                queue.move_to_end(place.id)
 
     def change_waiter(self, waiter: Waiter, listeners: tuple[Listener, ...]) -> None:
         """Put other requests into a place, which stays where it is."""

@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from services.lock.replicated.commands import Acquire, AcquireMany, Release
+from services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, Release
 from services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.lock.driving import Driver, LockLog, copied
 from tests.services.lock.test_routes import in_line, started
@@ -100,7 +100,6 @@ def test_a_cycle_over_one_of_the_locks_is_a_deadlock(driver):
     driver.acquire_many("a", "YZ", wait_ms=1_000)
 
     assert driver.acquire_many("b", "VX", wait_ms=1_000)["reason"] == "deadlock"
-    assert driver.acquire("b", key="y", wait_ms=1_000)["reason"] == "deadlock", "it is kept for who waits for b"
 
 
 def test_an_owner_that_has_one_of_the_locks_is_told_so(driver):
@@ -128,6 +127,32 @@ def test_who_leaves_leaves_all_lines(driver, ends):
 
     assert driver.line("x") == []
     assert held(driver, "c") == ([] if ends == "dropped" else ["y"])
+
+
+@pytest.mark.parametrize("named", "xyz")
+def test_a_withdrawal_of_one_key_ends_all_holds_of_its_request(driver, named):
+    """A retry that found a part of them would be refused as a deadlock. Other holds of the owner stay."""
+    driver.acquire("a", key="v", wait_ms=1_000)
+    driver.acquire_many("a", "XYZ", wait_ms=1_000)
+    driver.acquire("a", key="w", wait_ms=1_000)
+    driver.wait("b", key="z")
+
+    driver.cancel("a", "a", key=named)
+
+    assert (held(driver, "a"), held(driver, "b")) == (["v", "w"], ["z"])
+    assert driver.acquire_many("a", "XYZ", wait_ms=1_000) == {"waiting": True}
+
+
+@pytest.mark.parametrize(("version", "left"), [(7, 31), (8, 0)])
+@pytest.mark.parametrize("named", ["k0", "k31"])
+def test_a_withdrawal_ends_the_holds_of_other_keys_from_version_8_on(version, left, named):
+    log = LockLog()
+    log(RaiseVersion(version))
+    log(AcquireMany(tuple((f"k{number}", True) for number in range(32)), "a", wait_ms=1_000, waiter="1"))
+
+    log(CancelWait(named, "a", "1"))
+
+    assert log.machine.inner.statistics().holds == left
 
 
 def test_a_request_that_is_sent_again_gets_the_same_locks():

@@ -14,10 +14,11 @@ from raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
 from raft.state_machine import EARLIEST_VERSION
 from services.catalogue import SERVICES
 from services.lock.node.absent import LOOK_S, RETRY_S, absent_nodes, clear_lines
-from services.lock.replicated.commands import Acquire, CancelWait, CancelWaits, Release
+from services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
 from services.lock.replicated.machine import LockMachine
 from services.replicated import withdrawals as withdrawals_module
 from services.replicated.machine import ReplicatedMachine
+from services.replicated.versions import RaiseVersion
 from services.replicated.withdrawals import Withdrawals
 from tests.helpers import eventually
 
@@ -45,6 +46,24 @@ class TestClientsThatGo:
 
         await in_line(cluster, 0)
         assert cluster.log.index - before <= 3
+
+    async def test_all_keys_of_a_request_are_withdrawn_in_one_entry(self, cluster, monkeypatch):
+        """Version 7 ends only the named holds, so a retry between two entries would find a part of its locks."""
+        monkeypatch.setattr(withdrawals_module, "WITHDRAWN_PER_ENTRY_MAX", 3)
+        cluster.log.apply(RaiseVersion(7))
+        host, replica, holds_seen = cluster.hosts["node1"], cluster.replica(), []
+
+        def count_holds() -> None:
+            holds_seen.append(cluster.machine.statistics().holds)
+            replica.before_append = count_holds
+
+        replica.before_append = count_holds
+        for owner in "ab":
+            locks = ((f"{owner}1", True), (f"{owner}2", True))
+            cluster.log.apply(AcquireMany(locks, owner, None, 60_000, host.new_waiter_id(), "node1", host.boot))
+
+        await eventually(lambda: not cluster.machine.statistics().holds)
+        assert holds_seen == [4, 2]
 
     @pytest.mark.parametrize("is_held", [True, False])
     async def test_a_lock_that_is_granted_to_nobody_here_is_given_back(self, cluster, is_held):

@@ -22,6 +22,8 @@ class TwinLocks:
         self.swept_max = swept_max
         self.now_ms = 0
         self.last_token = 0
+        #: Requests that resolved a cycle by passing others.
+        self.passes = 0
         #: Dicts of token, key, owner, exclusive, node, expires_ms, waiter, unheard; lowest token first.
         self.holds: list[dict] = []
         #: Dicts of id, key, owner, ttl_ms and requests; first come first. A request is a dict of id, exclusive,
@@ -205,10 +207,7 @@ class TwinLocks:
             "many": (),
             "requests": [request],
         }
-        if self.closes_a_cycle([wait]):
-            return {"ok": False, "reason": "deadlock"}
-        self.line.append(wait)
-        return {"waiting": True}
+        return self.stand([wait])
 
     def acquire_many(self, command: AcquireMany) -> dict:
         owner, waiter = command.owner, command.waiter
@@ -249,10 +248,62 @@ class TwinLocks:
                 return {"waiting": True, "waiter": wait["id"]}
             if any(hold["key"] == place["key"] for hold in own):
                 return {"ok": False, "reason": "deadlock"}
-        if self.closes_a_cycle(places):
+        return self.stand(places)
+
+    def stand(self, places: list[dict]) -> dict:
+        """Put the places of one request into their lines: at the end, or ahead of others if that resolves a cycle."""
+        if places[0]["owner"] not in self.stuck(places):
+            self.line += places
+            return {"waiting": True}
+        id, key, owner = places[0]["id"], places[0]["key"], places[0]["owner"]
+        holders = self.holders_in_the_way(places)
+        ranks = self.ranks(places, holders)
+        if owner not in ranks or any((wait["key"], wait["owner"]) == (key, owner) for wait in self.line):
             return {"ok": False, "reason": "deadlock"}
+        self.passes += 1
+        moved = self.dependants(owner)
         self.line += places
-        return {"waiting": True}
+        self.line.sort(key=lambda wait: ranks.get(wait["owner"], len(ranks)) if wait["owner"] in moved else -1)
+        self.left += [wait["key"] for wait in self.line if wait["owner"] in moved & holders]
+        self.serve(key)
+        assert not self.stuck([]), "the new order leaves no cycle"
+        return dict(self.decided).get(id, {"waiting": True})
+
+    def holders_in_the_way(self, places: list[dict]) -> set[str]:
+        """The requester, and the waiting holders that block it directly or through other holders."""
+        found, waiting = {places[0]["owner"]}, {wait["owner"] for wait in self.line}
+        for _ in waiting:
+            for wait in self.line + places:
+                if wait["owner"] in found and self.live(wait) and not self.fits(wait):
+                    found |= {hold["owner"] for hold in self.on(wait["key"])} & waiting
+        return found
+
+    def ranks(self, places: list[dict], owners: set[str]) -> dict[str, int]:
+        """The round in which each owner can continue if only holders count, up to the round of the requester."""
+        ranks: dict[str, int] = {}
+        for rank in range(len(owners)):
+            left = owners - set(ranks)
+            free = left - {
+                wait["owner"]
+                for wait in self.line + places
+                if self.live(wait) and not self.fits(wait, [h for h in self.on(wait["key"]) if h["owner"] in left])
+            }
+            if places[0]["owner"] in free:
+                return {**ranks, places[0]["owner"]: rank}
+            ranks |= dict.fromkeys(free, rank)
+        return ranks
+
+    def dependants(self, owner: str) -> set[str]:
+        """The owner, and all owners that wait for it directly or through others."""
+        found = {owner}
+        for _ in self.line:
+            for position, wait in enumerate(self.line):
+                ahead = [each for each in self.line[:position] if each["key"] == wait["key"]]
+                holds = [hold for hold in self.holds if hold["key"] == wait["key"] and hold["owner"] in found]
+                is_blocked = any(wants_exclusive(each) or each["slots"] for each in (wait, *holds))
+                if (holds and is_blocked) or any(each["owner"] in found for each in ahead):
+                    found.add(wait["owner"])
+        return found
 
     def hear_of_all(self, holds: list[dict], command: AcquireMany) -> dict:
         waiter = holds[0]["waiter"] if command.waiter and holds[0]["unheard"] else ""
@@ -346,15 +397,17 @@ class TwinLocks:
             )
             return None if waits[0]["requests"] else "waiting"
         self.settle(key, owner)
-        for hold in self.on(key):
-            if hold["owner"] == owner and waiter in hold["unheard"]:
-                hold["unheard"].remove(waiter)
-                if hold["unheard"]:
-                    return None
-                self.give_back([hold], {})
-                self.decided.append((hold["waiter"], {"ok": False, "reason": "cancelled"}))
-                return "granted"
-        return None
+        grants = [hold["waiter"] for hold in self.on(key) if hold["owner"] == owner and waiter in hold["unheard"]]
+        holds = [hold for hold in self.holds if hold["waiter"] in grants and waiter in hold["unheard"]]
+        for hold in holds:
+            hold["unheard"].remove(waiter)
+        ended = [hold for hold in holds if not hold["unheard"]]
+        if not ended:
+            return None
+        self.left += [hold["key"] for hold in ended[1:]]
+        self.give_back(ended, {})
+        self.decided.append((grants[0], {"ok": False, "reason": "cancelled"}))
+        return "granted"
 
     def serve(self, key: str) -> None:
         for ended in self.move(key):
@@ -427,14 +480,14 @@ class TwinLocks:
         """By those of its requests that count."""
         return wants_exclusive({**place, "requests": self.live(place)} if "requests" in place else place)
 
-    def closes_a_cycle(self, places: list[dict]) -> bool:
-        """Whether their owner is left where all who can have their locks get them, and then give everything back."""
+    def stuck(self, places: list[dict]) -> set[str]:
+        """The owners that wait for ever if `places` are appended, although all others release their locks."""
         line = [each for each in self.line if self.live(each)] + places
         left = {each["owner"] for each in line}
         while True:
             stays = {each["owner"] for place, each in enumerate(line) if self.is_held_up(each, line[:place], left)}
             if stays == left:
-                return places[0]["owner"] in left
+                return left
             left = stays
 
     def is_held_up(self, wait: dict, before: list[dict], left: set[str]) -> bool:

@@ -29,13 +29,13 @@ PLANTED = [
         "hold_goes_with_the_first_request",
         "a client that was told ok loses the lock",
         "lock",
-        ((f"{_MACHINE}._cancel", "        if unheard:\n", "        if False:\n"),),
+        ((f"{_MACHINE}._take_back", "        if unheard:\n", "        if False:\n"),),
     ),
     Planted(
         "hold_is_never_taken_back",
         "a lock that no client knows stays for ever",
         "lock",
-        ((f"{_MACHINE}._cancel", "        self._serve(context, key, self._tables.remove_hold(hold))\n", ""),),
+        ((f"{_MACHINE}._take_back", "        self._tables.remove_hold(hold)\n", ""),),
     ),
     Planted(
         "withdrawal_is_tried_once",
@@ -111,6 +111,12 @@ PLANTED = [
                 "for ahead in ():",
             ),
         ),
+    ),
+    Planted(
+        "no_request_passes",
+        "a deadlock for a lock that no client holds",
+        "lock",
+        (("services.lock.replicated.places:LockPlaces._pass_or_refuse", "if order is None:", "if True:"),),
     ),
     Planted(
         "who_waits_does_it_again",

@@ -1,0 +1,194 @@
+"""A cycle that exists only because of the order of the lines is resolved, and is not refused as a deadlock."""
+
+import random
+from dataclasses import dataclass, field
+
+import pytest
+from msgspec.structs import replace
+
+from raft.state_machine import ApplyContext
+from services.lock.replicated import graph
+from services.lock.replicated.commands import Acquire, AcquireMany, Release
+from services.lock.replicated.machine import LockMachine
+from services.replicated.versions import KNOWN, RaiseVersion
+from tests.services.lock.driving import Driver, LockLog, copied, everything
+from tests.services.lock.test_machine_random import Comparison
+from tests.services.lock.test_several import held
+
+KEYS = "abcde"
+WAIT_MS = 60_000
+
+
+@pytest.fixture
+def driver() -> Driver:
+    """ann holds `a`, and ben waits for `a` and `b` together."""
+    driver = Driver()
+    driver.acquire("ann", key="a")
+    driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
+    return driver
+
+
+def test_a_holder_gets_a_free_lock_that_is_reserved_for_an_owner_that_waits_for_it(driver):
+    answer = driver.acquire("ann", key="b", wait_ms=WAIT_MS)
+
+    assert answer == {"ok": True, "token": 2, "mode": "exclusive", "expires_ms": None}
+    driver.release("ann", key="a")
+    driver.release("ann", key="b")
+    assert held(driver, "ben") == ["a", "b"]
+
+
+def test_a_request_for_several_locks_passes_in_all_its_lines(driver):
+    driver.acquire_many("cem", "AC", wait_ms=WAIT_MS)
+
+    answer = driver.acquire_many("ann", "BC", wait_ms=WAIT_MS)
+
+    assert [row["key"] for row in answer["locks"]] == ["b", "c"]
+    assert driver.line("a") == ["ben", "cem"]
+
+
+def test_only_owners_that_wait_for_the_requester_are_passed():
+    """Otherwise a stream of such requests could starve `early`. The order survives a snapshot."""
+    driver = Driver()
+    driver.acquire("ann", key="a")
+    driver.acquire("holder", key="b")
+    driver.wait("early", key="b")
+    driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
+    driver.wait("late", key="b")
+
+    driver.wait("ann", key="b")
+    driver.machine = copied(driver.machine)
+    driver.wait("last", key="b")
+
+    assert driver.line("b") == ["early", "ann", "ben", "late", "last"]
+
+
+def test_a_holder_that_blocks_the_requester_passes_too(driver):
+    """cem closed no cycle when it joined the line of `b`, so it stood behind ben."""
+    driver.acquire("cem", key="c")
+    driver.wait("cem", key="b")
+
+    driver.wait("ann", key="c")
+
+    assert list(driver.told()) == ["cem"]
+    assert (held(driver, "cem"), driver.line("c")) == (["b", "c"], ["ann"])
+
+
+def test_an_owner_whose_abandoned_request_is_still_in_line_gets_another_lock():
+    """Its node has not withdrawn the request yet, and the owner holds nothing."""
+    driver = Driver()
+    driver.acquire("holder", key="a")
+    driver.wait("ann", key="a", waiter="abandoned")
+    driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
+
+    assert driver.acquire("ann", key="b", wait_ms=WAIT_MS)["ok"]
+    assert driver.line("a") == ["ann", "ben"]
+
+
+def test_a_deadlock_shows_the_cycle_of_holders_and_changes_no_line():
+    """The search finds the cycle through ben first, which is not the cause."""
+    driver = Driver()
+    driver.acquire("ann", key="a")
+    driver.acquire("cem", key="b")
+    driver.wait("cem", key="a")
+    driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
+    before = everything(driver.machine)
+
+    answer = driver.acquire("ann", key="b", wait_ms=WAIT_MS)
+
+    assert [(step["owner"], step["held_by"]) for step in answer["cycle"]] == [("ann", "cem"), ("cem", "ann")]
+    assert everything(driver.machine) == before
+
+
+def test_a_request_that_would_move_too_many_places_is_refused_and_changes_no_line(driver, monkeypatch):
+    monkeypatch.setattr(graph, "STEPS_MAX", 100)
+    for number in range(100):
+        driver.wait(f"owner{number}", key="a")
+    before = everything(driver.machine)
+
+    answer = driver.acquire("ann", key="b", wait_ms=WAIT_MS)
+
+    assert (answer["reason"], answer["limit"]) == ("overloaded", "wait_graph_max")
+    assert everything(driver.machine) == before
+
+
+def test_a_retry_of_a_request_that_passed_gets_the_same_token():
+    log = LockLog()
+    log(RaiseVersion(KNOWN))
+    log(Acquire("a", "ann"))
+    log(AcquireMany((("a", True), ("b", True)), "ben", wait_ms=WAIT_MS, waiter="1"))
+    command = Acquire("b", "ann", wait_ms=WAIT_MS, waiter="2")
+
+    first, again = log(command, "key"), log(replace(command, waiter="3"), "key")
+
+    assert again == {**first, "replayed": True}
+    assert first["ok"]
+
+
+def test_an_entry_of_version_7_still_refuses_the_request():
+    """A replay of a stored log must reach the state that the release reached."""
+    machine = LockMachine()
+    machine.apply(ApplyContext(1, 0, version=7), Acquire("a", "ann"))
+    machine.apply(ApplyContext(2, 0, version=7), AcquireMany((("a", True), ("b", True)), "ben", None, WAIT_MS, "1"))
+
+    answer = machine.apply(ApplyContext(3, 0, version=7), Acquire("b", "ann", True, None, WAIT_MS, "2"))
+
+    assert answer["reason"] == "deadlock"
+
+
+@dataclass
+class Program:
+    """Takes its locks in the order of their keys, one or several in each request, and then releases them."""
+
+    owner: str
+    requests: list[Acquire | AcquireMany]
+    keys: list[str] = field(default_factory=list)
+
+    def next_command(self, choose: random.Random) -> Acquire | AcquireMany | Release:
+        if not self.requests:
+            return Release(self.keys.pop(choose.randrange(len(self.keys))), self.owner)
+        self.keys += self.requests[0].keys
+        return self.requests.pop(0)
+
+
+def new_program(choose: random.Random, owner: str) -> Program:
+    keys = sorted(choose.sample(KEYS, choose.randint(2, 4)))
+    size = choose.choice([1, 1, 2, len(keys)])
+    requests: list[Acquire | AcquireMany] = []
+    for start in range(0, len(keys), size):
+        locks = [(key, choose.random() < 0.7) for key in keys[start : start + size]]
+        choose.shuffle(locks)
+        if len(locks) > 1:
+            requests.append(AcquireMany(tuple(locks), owner, None, WAIT_MS))
+        else:
+            ((key, exclusive),) = locks
+            slots = 0 if exclusive else choose.choice([0, 2])
+            requests.append(Acquire(key, owner, exclusive, None, WAIT_MS, slots=slots))
+    return Program(owner, requests)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_programs_that_lock_together_or_in_order_all_finish_in_any_mix(seed):
+    """No request is refused, and no time passes, so no wait ends by its deadline. New programs keep arriving while
+    the first ones wait: a program that starved would still be there when the last one starts."""
+    choose, comparison = random.Random(seed), Comparison()
+    arriving = [new_program(choose, f"owner{number}") for number in range(50)]
+    first, running = arriving[:8], list[Program]()
+
+    while arriving or running:
+        if arriving and len(running) < len(first):
+            running.append(arriving.pop(0))
+            assert arriving or not any(program in running for program in first), "a program starves"
+            continue
+        waiting = {wait["owner"] for wait in comparison.twin.line}
+        ready = [program for program in running if program.owner not in waiting]
+        assert ready, "all programs wait for each other"
+        program = choose.choice(ready)
+        comparison.step(0, program.next_command(choose))
+        assert comparison.deadlocks == 0
+        if not program.requests and not program.keys:
+            running.remove(program)
+        if choose.random() < 0.05:
+            comparison.step(0, "restore")
+
+    assert comparison.twin.passes > 0
+    assert comparison.driver.machine.statistics().locks_held == 0
