@@ -28,7 +28,7 @@ import msgspec
 from mufakat._breaker import ANSWER_SECONDS
 from mufakat._calls import now_s
 from mufakat._connection import Connection
-from mufakat._values import as_type
+from mufakat._values import as_type, computed
 from mufakat.errors import MufakatError, OutcomeUnknown, Refused, VersionMismatch
 from mufakat.locks import DRIFT_SHARE
 
@@ -187,15 +187,14 @@ class Filling(Generic[Value]):
         return value, True
 
     def _in_json(self, loaded: Value) -> tuple[bytes | None, Value]:
-        """The value as it is kept, and as all have it; None, and the value as it is, where JSON cannot say it."""
-        try:
-            made = msgspec.json.encode(loaded)
-        except (TypeError, ValueError, RecursionError) as error:
-            if self._is_required:
-                raise
-            self._client.refused_values.on_error(self._name, error)
-            return None, loaded
-        return made, cast(Value, as_type(msgspec.json.decode(made), self._kind))
+        """Returns the JSON to store, or None if the value has none, and the value for the caller."""
+        value, encoded = computed(loaded, self._kind)
+        if isinstance(encoded, bytes):
+            return encoded, value
+        if self._is_required:
+            raise encoded
+        self._client.refused_values.on_error(self._name, encoded)
+        return None, value
 
     async def _put(self, lease: int, made: bytes) -> MufakatError | None:
         """Put the value under its lease; why it is not kept, where it is not. `VersionMismatch`: what it was made of

@@ -21,6 +21,7 @@ from aiohttp import (
     ConnectionTimeoutError,
 )
 
+from mufakat._encoding import encode
 from mufakat._link import (
     Answer,
     Ended,
@@ -93,8 +94,10 @@ class HttpLink:
 
     async def _ask(self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float) -> Answer:
         headers = {} if key is None else {"Idempotency-Key": key}
+        # Outside the `try`: a body that cannot be encoded is the caller's error, not a lost node.
+        request = self.request(operation, body, headers)
         try:
-            async with asyncio.timeout(seconds), self.request(operation, body, headers) as response:
+            async with asyncio.timeout(seconds), request as response:
                 if response.status == 413 and response.content_type != "application/json":
                     detail = f"Something before {self.address} takes no request of this size; send less at a time."
                     return Answer(413, {"ok": False, "reason": "too_large", "detail": detail})
@@ -116,7 +119,7 @@ class HttpLink:
             query = {name: str(value) for name, value in body.items()}
             return self._session.get(url, params=query, headers={**self._headers, **headers}, timeout=timeout)
         sent = {**self._headers, **headers, "Content-Type": "application/json"}
-        return self._session.post(url, data=_json.encode(body), headers=sent, timeout=timeout)
+        return self._session.post(url, data=encode(body), headers=sent, timeout=timeout)
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> HttpEvents:
         """As that of `WebSocketLink`."""

@@ -6,12 +6,10 @@ import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
-import msgspec
-
 from mufakat import caches
 from mufakat._arguments import several
 from mufakat._threads import Portal
-from mufakat._values import as_type, returned_by
+from mufakat._values import computed, returned_by
 from mufakat.caches import LEASE_SECONDS, Change, check_kept, named_by
 
 Value = TypeVar("Value")
@@ -101,7 +99,7 @@ class Cache:
         kind = returned_by(load) if type is Any else type
         if self._portal.is_stopped and not required:
             # A closed client cannot help, either.
-            return cast(Value, as_type(msgspec.json.decode(msgspec.json.encode(load(key))), kind))
+            return cast(Value, computed(load(key), kind).value)
         return self._portal.run_with(
             lambda ask: self._cache.get_or_set(
                 key, ask, ttl=ttl, tags=tags, type=kind, lease=lease, required=required

@@ -9,10 +9,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from threading import Lock
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
 
 import msgspec
+
+from mufakat._encoding import NotFinite, decoded_with_non_finite, encode
 
 #: Values and bytes that one request puts in at most.
 BATCH_MAX = 1_000
@@ -35,6 +37,30 @@ def as_type(value: Any, type: Any) -> Any:
             _show.__wrapped__(type)
     # In JSON all keys are text.
     return msgspec.convert(value, type, str_keys=True)
+
+
+class Computed(NamedTuple):
+    """The result of a cached function."""
+
+    #: What the caller gets.
+    value: Any
+    #: Its JSON, or the reason why it cannot be stored.
+    encoded: bytes | Exception
+
+
+def computed(result: Any, type: Any) -> Computed:
+    """Gives the result of a cached function the form that a cache hit has, as far as JSON allows.
+
+    Raises:
+        msgspec.ValidationError: the result does not fit the type.
+    """
+    try:
+        encoded = encode(result)
+    except NotFinite as error:
+        return Computed(as_type(decoded_with_non_finite(result), type), error)
+    except (TypeError, ValueError, RecursionError) as error:
+        return Computed(result, error)
+    return Computed(as_type(msgspec.json.decode(encoded), type), encoded)
 
 
 _showing = Lock()
@@ -84,7 +110,7 @@ def batches(payloads: Iterable[Any]) -> Iterator[list[msgspec.Raw]]:
     batch: list[msgspec.Raw] = []
     size = 0
     for payload in payloads:
-        text = msgspec.json.encode(payload)
+        text = encode(payload)
         if batch and (len(batch) == BATCH_MAX or size + len(text) > BATCH_BYTES_MAX):
             yield batch
             batch, size = [], 0

@@ -25,6 +25,7 @@ from aiohttp import (
     WSServerHandshakeError,
 )
 
+from mufakat._encoding import encode
 from mufakat._link import (
     Answer,
     Ended,
@@ -57,7 +58,6 @@ NOT_NOW = (429, 502, 503, 504)
 #: Statuses that are no answer yet: one event of an operation that goes on.
 EVENT = 100
 
-_encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Frame).decode
 
 
@@ -126,7 +126,7 @@ class WebSocketLink:
         number = self._last_id = self._last_id + 1
         # Before anybody waits for it: what is no JSON raises here.
         options = () if key is None else ({"idempotency_key": key},)
-        data = _encode((number, operation, body, *options))
+        data = encode((number, operation, body, *options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
         # What comes late under a key, the next node is asked for as well.
         self._asked[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
@@ -150,14 +150,14 @@ class WebSocketLink:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
         events = self._events[number] = WebSocketEvents(self, number, on_late)
-        self._send(number, _encode((number, operation, body, {"credit": credit})))
+        self._send(number, encode((number, operation, body, {"credit": credit})))
         return events
 
     def steer(self, operation: str, of: int, **more: int) -> None:
         """Say something about another request; its answer matters to nobody."""
         if self._lost is None:
             self._last_id += 1
-            self._send(self._last_id, _encode((self._last_id, operation, {"of": of, **more})))
+            self._send(self._last_id, encode((self._last_id, operation, {"of": of, **more})))
 
     async def close(self) -> None:
         """Hang up; what is unanswered is lost."""

@@ -104,6 +104,7 @@ class Cache:
 
         Raises:
             VersionMismatch: it has another one.
+            ValueError: the value contains NaN or infinity.
         """
         body = {"key": self._name(key), "val": value, **_described(ttl, tags)}
         if if_version is not None:

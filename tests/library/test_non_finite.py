@@ -1,0 +1,107 @@
+"""NaN and infinity, which JSON does not have, are never replaced by None."""
+
+from dataclasses import dataclass
+from enum import Enum
+from math import inf, isnan, nan
+
+import msgspec
+import pytest
+from dogpile.cache import make_region
+
+import mufakat.sync
+from mufakat._encoding import encode
+
+
+@dataclass
+class Report:
+    mean: float
+    note: str | None = None
+
+
+class Point(msgspec.Struct):
+    x: float
+
+
+class Limit(Enum):
+    NONE = inf
+
+
+@pytest.mark.parametrize(
+    "value",
+    [nan, -nan, inf, -inf, {"a": [(1, {nan})]}, Report(nan), Point(inf), Limit.NONE, [2**70, nan],
+     [msgspec.Raw(b"1"), nan]],
+    ids=lambda value: type(value).__name__,
+)  # fmt: skip
+def test_a_non_finite_number_is_found_at_any_depth(value):
+    with pytest.raises(ValueError, match="which JSON does not have"):
+        encode(value)
+
+
+@pytest.mark.parametrize("value", [Report(1.7e308), "null", 2**70, b"\xcb\x7f\xf8", 0xCB7FF8, msgspec.Raw(b"1e999")])
+def test_other_values_are_encoded_unchanged(value):
+    """Some of these look like NaN in the quick search, or cannot be searched."""
+    assert msgspec.json.encode([value, None]) == encode([value, None])
+
+
+async def test_no_call_stores_a_non_finite_number(mk, key):
+    queue, cache, value = mk.queue(key), mk.cache(prefix=key), {"tea": [Report(nan)]}
+    await queue.send("first")
+    message = await queue.take(wait=5)
+
+    for call in (
+        lambda: queue.send(value),
+        lambda: queue.send(1, headers={"price": inf}),
+        lambda: queue.send_many([1, value]),
+        lambda: queue.schedule(key, cron="0 8 * * *", payload=value),
+        lambda: message.ack(then=[queue.draft(value)]),
+        lambda: cache.put("a", value),
+        lambda: cache.put_many({"a": value}),
+        lambda: cache.commit({"a": value}),
+        lambda: mk.ask("cache.put", {"key": f"{key}a", "val": value}),
+    ):
+        with pytest.raises(ValueError, match="which JSON does not have"):
+            await call()
+
+    assert await message.ack()
+    assert await queue.take() is None
+    assert {} == await cache.get_many(["a"])
+
+
+async def test_a_cached_function_returns_its_non_finite_result_each_time(mk, key, caplog):
+    cache = mk.cache(prefix=key)
+
+    @cache.cached(key="mean")
+    async def mean() -> float:
+        return nan
+
+    @cache.cached(key="report", type=Report)
+    async def report():
+        return {"mean": -inf}
+
+    for _ in range(2):
+        assert isnan(await mean())
+        assert Report(-inf) == await report()
+    assert {} == await cache.get_many(["mean", "report"])
+    assert 2 == sum("is not kept" in line for line in caplog.messages)
+    with pytest.raises(ValueError, match="which JSON does not have"):
+        await cache.get_or_set("required", lambda _: mean(), required=True)
+
+
+def test_a_cached_function_without_asyncio_does_so_also_after_its_client_is_closed(node, key):
+    with mufakat.sync.connect(node) as client:
+
+        @client.cache(prefix=key).cached(key="report")
+        def report() -> Report:
+            return Report(inf)
+
+        assert Report(inf) == report()
+    assert Report(inf) == report()
+
+
+def test_dogpile_stores_non_finite_numbers(node, key):
+    """Its values are pickled."""
+    region = make_region().configure("mufakat", arguments={"addresses": node})
+
+    region.set(key, Report(inf))
+
+    assert Report(inf) == region.get(key)
