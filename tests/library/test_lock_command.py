@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from mufakat_cli import guard
 from mufakat_cli import running as commands
 from tests.cluster.tools import ask, wait_until
 
@@ -31,8 +32,8 @@ AT_A_TERMINAL = (
     "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))",
     sys.executable,
     "-c",
-    "import os; from mufakat_cli import entry; kill = os.kill\n"
-    "os.kill = lambda pid, number: (print('hands on', number.name, flush=True), kill(pid, number))\n"
+    "from mufakat_cli import entry; from mufakat_cli.guarded import Guarded; send = Guarded.send_signal\n"
+    "Guarded.send_signal = lambda self, number: (print('hands on', number.name, flush=True), send(self, number))\n"
     "entry.main()",
 )
 #: Waits for Ctrl-C, then has itself told to end.
@@ -251,6 +252,6 @@ def test_who_finds_no_cluster_runs_nothing(environ, tmp_path):
 def test_the_help_says_every_exit_code():
     """docs/command-for-data.md sends its readers there."""
     shown = subprocess.check_output([*MUFAKAT, "lock", "run", "--help"], text=True)
-    codes = {commands.LOST, commands.NOT_FREE, commands.NOT_ASKED, commands.NOT_EXECUTABLE, commands.NOT_FOUND, 2}
+    codes = {commands.LOST, commands.NOT_FREE, commands.NOT_ASKED, guard.NOT_EXECUTABLE, guard.NOT_FOUND, 2}
 
     assert codes == set(map(int, re.findall(r"^ +(\d+)  ", shown, re.MULTILINE)))

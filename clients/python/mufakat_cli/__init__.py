@@ -6,6 +6,7 @@
     site                      all nodes, each asked for itself, and what they say put together
     elections, findings       what became of leaders, and what may be wrong
     running                   a command that runs while a lock is held, or for each message of a queue
+    guard, guarded            the process that ends the command of `lock run` when the lock ends
     live                      views that are drawn anew, and `--watch`
     showing                   tables, values and JSON, in which names from users do nothing to a terminal
     values                    what a user gives to be stored

@@ -304,7 +304,8 @@ def run_command(
 ) -> None:
     """Wait for the lock KEY, run COMMAND, and give the lock back.
 
-    The lock is renewed as long as COMMAND runs. If it is lost, COMMAND is ended: somebody else may have it.
+    The lock is renewed as long as COMMAND runs. If it is lost, or this process is killed, COMMAND and its child
+    processes are ended.
 
     With --once, exit code 0 of COMMAND says that it is done, for all machines. If it was done already, COMMAND is not
     run, and the exit code is 0. If it failed, or its machine died, the next one runs it.

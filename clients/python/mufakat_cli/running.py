@@ -10,15 +10,13 @@
                           ├──the message came back to the queue──> SIGTERM
                           └──this process is to end──> SIGTERM, and the message goes back at once
 
-The rule of the file: this process goes only when its commands have gone. (Only SIGKILL leaves one behind. Then nobody
-renews its lock, and the next holder has a higher token.) And nobody else gets a message while its command runs here.
-So messages are taken one by one: they stay here also where the node that gave them ends.
+This process exits only after its commands. If `lock run` is killed, its `guard` kills the command. Messages are taken
+one by one, so they stay here while their commands run, even if the node that delivered them stops.
 """
 
 import asyncio
 import os
 import signal
-import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -43,12 +41,12 @@ from mufakat import (
 from mufakat.messages import END_SECONDS, RETRY
 from mufakat_cli.asking import ended_by
 from mufakat_cli.ended import Ended, Wrong, paused
+from mufakat_cli.guard import HANDED_ON
+from mufakat_cli.guarded import Guarded
 from mufakat_cli.showing import as_text, note, seconds, visible
 
 #: How long a command has to end after SIGTERM; then it is killed.
 KILL_SECONDS = 5.0
-#: What is handed on to the command. A terminal sends all but SIGTERM by itself.
-HANDED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 #: Who waits for a lock for so long hears of it.
 TELL_SECONDS = 1.0
 #: How long one request waits for a message.
@@ -57,29 +55,25 @@ TAKE_SECONDS = 20.0
 LOOK_SECONDS = 1.0
 
 #: Exit codes of `lock run` besides the command's own: numbers that commands leave to those who run them, as
-#: timeout(1), env(1) and shells do.
-LOST, NOT_FREE, NOT_ASKED, NOT_EXECUTABLE, NOT_FOUND = 123, 124, 125, 126, 127
+#: timeout(1), env(1) and shells do. `guard` has two more.
+LOST, NOT_FREE, NOT_ASKED = 123, 124, 125
 
 
-def send(process: asyncio.subprocess.Process, number: int, *, to_group: bool) -> None:
-    """Send a signal, if the process still runs.
-
-    Args:
-        to_group: to all of the group that it leads.
-    """
+def send(process: asyncio.subprocess.Process, number: int) -> None:
+    """Send a signal to the group that the process leads, if it still runs."""
     if process.returncode is None:
         with suppress(ProcessLookupError):
-            (os.killpg if to_group else os.kill)(process.pid, number)
+            os.killpg(process.pid, number)
 
 
-async def end(process: asyncio.subprocess.Process, *, to_group: bool) -> None:
+async def end(process: asyncio.subprocess.Process) -> None:
     """Let it end, and return once it has."""
-    send(process, signal.SIGTERM, to_group=to_group)
+    send(process, signal.SIGTERM)
     try:
         async with asyncio.timeout(KILL_SECONDS):
             await process.wait()
     except TimeoutError:
-        send(process, signal.SIGKILL, to_group=to_group)
+        send(process, signal.SIGKILL)
         await process.wait()
 
 
@@ -96,7 +90,7 @@ class Locked:
 
     def __init__(self, command: Sequence[str]) -> None:
         self._command = command
-        self._process: asyncio.subprocess.Process | None = None
+        self._guarded: Guarded | None = None
         #: A command at a terminal is in this process's group: else it could not read from there, and Ctrl-Z would
         #: stop this process alone. Elsewhere it leads a group, so that signals reach whatever it started, too.
         self._leads_a_group = not _is_in_foreground()
@@ -108,8 +102,8 @@ class Locked:
         withdrawn_by: list[int] = []
 
         def on_signal(number: signal.Signals) -> None:
-            if self._process is not None:
-                self._hand_on(number)
+            if self._guarded is not None:
+                self._hand_on(self._guarded, number)
             else:
                 withdrawn_by.append(number)
                 task.cancel()
@@ -134,25 +128,14 @@ class Locked:
             return _tell(error, lock.key)
 
     async def _run(self, held: Held) -> int:
-        environ = {**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)}
-        group = 0 if self._leads_a_group else None
-        try:
-            self._process = await asyncio.create_subprocess_exec(*self._command, env=environ, process_group=group)
-        except OSError as error:
-            print(f"{self._command[0]}: {error.strerror}", file=sys.stderr)
-            return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        try:
-            code = await self._process.wait()
-        except asyncio.CancelledError:
-            # The lock is lost: signals cancel nothing any more.
-            await end(self._process, to_group=self._leads_a_group)
-            raise
-        return code if code >= 0 else 128 - code
+        self._guarded = Guarded(self._command, leads_a_group=self._leads_a_group, grace_s=KILL_SECONDS)
+        return await self._guarded.run(held)
 
-    def _hand_on(self, number: int) -> None:
-        assert self._process is not None, "it runs"
-        if number == signal.SIGTERM or self._leads_a_group or not _is_in_foreground():
-            send(self._process, number, to_group=self._leads_a_group)
+    def _hand_on(self, guarded: Guarded, number: int) -> None:
+        is_from_terminal = number != signal.SIGTERM and not self._leads_a_group and _is_in_foreground()
+        # The terminal has sent it to the command, too, if the command existed.
+        if not is_from_terminal or not guarded.has_started:
+            guarded.send_signal(number)
 
 
 def _tell(error: MufakatError, key: str) -> int:
@@ -313,7 +296,7 @@ class Worker:
         try:
             await process.communicate(f"{as_text(message.payload)}\n".encode())
         except asyncio.CancelledError:
-            await end(process, to_group=True)
+            await end(process)
             raise
         assert process.returncode is not None, "it has ended"
         return process.returncode

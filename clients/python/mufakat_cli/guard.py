@@ -1,0 +1,234 @@
+"""The guard: a process between `mufakat lock run` and its command, which stops the command when the lock ends.
+
+    lock run ──socket──> guard ──> command ──> its child processes
+
+`lock run` cannot act when it is killed or stopped. The guard has a process group of its own, so a signal to the group
+of `lock run` does not reach it. It reacts to these events:
+
+| event | the command and all its descendants get |
+|---|---|
+| the socket closes, because `lock run` was killed | SIGKILL |
+| the lock's time is over | SIGTERM, and SIGKILL after the grace time |
+| the command exits after a signal, and descendants remain | the same |
+
+Each line on the socket is a word and a number. The guard receives `held SECONDS` and `signal NUMBER`. It sends
+`started PID` and `expired 0`. Its exit code is that of the command.
+
+This file runs as a script without `site`, so it imports only the standard library.
+"""
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from functools import partial
+
+#: Signals that `lock run` passes on to the command. A terminal sends all but SIGTERM by itself.
+HANDED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+#: Exit codes for a command that cannot be started, as in shells.
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+#: Interval at which the process table is read while processes are ending.
+POLL_SECONDS = 0.02
+
+#: Options of prctl(2).
+_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+
+
+def _prctl(option: int, value: int) -> None:
+    """Sets an option of this process on Linux. Other systems have no such options."""
+    if sys.platform == "linux":
+        # Python can be built without ctypes. The guard then finds fewer processes, as on macOS.
+        with suppress(ImportError):
+            import ctypes
+
+            ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
+
+
+def adopt_orphans() -> None:
+    """Makes this process the parent of each descendant whose own parent exits, so that it can still be found."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def _processes_by_proc() -> list[tuple[int, int, int]]:
+    """Returns id, parent and group of each process, except zombies."""
+    rows = []
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
+            state, parent, group, *more = file.read().rpartition(b")")[2].split()
+            # A process is also shown as a zombie if only its main thread has ended.
+            if state != b"Z" or more[14] != b"1":
+                rows.append((int(name), int(parent), int(group)))
+    return rows
+
+
+def _processes_by_ps() -> list[tuple[int, int, int]]:
+    """The same for systems without /proc."""
+    words = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as ps:
+        rows = [line.split() for line in ps.communicate()[0].splitlines()]
+    return [(int(row[0]), int(row[1]), int(row[2])) for row in rows if row[3][0] != "Z" and int(row[0]) != ps.pid]
+
+
+def descendants(known: Collection[int] = (), *, group: int = 0, spared: Collection[int] = ()) -> set[int]:
+    """Returns the running descendants of this process.
+
+    Args:
+        known: processes that count as descendants, whatever their parent is now.
+        group: a process group whose members count, too; 0: none.
+        spared: processes that are left out, with their own descendants.
+    """
+    children: dict[int, list[int]] = {}
+    pending = []
+    for pid, parent, its_group in _processes_by_proc() if sys.platform == "linux" else _processes_by_ps():
+        children.setdefault(parent, []).append(pid)
+        if parent == os.getpid() or pid in known or (group and its_group == group):
+            pending.append(pid)
+    found: set[int] = set()
+    while pending:
+        pid = pending.pop()
+        if pid not in found and pid not in spared:
+            found.add(pid)
+            pending += children.get(pid, ())
+    return found
+
+
+def _signal_all(pids: Collection[int], number: int) -> set[int]:
+    """Returns the processes that got the signal. Those of another user do not get it."""
+    reached = set()
+    # Parents usually have lower ids. A shell must not start its next step because its current step was killed first.
+    for pid in sorted(pids):
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+            reached.add(pid)
+    return reached
+
+
+def kill_descendants(known: Collection[int] = (), *, group: int = 0, spared: Collection[int] = ()) -> None:
+    """Kills the `descendants`, also those that start meanwhile, and returns when they have ended."""
+    while known := _signal_all(descendants(known, group=group, spared=spared), signal.SIGKILL):
+        time.sleep(POLL_SECONDS)
+
+
+class Guard:
+    """Runs one command.
+
+    Args:
+        channel: file descriptor of the socket to `lock run`.
+        group: the process group that the command joins; 0: it leads a new one.
+        held_s: remaining time of the lock.
+        grace_s: time between SIGTERM and SIGKILL.
+    """
+
+    def __init__(self, channel: int, group: int, held_s: float, grace_s: float) -> None:
+        self._channel = channel
+        self._group = group
+        self._held_until_s = time.monotonic() + held_s
+        self._grace_s = grace_s
+        self._parent = os.getppid()
+        #: The beginning of a line whose end has not arrived.
+        self._unread = b""
+        self._is_parent_gone = self._was_signalled = False
+        self._pid = 0
+        #: Exit code of the command; None while it runs.
+        self._code: int | None = None
+        #: Becomes readable when a signal arrives.
+        self._wakeup, writer = os.pipe()
+        os.set_blocking(writer, False)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+
+    def run(self, words: Sequence[str]) -> int:
+        """Returns the exit code of the command, or 128 plus the number of the signal that ended it."""
+        adopt_orphans()
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        for number in HANDED_ON:
+            # The command inherits an ignored signal, as nohup(1) intends.
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                signal.signal(number, self._signal_parent)
+        try:
+            # If the guard is killed together with `lock run`, the kernel kills at least the command itself.
+            die_with_guard = partial(_prctl, _PR_SET_PDEATHSIG, signal.SIGKILL)
+            command = subprocess.Popen(words, process_group=self._group, preexec_fn=die_with_guard)
+        except OSError as error:
+            # The guard is a background process, which a terminal may stop when it writes.
+            signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+            print(f"{words[0]}: {error.strerror}", file=sys.stderr)
+            return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        self._pid = command.pid
+        self._report("started", command.pid)
+        command.returncode = self._supervise()
+        return command.returncode
+
+    def _supervise(self) -> int:
+        while self._code is None and not self._is_parent_gone:
+            self._wait(self._held_until_s - time.monotonic())
+            if self._code is None and time.monotonic() >= self._held_until_s:
+                self._report("expired", 0)
+                break
+        # A command that exits by itself may leave processes on purpose: it may have started a daemon.
+        if self._code is None or 128 < self._code <= 128 + signal.NSIG or self._was_signalled or self._is_parent_gone:
+            self._end_all()
+        while self._code is None:
+            # The process table may not show the command, as in a chroot with an empty /proc.
+            _signal_all({self._pid}, signal.SIGKILL)
+            self._wait(POLL_SECONDS)
+        return self._code
+
+    def _end_all(self) -> None:
+        group = 0 if self._group else self._pid
+        left = descendants(group=group)
+        if not self._is_parent_gone:
+            left = _signal_all(left, signal.SIGTERM)
+        until_s = time.monotonic() + self._grace_s
+        while left and not self._is_parent_gone and time.monotonic() < until_s:
+            self._wait(POLL_SECONDS)
+            left = descendants(left, group=group)
+        kill_descendants(left, group=group)
+
+    def _wait(self, seconds: float) -> None:
+        """Waits for a line or a signal, and handles what has happened."""
+        watched = [self._wakeup] if self._is_parent_gone else [self._wakeup, self._channel]
+        ready = select.select(watched, [], [], max(seconds, 0.0))[0]
+        if self._wakeup in ready:
+            os.read(self._wakeup, 4096)
+        if self._channel in ready:
+            self._read()
+        with suppress(ChildProcessError):
+            # Adopted processes are reaped here, too.
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if ended[0] == self._pid and self._code is None:
+                    code = os.waitstatus_to_exitcode(ended[1])
+                    self._code = code if code >= 0 else 128 - code
+
+    def _read(self) -> None:
+        try:
+            data = os.read(self._channel, 1 << 16)
+        except ConnectionResetError:
+            data = b""
+        self._is_parent_gone = not data
+        *lines, self._unread = (self._unread + data).split(b"\n")
+        for word, number in map(bytes.split, lines):
+            if word == b"held":
+                self._held_until_s = time.monotonic() + float(number)
+            elif self._code is None:
+                self._was_signalled = True
+                with suppress(ProcessLookupError, PermissionError):
+                    (os.kill if self._group else os.killpg)(self._pid, int(number))
+
+    def _report(self, word: str, number: int) -> None:
+        with suppress(ConnectionError):
+            os.write(self._channel, f"{word} {number}\n".encode())
+
+    def _signal_parent(self, number: int, _frame: object) -> None:
+        """A command that signals its parent means `lock run`."""
+        if os.getppid() == self._parent:
+            with suppress(ProcessLookupError):
+                os.kill(self._parent, number)
+
+
+if __name__ == "__main__":
+    _channel, _group, _held_s, _grace_s, *_words = sys.argv[1:]
+    sys.exit(Guard(int(_channel), int(_group), float(_held_s), float(_grace_s)).run(_words))

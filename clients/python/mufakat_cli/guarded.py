@@ -1,0 +1,99 @@
+"""A command that runs under a guard, as `mufakat lock run` sees it. `guard` describes the protocol."""
+
+import asyncio
+import os
+import socket
+import sys
+from collections.abc import Sequence
+from contextlib import closing, suppress
+
+from mufakat import Held
+from mufakat.locks import lost_error
+from mufakat_cli import guard
+
+#: The guard gets the lock's remaining time again after this share of it, so it learns of each renewal in time.
+REFRESH_SHARE = 1 / 4
+REFRESH_SECONDS_MIN = 0.01
+
+
+class Guarded:
+    """Runs one command, once.
+
+    Args:
+        leads_a_group: the command gets a new process group. Otherwise it joins the group of this process.
+        grace_s: time between SIGTERM and SIGKILL.
+    """
+
+    def __init__(self, words: Sequence[str], *, leads_a_group: bool, grace_s: float) -> None:
+        self._words = words
+        self._leads_a_group = leads_a_group
+        self._grace_s = grace_s
+        self._channel, self._guard_end = socket.socketpair()
+        self._channel.setblocking(False)
+        #: What the guard has sent so far.
+        self._received = b""
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the guard has started the command."""
+        return b"started" in self._reports()
+
+    def send_signal(self, number: int) -> None:
+        """Sends a signal to the command, or to its group if it leads one."""
+        self._send("signal", int(number))
+
+    async def run(self, held: Held) -> int:
+        """Returns the exit code of the command. If this is cancelled, it ends the command first.
+
+        Raises:
+            LockLost: the guard ended the command because the lock's time was over.
+        """
+        guard.adopt_orphans()
+        # A shell that starts this process with `exec` leaves its own children to it.
+        spared = guard.descendants()
+        with closing(self._channel):
+            process = await self._start(held)
+            try:
+                await self._refresh_until_exit(process, held)
+            except asyncio.CancelledError:
+                self._send("held", 0)
+                await process.wait()
+                raise
+            finally:
+                reports = self._reports()
+                if process.returncode is not None and process.returncode < 0:
+                    # The guard itself was killed.
+                    pid = int(reports.get(b"started", 0))
+                    guard.kill_descendants({pid}, group=pid if self._leads_a_group else 0, spared=spared)
+        if b"expired" in reports:
+            raise lost_error(held.key)
+        code = await process.wait()
+        return code if code >= 0 else 128 - code
+
+    async def _start(self, held: Held) -> asyncio.subprocess.Process:
+        with closing(self._guard_end):
+            channel = self._guard_end.fileno()
+            settings = (channel, 0 if self._leads_a_group else os.getpgrp(), held.expires_in, self._grace_s)
+            return await asyncio.create_subprocess_exec(
+                *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
+                env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
+                pass_fds=(channel,),
+                process_group=0,
+            )
+
+    async def _refresh_until_exit(self, process: asyncio.subprocess.Process, held: Held) -> None:
+        exiting = asyncio.create_task(process.wait())
+        while not exiting.done():
+            self._send("held", held.expires_in)
+            await asyncio.wait({exiting}, timeout=max(held.expires_in * REFRESH_SHARE, REFRESH_SECONDS_MIN))
+
+    def _send(self, word: str, number: float) -> None:
+        # The guard may have exited.
+        with suppress(OSError):
+            self._channel.send(f"{word} {number}\n".encode())
+
+    def _reports(self) -> dict[bytes, bytes]:
+        with suppress(OSError):
+            self._received += self._channel.recv(4096)
+        words = self._received.split()
+        return dict(zip(words[::2], words[1::2], strict=False))
