@@ -7,6 +7,7 @@
     elections, findings       what became of leaders, and what may be wrong
     running                   a command that runs while a lock is held, or for each message of a queue
     guard, guarded            the process that ends the command of `lock run` when the lock ends
+    periods                   to which period a call with `--once` belongs
     live                      views that are drawn anew, and `--watch`
     showing                   tables, values and JSON, in which names from users do nothing to a terminal
     values                    what a user gives to be stored

@@ -10,8 +10,8 @@ import os
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from functools import partial
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
@@ -21,12 +21,13 @@ import click
 from mufakat_cli.asking import PAGE_MAX, Cluster, asks, reaches
 from mufakat_cli.commands import Verbs
 from mufakat_cli.ended import Ended, InTheWay, NoCluster, Nothing
+from mufakat_cli.periods import Period, period_of
 from mufakat_cli.showing import NONE, draw, note, print_table, seconds, visible
 from mufakat_cli.values import Seconds, command_of
 from mufakat_cli.waiting import Waiting, deadlock
 
 if TYPE_CHECKING:
-    from mufakat import Client
+    from mufakat import Client, Lock
 
 #: The longest time for which the cluster lets anybody wait.
 WAIT_SECONDS_MAX = 3600.0
@@ -34,23 +35,11 @@ WAIT_SECONDS_MAX = 3600.0
 RELEASE_SECONDS = 2.0
 
 _OWNER = "Whose it is, instead of a name made for this call."
-#: Periods that have names, and how this machine's date tells one from the next.
-_PERIODS = {"day": "%Y-%m-%d", "week": "%G-W%V", "month": "%Y-%m"}
-
-
-def _period(context: click.Context, parameter: click.Parameter, given: str | None) -> str | None:
-    """The present one of that name. Another text is a period itself."""
-    if given == "hour":
-        # The same everywhere; and by the local time, one hour comes twice in autumn.
-        return datetime.now(UTC).strftime("%Y-%m-%dT%HZ")
-    if given in _PERIODS:
-        return datetime.now().astimezone().strftime(_PERIODS[given])
-    if given is not None and not any(map(str.isdigit, given)):
-        raise click.BadParameter(
-            f"{given!r} has no number, so it would be the same for ever, and nothing done a second time. Say hour, "
-            "day, week or month, or a text such as a date."
-        )
-    return given
+_PERIOD_START = click.option(
+    "--period-start",
+    metavar="HH:MM",
+    help="When a day, week or month starts, such as 12:00 for a job that runs around midnight; :MM for an hour.",
+)
 
 
 def _with_slots(command: Callable[..., None]) -> Callable[..., None]:
@@ -82,7 +71,8 @@ def command() -> None:
 @click.option("--shared", is_flag=True, help="Together with others who ask so, too, and with nobody else.")
 @_with_slots
 @click.option("--owner", metavar="NAME", help="Who asks, instead of a name made for this call.")
-@click.option("--period", callback=_period, help="As `run --once`: not if it was released with --done for that.")
+@click.option("--period", help="As `run --once`: not if it was released with --done for that.")
+@_PERIOD_START
 @asks
 def acquire_command(
     cluster: Cluster,
@@ -95,6 +85,7 @@ def acquire_command(
     take: int,
     owner: str | None,
     period: str | None,
+    period_start: str | None,
 ) -> None:
     """Take the lock KEY, and print its token.
 
@@ -105,8 +96,7 @@ def acquire_command(
     asked: dict[str, Any] = {"key": key, "client_id": name, "mode": "shared" if shared else "exclusive"}
     if ttl is not None:
         asked["ttl"] = ttl
-    if period is not None:
-        asked["period"] = period
+    once = period_of(period, period_start)
     if slots is not None or take > 1:
         asked |= {"slots": slots, "take": take}
     # `_take` changes what Ctrl-C does.
@@ -115,12 +105,13 @@ def acquire_command(
     def tell(answer: Mapping[str, Any]) -> None:
         cluster.tell(answer, lambda: click.echo(answer["token"]))
 
-    answer = cluster.run(lambda client: _take(client, asked, wait, tell))
+    answer = cluster.run(lambda client: _take(client, asked, wait, once, tell))
     if not answer["ok"]:
         if answer["reason"] == "not_held":
             raise Ended(f"`{key}` was granted, and has ended already.", answer)
-        if answer["reason"] == "done":
-            raise InTheWay(f"`{key}` was done for {period} already.", answer)
+        if answer["reason"] == "done" and once is not None:
+            unusual = cluster.run(partial(once.explain_skip, key=key))
+            raise InTheWay(unusual or f"`{key}` was done for {once.name} already.", answer)
         raise InTheWay(f"`{key}` is held by {_holders(answer)}.", answer)
     if not cluster.is_json:
         until = f"for {seconds(ttl)}, or until" if ttl else "until"
@@ -284,10 +275,10 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None
 @click.option(
     "--once",
     metavar="PERIOD",
-    callback=_period,
     help="Only if nobody has done it in this hour, or day, week or month by this machine's date; or a text with a "
     "number, such as a date.",
 )
+@_PERIOD_START
 @reaches
 def run_command(
     cluster: Cluster,
@@ -301,6 +292,7 @@ def run_command(
     slots: int | None,
     take: int,
     once: str | None,
+    period_start: str | None,
 ) -> None:
     """Wait for the lock KEY, run COMMAND, and give the lock back.
 
@@ -308,7 +300,8 @@ def run_command(
     processes are ended.
 
     With --once, exit code 0 of COMMAND says that it is done, for all machines. If it was done already, COMMAND is not
-    run, and the exit code is 0. If it failed, or its machine died, the next one runs it.
+    run, and the exit code is 0. If it failed, or its machine died, the next one runs it. Calls shortly before and
+    after the start of a period count as one.
 
     The exit code is that of COMMAND (128 and its number for a signal that ended it), or
 
@@ -321,6 +314,7 @@ def run_command(
         2  wrong arguments
     """
     words = command_of(words)
+    period = period_of(once, period_start)
     # Imported here: it takes a moment, and help needs none of it.
     from mufakat_cli.running import NOT_ASKED, Locked
 
@@ -329,20 +323,28 @@ def run_command(
     except NoCluster as error:
         error.show()
         sys.exit(NOT_ASKED)
+
+    def lock_with(wait: float | None) -> "Lock":
+        if also:
+            return client.locks(key, *also, ttl=ttl, wait=wait, shared=shared)
+        name = None if period is None else period.name
+        return client.lock(key, ttl=ttl, wait=wait, shared=shared, period=name, slots=slots, take=take)
+
     try:
         if also and (once or slots or take > 1):
             raise ValueError("`--also` goes with neither --once nor --slots.")
-        if also:
-            lock = client.locks(key, *also, ttl=ttl, wait=wait, shared=shared)
-        else:
-            lock = client.lock(key, ttl=ttl, wait=wait, shared=shared, period=once, slots=slots, take=take)
+        lock_with(wait)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    sys.exit(asyncio.run(Locked(words).run(client, lock)))
+    sys.exit(asyncio.run(Locked(words, lock_with, wait, period).run(client)))
 
 
 async def _take(
-    client: "Client", asked: Mapping[str, Any], wait: float, tell: Callable[[Mapping[str, Any]], None]
+    client: "Client",
+    asked: Mapping[str, Any],
+    wait: float,
+    period: Period | None,
+    tell: Callable[[Mapping[str, Any]], None],
 ) -> dict[str, Any]:
     """Ask for a lock that stays held when this process has ended. The answer, whose `ok` may be false.
 
@@ -350,7 +352,7 @@ async def _take(
     is told, Ctrl-C is ignored: what follows takes a moment, and the lock is held.
 
     Args:
-        asked: the fields of `lock.acquire` but for `wait`.
+        asked: the fields of `lock.acquire` but for `wait` and `period`.
         tell: prints the answer, where the lock is held.
 
     Raises:
@@ -363,7 +365,7 @@ async def _take(
     status = await client.ask("lock.status", {"key": asked["key"]}, changes=False)
     had_it = any(each["owner"] == asked["client_id"] for each in status["holders"])
     try:
-        answer = await client.ask("lock.acquire", {**asked, "wait": wait}, wait=wait)
+        answer = await _acquire(client, asked, wait, period, had_it=had_it)
         if answer["ok"]:
             tell(answer)
             signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -376,6 +378,26 @@ async def _take(
             await _give_back(client, asked["key"], asked["client_id"])
         raise
     return answer
+
+
+async def _acquire(
+    client: "Client", asked: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
+) -> dict[str, Any]:
+    """Returns the answer to `lock.acquire`. Asks again if the call turns out to belong to another period."""
+    from mufakat import MufakatError
+
+    until_s = time.monotonic() + wait
+    while True:
+        body = {**asked, "wait": wait} | ({} if period is None else {"period": period.name})
+        answer = await client.ask("lock.acquire", body, wait=wait)
+        try:
+            if not answer["ok"] or had_it or period is None or await period.confirm(client, asked["key"]):
+                return answer
+            await client.ask("lock.release", {"key": asked["key"], "client_id": asked["client_id"]})
+        except MufakatError:
+            await _give_back(client, asked["key"], asked["client_id"])
+            raise
+        wait = max(until_s - time.monotonic(), 0.0)
 
 
 async def _give_back(client: "Client", key: str, owner: str) -> None:

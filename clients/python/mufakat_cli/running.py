@@ -43,6 +43,7 @@ from mufakat_cli.asking import ended_by
 from mufakat_cli.ended import Ended, Wrong, paused
 from mufakat_cli.guard import HANDED_ON
 from mufakat_cli.guarded import Guarded
+from mufakat_cli.periods import Period
 from mufakat_cli.showing import as_text, note, seconds, visible
 
 #: How long a command has to end after SIGTERM; then it is killed.
@@ -86,16 +87,30 @@ def heed(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals]
 
 
 class Locked:
-    """A command and its lock. To be run once."""
+    """A command and its lock. To be run once.
 
-    def __init__(self, command: Sequence[str]) -> None:
+    Args:
+        lock_with: makes the lock for a time to wait, with the present name of `period`.
+        wait: seconds to wait for the lock; None: without end.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        lock_with: Callable[[float | None], Lock],
+        wait: float | None,
+        period: Period | None,
+    ) -> None:
         self._command = command
+        self._lock_with = lock_with
+        self._wait = wait
+        self._period = period
         self._guarded: Guarded | None = None
         #: A command at a terminal is in this process's group: else it could not read from there, and Ctrl-Z would
         #: stop this process alone. Elsewhere it leads a group, so that signals reach whatever it started, too.
         self._leads_a_group = not _is_in_foreground()
 
-    async def run(self, client: Client, lock: Lock) -> int:
+    async def run(self, client: Client) -> int:
         """Wait for the lock, then for the command. The exit code."""
         task = asyncio.current_task()
         assert task is not None, "a coroutine runs in one"
@@ -109,23 +124,47 @@ class Locked:
                 task.cancel()
 
         heed(HANDED_ON, on_signal)
+        lock = self._lock_with(self._wait)
         try:
             async with client:
                 # A lock is asked for until its wait is over, be that an hour. A wrong address is to be told sooner.
                 await client.ask("lock.status", {"key": lock.keys[0]}, changes=False)
-                told = f"Waiting for `{lock.key}`: `mufakat lock status {lock.keys[0]}` shows who has it."
-                waiting = asyncio.get_running_loop().call_later(TELL_SECONDS, note, told)
-                async with lock as held:
-                    waiting.cancel()
+                try:
+                    return await self._run_locked(client, lock)
+                except AlreadyDone as done:
+                    await self._tell_skipped(client, lock.key, done)
+                    return 0
+        except asyncio.CancelledError:
+            return 128 + withdrawn_by[0]
+        except MufakatError as error:
+            return _tell(error, lock.key)
+
+    async def _run_locked(self, client: Client, lock: Lock) -> int:
+        until_s = time.monotonic() + (self._wait or 0.0)
+        told = f"Waiting for `{lock.key}`: `mufakat lock status {lock.keys[0]}` shows who has it."
+        while True:
+            waiting = asyncio.get_running_loop().call_later(TELL_SECONDS, note, told)
+            async with lock as held:
+                waiting.cancel()
+                if self._period is None or await self._period.confirm(client, lock.key):
                     code = await self._run(held)
                     if code:
                         # Whoever waits for the lock does what this one has not done.
                         await held.release()
                     return code
-        except asyncio.CancelledError:
-            return 128 + withdrawn_by[0]
-        except MufakatError as error:
-            return _tell(error, lock.key)
+                await held.release()
+            lock = self._lock_with(None if self._wait is None else max(until_s - time.monotonic(), 0.0))
+
+    async def _tell_skipped(self, client: Client, key: str, done: AlreadyDone) -> None:
+        unusual = None
+        # The job is done, even if the cluster cannot give the details now.
+        with suppress(MufakatError):
+            unusual = self._period and await self._period.explain_skip(client, key)
+        if unusual:
+            click.echo(visible(unusual), err=True)
+        else:
+            # Cron sends a mail for any output, so an ordinary skip is shown only at a terminal.
+            note(done.detail)
 
     async def _run(self, held: Held) -> int:
         self._guarded = Guarded(self._command, leads_a_group=self._leads_a_group, grace_s=KILL_SECONDS)
@@ -140,10 +179,6 @@ class Locked:
 
 def _tell(error: MufakatError, key: str) -> int:
     """Say why the command did not run, or not to its end. The exit code."""
-    if isinstance(error, AlreadyDone):
-        # Cron sends a mail for each word, and this is how it should be.
-        note(error.detail)
-        return 0
     if isinstance(error, LockLost):
         Ended(f"The lock `{key}` ended before the command did; somebody else may have it.").show()
         return LOST

@@ -1,0 +1,199 @@
+"""Decides to which period a call of `lock run --once` or `lock acquire --period` belongs.
+
+The cluster stores only the name of the last period that was done, such as a date. That is not enough near the start
+of a period: one timer may fire at 23:50 on one machine and at 00:05 on another. So the time of the first attempt in
+each period is recorded, too, and a call within a margin of that attempt belongs to the same period.
+
+The names of periods are plain dates, so earlier releases of the command and programs with `period=` share them. The
+record is stored as the done period of a second lock, whose name is derived from the key.
+"""
+
+import re
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from hashlib import sha256
+from secrets import token_hex
+from typing import TYPE_CHECKING, NamedTuple
+
+import click
+
+from mufakat_cli.showing import visible
+
+if TYPE_CHECKING:
+    from mufakat import Client
+
+
+class Unit(NamedTuple):
+    """A kind of period that follows the clock."""
+
+    #: Format of its names, for `strftime`.
+    format: str
+    #: Calls that are at most this far apart come from the same timer.
+    margin: timedelta
+    #: Half of its length.
+    half: timedelta
+
+
+UNITS = {
+    "hour": Unit("%Y-%m-%dT%HZ", timedelta(minutes=15), timedelta(minutes=30)),
+    "day": Unit("%Y-%m-%d", timedelta(hours=2), timedelta(hours=12)),
+    "week": Unit("%G-W%V", timedelta(hours=2), timedelta(days=3.5)),
+    "month": Unit("%Y-%m", timedelta(hours=2), timedelta(days=15)),
+}
+#: A longer key is replaced by its hash in the name of the second lock, which must fit the limit of names.
+KEY_BYTES_MAX = 200
+#: Time to live of the second lock, and the longest wait for it.
+RECORD_SECONDS = 2.0
+
+_TIME_FORMAT = "%Y-%m-%dT%H:%M:%S%z"
+_POLLED = " polled"
+
+
+class Attempt(NamedTuple):
+    """The first attempt in a period."""
+
+    at: datetime
+    #: Another call came in the middle of the period, so the job is not started by just one timer.
+    is_polled: bool = False
+
+
+def now() -> datetime:
+    """Returns the time of this machine."""
+    return datetime.now(UTC)
+
+
+def period_of(given: str | None, start: str | None) -> "Period | None":
+    """Returns the period for the values of `--once` (or `--period`) and `--period-start`.
+
+    Raises:
+        click.UsageError: a value is invalid.
+    """
+    if start is not None and given not in UNITS:
+        raise click.UsageError("--period-start needs one of the periods hour, day, week and month.")
+    if given is None:
+        return None
+    if given in UNITS:
+        return ClockPeriod(given, now()) if start is None else Period(_name_with_start(given, now(), start))
+    if not any(map(str.isdigit, given)):
+        raise click.UsageError(
+            f"The period {given!r} has no number, so it would never change, and the job would run only once. Say "
+            "hour, day, week or month, or a text such as a date."
+        )
+    return Period(given)
+
+
+def _name(unit: str, moment: datetime, offset: timedelta = timedelta(0)) -> str:
+    # Hours use UTC, because one local hour occurs twice in autumn. The offset is subtracted from the local time,
+    # so a period starts at the same local time in summer and in winter.
+    wall = moment.astimezone(UTC if unit == "hour" else None).replace(tzinfo=None)
+    return (wall - offset).strftime(UNITS[unit].format)
+
+
+def _name_with_start(unit: str, moment: datetime, start: str) -> str:
+    match = re.fullmatch(r"():([0-5]\d)" if unit == "hour" else r"([01]?\d|2[0-3]):([0-5]\d)", start)
+    if match is None:
+        example = "minute such as :30" if unit == "hour" else "time such as 12:00"
+        raise click.UsageError(f"--period-start is {start!r}. For the period {unit}, it must be a {example}.")
+    hours, minutes = int(match[1] or 0), int(match[2])
+    name = _name(unit, moment, timedelta(hours=hours, minutes=minutes))
+    # A day from noon to noon is not the calendar day of the same date. With one name, a change would skip a run.
+    return f"{name}+{hours:02}:{minutes:02}" if hours or minutes else name
+
+
+class Period:
+    """A period with a fixed name."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    async def confirm(self, client: "Client", key: str) -> bool:
+        """Call this while the lock is held for `name`, before the work starts.
+
+        Returns:
+            False if `name` has changed. The caller then releases the lock and acquires it again.
+        """
+        return True
+
+    async def explain_skip(self, client: "Client", key: str) -> str | None:
+        """Call this if `name` is done. Returns a sentence if the user may have expected the job to run."""
+        return None
+
+
+class ClockPeriod(Period):
+    """An hour, day, week or month without `--period-start`. `called` is the time of this call."""
+
+    def __init__(self, unit: str, called: datetime) -> None:
+        super().__init__(_name(unit, called))
+        self._unit = unit
+        self._called = called
+        self._margin = UNITS[unit].margin
+        self._own = self.name
+        #: The name of the next period if that starts within the margin, otherwise the own name.
+        self._soon = _name(unit, called + self._margin)
+
+    async def confirm(self, client: "Client", key: str) -> bool:
+        done, first = await _done_period(client, key), await _read(client, key)
+        chosen = self._own
+        if done in (self._own, self._soon):
+            # The cluster knows one period only. A run for an earlier one would let the later one run again.
+            chosen = done
+        elif first is not None and abs(self._called - first.at) <= self._margin:
+            chosen = _name(self._unit, first.at)
+        if chosen != self.name:
+            self.name = chosen
+            return False
+        if chosen == self._own and (first is None or _name(self._unit, first.at) != chosen):
+            await _write(client, key, Attempt(self._called))
+        return True
+
+    async def explain_skip(self, client: "Client", key: str) -> str | None:
+        example = ":30" if self._unit == "hour" else "12:00"
+        advice = f"To say when the {self._unit} starts, add for example --period-start {example} on all machines."
+        if self.name != self._own:
+            return f"`{key}` is skipped: this call counts for {self.name}, which was done a short time ago. {advice}"
+        first = await _read(client, key)
+        if first is None or first.is_polled or _name(self._unit, first.at) != self.name:
+            return None
+        if self._soon == self._own:
+            if self._called - first.at > self._margin:
+                await _write(client, key, Attempt(first.at, is_polled=True))
+        elif self._called - first.at > UNITS[self._unit].half:
+            return (
+                f"`{key}` is skipped: {self.name} is done. Its first call, at {first.at.astimezone():%F %H:%M}, may "
+                f"have been a late call of the {self._unit} before. {advice}"
+            )
+        return None
+
+
+def _record_key(key: str) -> str:
+    data = key.encode()
+    return f"{key if len(data) <= KEY_BYTES_MAX else sha256(data).hexdigest()}:first-attempt"
+
+
+async def _done_period(client: "Client", key: str) -> str:
+    return str((await client.ask("lock.status", {"key": key}, changes=False)).get("done_period", ""))
+
+
+async def _read(client: "Client", key: str) -> Attempt | None:
+    """Returns the recorded attempt, or None if there is no valid record."""
+    from mufakat import Refused
+
+    # A node with a low limit for names refuses the key.
+    with suppress(Refused, ValueError):
+        text = await _done_period(client, _record_key(key))
+        return Attempt(datetime.strptime(text.removesuffix(_POLLED), _TIME_FORMAT), text.endswith(_POLLED))
+    return None
+
+
+async def _write(client: "Client", key: str, attempt: Attempt) -> None:
+    """Records an attempt. A failure is only reported, because the job matters more than the record."""
+    from mufakat import MufakatError
+
+    text = attempt.at.strftime(_TIME_FORMAT) + _POLLED * attempt.is_polled
+    hold = {"key": _record_key(key), "client_id": f"{client.name}-{token_hex(3)}"}
+    body = {**hold, "period": text, "ttl": RECORD_SECONDS, "wait": RECORD_SECONDS}
+    try:
+        if (await client.ask("lock.acquire", body, wait=RECORD_SECONDS))["ok"]:
+            await client.ask("lock.release", {**hold, "done": True})
+    except MufakatError as error:
+        click.echo(visible(f"The time of this call of `{key}` was not recorded: {error}"), err=True)
