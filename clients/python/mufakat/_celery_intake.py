@@ -24,8 +24,9 @@ from typing import Any, NamedTuple
 import mufakat
 from mufakat import sync
 from mufakat._adapters import pause_after
+from mufakat._arguments import seconds
 from mufakat.errors import MufakatError
-from mufakat.queues import Queue
+from mufakat.messages import Consumer
 
 #: How long one request waits for a message; then another one does.
 WAIT_SECONDS = 60.0
@@ -85,7 +86,7 @@ class Intake:
         self._came: deque[mufakat.Message[Any]] = deque()
         #: Whether a queue is in line decides where its message goes.
         self._lock = Lock()
-        self._queues: dict[str, Queue] = {}
+        self._consumers: dict[str, Consumer] = {}
 
     def add(self, queue: str) -> None:
         """Take from this queue, too."""
@@ -108,7 +109,7 @@ class Intake:
 
     def get(self, queue: str) -> mufakat.Message[Any] | None:
         """A message that is there now, whether the queue is in line or not."""
-        return self._site.begin(lambda client: self._queue(queue, client).take()).result()
+        return self._site.begin(lambda client: client.queue(queue, visibility=self._visibility).take()).result()
 
     def ask(self, room: float) -> None:
         """Ask for what there is room for beside what the program has."""
@@ -148,7 +149,7 @@ class Intake:
     async def _take(self, queue: str, count: int, wait: float, client: mufakat.Client) -> bool:
         """Whether the queue was empty."""
         try:
-            taken = await self._queue(queue, client).take_many(count, wait=wait)
+            taken = await self._consumer(queue, client).take_to_run(count, wait)
         except MufakatError as error:
             await pause_after(error, queue, client)
             return True
@@ -160,7 +161,7 @@ class Intake:
             await asyncio.gather(*(message.give_back() for message in taken))
         return not taken
 
-    def _queue(self, queue: str, client: mufakat.Client) -> Queue:
-        if queue not in self._queues:
-            self._queues[queue] = client.queue(queue, visibility=self._visibility)
-        return self._queues[queue]
+    def _consumer(self, queue: str, client: mufakat.Client) -> Consumer:
+        if queue not in self._consumers or self._consumers[queue].calls is not client.calls:
+            self._consumers[queue] = Consumer(client, queue, seconds(self._visibility, "visibility", above=True), 0)
+        return self._consumers[queue]

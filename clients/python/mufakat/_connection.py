@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from mufakat._arguments import addresses_of, key_of, seconds, token_of, trusting
 from mufakat._breaker import Breaker, RefusedValues
 from mufakat._calls import Calls
+from mufakat._isolation import Isolation
 from mufakat._link import ParseFloat
 from mufakat._nodes import Nodes
 from mufakat._tasks import Background
@@ -136,6 +137,7 @@ class Connection:
         self._calls = Calls(nodes, self._timeout)
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
+        self.isolation: Isolation = Isolation()
         # A look takes what nobody wants, a lease or a lock, and that ends by itself.
         look = {"key": LOOK_NAME, "lease_ttl": LOOK_TTL_SECONDS}
         self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", look)

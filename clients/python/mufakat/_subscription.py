@@ -98,9 +98,10 @@ class Subscription:
             self._events.allow(count)
 
     def close(self) -> list[dict[str, Any]]:
-        """Let nothing more come; what came and was not taken by `next`."""
+        """Let nothing more come; what came and was not taken by `next`. A later `next` subscribes again."""
         self._outage.forget()
-        return [] if self._events is None else self._events.close()
+        events, self._events, self._link = self._events, None, None
+        return [] if events is None else events.close()
 
     def _judge(self, trouble: NodeLost | Unreachable | Ended) -> Try:
         """Why it does not go on at this node. Raises: MufakatError, nor at any other."""

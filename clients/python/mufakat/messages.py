@@ -79,6 +79,8 @@ class Message(Generic[Payload]):
         self.queue: str = str(told["queue"])
         self.headers: Mapping[str, Any] = told.get("headers", {})
         self._receipt = str(told["receipt"])
+        #: Earlier deliveries ended without an answer, so it may be the reason why a process crashes.
+        self.is_suspect: bool = "suspect" in told
         self._consumer = consumer
         self._has_ended = False
         self._lost = False
@@ -206,6 +208,7 @@ class Consumer(Holder):
         self.client = client
         #: A client has others in the next event loop, and in a process that was forked.
         self.calls: Calls = client.calls
+        self._isolation = client.isolation
         self._queue = queue
         self._visibility = visibility
         self._concurrency = concurrency
@@ -214,7 +217,7 @@ class Consumer(Holder):
         #: Those that came and that the program has not begun.
         self._waiting: deque[Message[Any]] = deque()
         #: Those that the program has and has not ended.
-        self._working: WeakSet[Message[Any]] = WeakSet()
+        self.working: WeakSet[Message[Any]] = WeakSet()
         #: Both.
         self._count = 0
         self._has_hinted = self._is_closed = False
@@ -225,6 +228,8 @@ class Consumer(Holder):
         body = {"queue": queue, "visibility": visibility, "consumer": client.name}
         self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._room, self.on_late)
         client.holders[self] = None
+        if self.is_subscribed:
+            self._isolation.members[self] = None
 
     async def next(self, kind: Any) -> Message[Any]:
         """The next message whose payload is of this kind. One of another kind goes to the dead letters."""
@@ -238,13 +243,26 @@ class Consumer(Holder):
 
     async def _next(self, kind: Any) -> Message[Any]:
         while True:
-            message = self._waiting.popleft() if self._waiting else await self._wait()
-            if message.lost:
+            message = self._waiting.popleft() if self._waiting else await self._isolation.receive(self._wait)
+            if message is None or message.lost:
                 continue
             misfit = _misfit(message, kind)
-            if misfit is None:
-                return self._begin(message)
-            await message.reject(reason=misfit)
+            if misfit is not None:
+                await message.reject(reason=misfit)
+            elif self._isolation.is_active:
+                self._return(message)
+                self.pause()
+            elif not self._begin(message).is_suspect or await self._isolate(message):
+                return message
+
+    async def _isolate(self, suspect: Message[Any]) -> bool:
+        """Waits until the suspect can run alone. Returns False if it was lost meanwhile."""
+        try:
+            await self._isolation.prepare(suspect, partial(suspect.extend, self._visibility))
+        except BaseException:
+            self._return(suspect)
+            raise
+        return not suspect.lost
 
     async def _wait(self) -> Message[Any]:
         self._is_awaited = True
@@ -270,6 +288,23 @@ class Consumer(Holder):
             if fitting or not messages:
                 return [*map(self._begin, fitting)]
 
+    async def take_to_run(self, count: int, wait: float) -> list[Message[Any]]:
+        """Like `take`, for a framework that runs each message by itself. A suspect is returned alone, and this waits
+        beyond `wait` while one runs."""
+        self._isolation.members[self] = None
+        messages = await self._isolation.receive(partial(self.take, Any, count, wait)) or []
+        suspects = [message for message in messages if message.is_suspect]
+        kept = [] if self._isolation.is_active else suspects[:1] or messages
+        if kept is not messages:
+            for message in messages:
+                if message not in kept:
+                    self._return(message)
+            if kept and not await self._isolate(kept[0]):
+                return []
+        for message in kept:
+            message.is_entered = True
+        return kept
+
     async def _take(self, count: int, wait: float) -> list[Message[Any]]:
         """Up to so many messages, by a request of its own."""
 
@@ -286,10 +321,14 @@ class Consumer(Holder):
     def close(self) -> None:
         """Take no more, and give back what the program has not begun. The rest is extended until it has ended."""
         self._is_closed = True
+        self.pause()
+        self._rest()
+
+    def pause(self) -> None:
+        """Give back what the program has not begun, and take no more until it asks for the next message."""
         self._waiting.extend(map(self._came, self._subscription.close()))
         while self._waiting:
             self._return(self._waiting.popleft())
-        self._rest()
 
     def on_ended(self) -> None:
         self._count -= 1
@@ -314,7 +353,7 @@ class Consumer(Holder):
             self._loop.call_soon(self._extend_all)
             return
         # The client was closed, and can extend nothing any more.
-        for message in tuple(self._working):
+        for message in tuple(self.working):
             message.on_lost(is_closed=True)
 
     def _came(self, event: Mapping[str, Any]) -> Message[Any]:
@@ -322,10 +361,11 @@ class Consumer(Holder):
         return Message[Any](self, event["data"], event["data"]["payload"])
 
     def _return(self, message: Message[Any]) -> None:
-        self.client.background.start(message.give_back(), "mufakat gives a message back")
+        self._isolation.returning.add(self.client.background.start(message.give_back(), "mufakat returns a message"))
 
     def _hint(self) -> None:
-        if self._room() or any(message.is_entered for message in self._working if not message.has_ended):
+        is_entered = any(message.is_entered for message in self.working if not message.has_ended)
+        if self._room() or is_entered or self._isolation.is_active:
             return
         self._has_hinted = True
         logger.warning(
@@ -339,7 +379,7 @@ class Consumer(Holder):
         return max(self._concurrency - self._count, 0)
 
     def _begin(self, message: Message[Any]) -> Message[Any]:
-        self._working.add(message)
+        self.working.add(message)
         if self._timer is None:
             self._extend_later()
         return message
@@ -354,7 +394,7 @@ class Consumer(Holder):
             return
         if not self._is_awaited:
             self._waiting.extend(map(self._came, self._subscription.came()))
-        kept = [each for each in (*self._working, *self._waiting) if not each.has_ended and not each.lost]
+        kept = [each for each in (*self.working, *self._waiting) if not each.has_ended and not each.lost]
         if kept:
             self.client.background.start(self._extend(kept), f"mufakat extends messages of {self._queue!r}")
         if kept or (self._takes_more and not self._is_awaited):

@@ -1,0 +1,138 @@
+"""A message that the cluster marks as `suspect` runs alone in its client."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+import mufakat
+from mufakat import _isolation
+from mufakat.messages import Consumer
+from tests.helpers import eventually
+from tests.library.scripted import Asked, ScriptedNode, beside, given, scripted
+
+
+def delivery(name: str) -> dict[str, Any]:
+    """A message whose id and payload are its name. Names that start with `suspect` are suspects."""
+    return given(name, message=name, delivery=3) | ({"suspect": True} if name.startswith("suspect") else {})
+
+
+async def deliver(consumer: Asked, *names: str) -> None:
+    events = [(consumer.number, 100, {"event": "message", "position": "", "data": delivery(name)}) for name in names]
+    await consumer.socket.send_str(msgspec.json.encode(events).decode())
+
+
+def given_back(node: ScriptedNode) -> list[str]:
+    return [asked.body["msg_id"] for asked in node.of("queue.nack") if asked.body.get("unseen")]
+
+
+class Jobs:
+    """A worker function whose calls end when the test says so."""
+
+    def __init__(self) -> None:
+        self.begun: dict[str, asyncio.Event] = {}
+
+    async def work(self, name: str) -> None:
+        await self.begun.setdefault(name, asyncio.Event()).wait()
+
+    def has_begun(self, name: str) -> Callable[[], bool]:
+        return lambda: name in self.begun
+
+
+def jobs_of(client: mufakat.Client, *queues: str) -> Jobs:
+    jobs = Jobs()
+    for queue in queues:
+        client.queue(queue).worker(jobs.work)
+    return jobs
+
+
+async def test_a_suspect_starts_after_running_messages_and_after_the_others_are_back_in_the_queue():
+    async with scripted(queue_nack=None) as (client, node):
+        jobs = jobs_of(client, "q")
+        async with beside(client.run()):
+            await deliver(await node.wait_asked("queue.consume"), "running", "suspect", "prefetched")
+            returning = await node.wait_asked("queue.nack")
+            assert (["running"], ["prefetched"]) == ([*jobs.begun], given_back(node))
+
+            jobs.begun["running"].set()
+            await node.wait_asked("queue.extend")
+            assert (["running"], ["running"]) == ([*jobs.begun], node.told("queue.ack", "msg_id"))
+
+            await returning.answer()
+            await eventually(jobs.has_begun("suspect"))
+            jobs.begun["suspect"].set()
+            await node.wait_asked("queue.ack", 2)
+
+
+async def test_workers_of_all_queues_pause_until_the_suspect_is_done():
+    async with scripted() as (client, node):
+        jobs = jobs_of(client, "q", "other")
+        async with beside(client.run()):
+            other, first = await node.wait_asked("queue.consume", 2), await node.wait_asked("queue.consume")
+            await deliver(first, "suspect")
+            await eventually(jobs.has_begun("suspect"))
+            assert {first.number, other.number} == set(node.told("$cancel", "of"))
+            await deliver(other, "late")
+            await node.wait_asked("queue.nack")
+
+            jobs.begun["suspect"].set()
+
+            await deliver(await node.wait_asked("queue.consume", 4), "a", "b")
+            await eventually(jobs.has_begun("b"))
+            assert (["suspect", "a", "b"], ["late"]) == ([*jobs.begun], given_back(node))
+            operations = [asked.operation for asked in node.asked]
+            assert 2 == operations[: operations.index("queue.ack")].count("queue.consume")
+
+
+async def test_messages_that_wait_for_each_other_do_not_block_the_worker_for_ever(monkeypatch):
+    monkeypatch.setattr(_isolation, "LIMIT_SECONDS", 0.02)
+    async with scripted() as (client, node):
+        jobs = jobs_of(client, "q")
+        async with beside(client.run()):
+            await deliver(await node.wait_asked("queue.consume"), "endless", "suspect")
+
+            await deliver(await node.wait_asked("queue.consume", 2), "next")
+
+            await eventually(jobs.has_begun("next"))
+            assert ["endless", "suspect", "next"] == [*jobs.begun]
+
+
+async def test_a_suspect_that_has_not_begun_goes_back_uncounted_when_the_worker_stops():
+    async with scripted() as (client, node):
+        jobs_of(client, "q")
+        async with beside(client.run()):
+            await deliver(await node.wait_asked("queue.consume"), "running", "suspect")
+            await node.wait_asked("$cancel")
+
+        await eventually(lambda: ["suspect"] == given_back(node))
+
+
+async def test_a_loop_that_collects_messages_gets_more_while_it_holds_a_suspect():
+    async with scripted() as (client, node):
+        messages = client.queue("q").consume(concurrency=2)
+
+        async def collect() -> list[str]:
+            return [each.payload for each in (await anext(messages), await anext(messages))]
+
+        async with beside(collect()) as collecting:
+            await deliver(await node.wait_asked("queue.consume"), "suspect 1")
+            await deliver(await node.wait_asked("queue.consume", 2), "suspect 2")
+
+            assert ["suspect 1", "suspect 2"] == await collecting
+        await messages.aclose()
+
+
+async def test_an_adapter_gets_a_suspect_without_the_rest_of_its_batch():
+    batches = [["a", "suspect 1", "suspect 2"], ["a", "b"]]
+    async with scripted(queue_deq=lambda _: {"messages": [*map(delivery, batches.pop(0))]}) as (client, node):
+        consumer = Consumer(client, "q", 30, 0)
+
+        (suspect,) = await consumer.take_to_run(3, 0)
+
+        assert ("suspect 1", ["a", "suspect 2"]) == (suspect.payload, given_back(node))
+        async with beside(consumer.take_to_run(3, 0)) as taking:
+            await suspect.extend(30)
+            assert 1 == len(node.of("queue.deq"))
+            await suspect.ack()
+            assert ["a", "b"] == [each.payload for each in await taking]
