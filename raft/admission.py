@@ -88,7 +88,7 @@ class AdmissionReply(Struct, frozen=True, array_like=True, forbid_unknown_fields
     #: Where the leader is reached, where the answerer knows.
     address: str = ""
     reason: str = ""
-    #: Of who admits: how far the group's log was committed at that moment.
+    #: The leader's commit index. Only nodes of earlier releases read it.
     commit_index: Index = 0
     #: Of who admits: the version that the group's log began with (`raft.versions`).
     begins: int = FIRST_VERSION
@@ -271,7 +271,7 @@ class Admission:
             except OSError as error:
                 self._hinder(f"the disk does not take in how the group's log began: {error}")
                 return
-        self._admit(reply.term, reply.leader, "the leader took this node in", reply.commit_index)
+        self._admit(reply.term, reply.leader, "the leader took this node in")
 
     def _founds(self, replies: Mapping[NodeId, AdmissionReply]) -> bool:
         """Whether a majority of the first voters is as empty as this one, and nobody answers who is not."""
@@ -296,10 +296,10 @@ class Admission:
             f"{1 + len(replies)} do so far"
         )
 
-    def _admit(self, term: Term, vote: NodeId, why: str, commit_index: Index = 0) -> None:
+    def _admit(self, term: Term, vote: NodeId, why: str) -> None:
         logger.info("takes part", group=self._node.group, why=why, term=term)
         self._node.hindrance = ""
-        self._node.admit(term, vote, commit_index)
+        self._node.admit(term, vote)
 
     # Taking part
 

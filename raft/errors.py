@@ -3,7 +3,7 @@
 RaftError
 ├── NotDone               certainly not done: safe to send again
 │   ├── NoLeader          nobody leads that this node knows of
-│   │   └── StillLoading   somebody may lead, but this node does not hold yet what its disk held
+│   │   └── StillLoading   there may be a leader, but this node has not caught up since its start
 │   ├── NoQuorum          the leader cannot reach a majority
 │   ├── Overloaded        too much is waiting at this node or in the log
 │   ├── StorageFailed     this node's disk failed or is full
@@ -28,7 +28,7 @@ class NoLeader(NotDone):
 
 
 class StillLoading(NoLeader):
-    """The node has just started, and its machine was not whole for as long as the caller was willing to wait."""
+    """The node has just started, and did not catch up with the group before the request timed out."""
 
 
 class NoQuorum(NotDone):

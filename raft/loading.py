@@ -1,30 +1,26 @@
 """What a node still has to load after its start: its snapshot into the machine, then the log behind that.
 
     start ──snapshot restored──> replay ──the last entry that the disk held is applied──> loaded
-      └── it votes, follows and leads from here on          clients are answered from here on ──^
+      └── it votes, follows and leads from here on
 
 Elections do not wait for the machine: what a vote promises is on the disk. So a group whose nodes were all killed has
 a leader long before the first machine is whole, and each node replays what is committed at once. Where another node
 has its machine, that one leads: a node that restores its own lets it campaign first.
 
-What clients ask meanwhile waits at this node, for as long as a request waits for a leader. It has no place in the log
-then, so it is certainly not done when its time is over.
+Clients are served later still, after the node's first linearizable read (`raft.startup_read`).
 """
 
 from random import Random
 from typing import TYPE_CHECKING
 
 from raft.core.raft import RaftCore
-from raft.core.types import Configuration, Index
+from raft.core.types import NOBODY, Configuration, Index
 from raft.errors import StillLoading
-from raft.status import NodeConfig
+from raft.status import CATCHING_UP, NodeConfig
 from raft.storage import Recovered
 
 if TYPE_CHECKING:
     from raft.node import RaftNode
-
-#: Entries that take no more than this in memory are applied in a moment: no client has to wait for them.
-SHORT_LOG_BYTES = 1 << 20
 
 
 def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random: Random) -> RaftCore:
@@ -50,9 +46,7 @@ class Loading:
         self._first: Index = log.snapshot.index
         self._last: Index = log.last_index
         node.is_loading, node.why_loading = True, self.refusal
-        node.holds_commands = log.memory_bytes > SHORT_LOG_BYTES
         if self._snapshot is not None:
-            node.holds_commands = True
             node.expect(self._snapshot)
 
     def begin(self) -> None:
@@ -67,9 +61,7 @@ class Loading:
         # A leader may have replaced the end of the log by a shorter one.
         last = min(self._last, node.core.log.last_index)
         if node.snapshotter.restoring is None and node.applier.applied_index >= last:
-            node.is_loading = node.holds_commands = False
-            # What clients asked meanwhile gets its place in the log.
-            node.wake()
+            node.is_loading = False
 
     @property
     def hindrance(self) -> str:
@@ -86,7 +78,10 @@ class Loading:
         return f"the log is being replayed: {done:.0%}"
 
     def refusal(self) -> StillLoading | None:
-        """The error for a request that timed out while the node was loading; None if the node is not loading."""
-        if not self.hindrance:
+        """The error for a request that timed out because the node is starting; None if that is not the cause."""
+        node = self._node
+        is_catching_up = not node.is_current and node.core.state.leader != NOBODY
+        cause = self.hindrance or (CATCHING_UP if is_catching_up else "")
+        if not cause:
             return None
-        return StillLoading(f"this node cannot serve yet ({self.hindrance}); ask another one, or try again")
+        return StillLoading(f"this node cannot serve yet ({cause}); ask another one, or try again")

@@ -41,6 +41,7 @@ from raft.proposals import Proposal
 from raft.remarks import Remarks
 from raft.replica import Replica
 from raft.snapshotter import Snapshotter
+from raft.startup_read import StartupRead
 from raft.state_machine import StateMachine
 from raft.status import NodeConfig, NodeStatus, why_no_leader
 from raft.storage import Recovered, Storage
@@ -69,6 +70,8 @@ class RaftNode(Replica):
         life: which life of the group the disk's data is of, where a file says so.
     """
 
+    #: Whether the machine holds everything that the group had committed when this node started.
+    is_current = False
     #: This turn has handed messages to the transport.
     _has_sent = False
 
@@ -105,9 +108,8 @@ class RaftNode(Replica):
         self.membership = Membership(self, transport)
         self.inquiries, self.versions = Inquiries(self, transport), Versions(self)
         self.loading = Loading(self, recovered)
+        self._startup_read = StartupRead(self)
         self.admitted = admitted
-        #: How far the group's log was committed when a leader took this node in, in this run of its process.
-        self.admitted_index: Index = 0
         self.incarnation = incarnation
         #: Once it is known it never changes; see `life`. Where log and file differ, the log is right.
         self._life = self.core.log.snapshot.configuration.life or life
@@ -338,13 +340,11 @@ class RaftNode(Replica):
                 await self.proposals.wait_settled()
         self._is_parting = False
 
-    def admit(self, term: Term, vote: NodeId, commit_index: Index = 0) -> None:
-        """This node, which holds nothing, takes part from `term` on, having voted for `vote` in it, and serves once
-        it has applied what the group had committed up to `commit_index`."""
+    def admit(self, term: Term, vote: NodeId) -> None:
+        """This node, which holds nothing, takes part from `term` on, having voted for `vote` in it."""
         self.core.admit(term, vote, self.now_ms())
         # The vote that it begins with was given before, by who had its id.
         self.elections = ElectionRecords(self.core)
-        self.admitted_index = commit_index
         self.admitted = True
         self.wake()
 
@@ -427,6 +427,8 @@ class RaftNode(Replica):
                 self.snapshotter.release_log()
             if self.is_loading:
                 self.loading.look()
+            if not self.is_current:
+                self._startup_read.advance(now_ms)
             self._set_alarm(now_ms)
             self.elections.observe(now_ms)
             if now_ms >= self._remarks.due_ms:

@@ -46,8 +46,6 @@ class Replica(ABC):
 
     #: The machine does not hold yet what the disk held when the node started.
     is_loading = False
-    #: What clients ask waits for a place in the log.
-    holds_commands = False
 
     def __init__(
         self, core: RaftCore, machine: StateMachine, clock_ms: Callable[[], int], random: Random = SYSTEM_RANDOM
@@ -122,7 +120,7 @@ class Replica(ABC):
             self._on_log_changed(now_ms)
         if state.leader != leader:
             self._on_leader_changed(leader)
-        if self.proposals.arrived and not self.holds_commands:
+        if self.proposals.arrived:
             self.proposals.feed(now_ms)
         if self.reads.count:
             self.reads.ask(core, now_ms)

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 #: A node that lacks more than this of the entries that it knows the leader to have committed is not ready to serve.
 READY_LAG_MAX = 1000
+#: Why a node is not ready until its startup read has completed (`raft.startup_read`).
+CATCHING_UP = "it has just started and is catching up with the group"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,9 +156,6 @@ def _not_ready_reason(node: RaftNode, core: CoreStatus) -> str:
     lag = _lag(node, core)
     if lag > READY_LAG_MAX:
         return f"{lag} entries behind"
-    if node.applier.applied_index < node.admitted_index:
-        missing = node.admitted_index - node.applier.applied_index
-        return f"{missing} entries behind what the group had when it took this node in"
     if node.id in core.learners:
         return "this node is a learner still; it votes, and serves, once it has caught up"
     if node.id not in core.voters:
@@ -166,7 +165,7 @@ def _not_ready_reason(node: RaftNode, core: CoreStatus) -> str:
     applied = node.core.configurations.at(node.applier.applied_index)
     if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
         return "what the group had when it came to know this node's disk is not applied here yet"
-    return ""
+    return "" if node.is_current else CATCHING_UP
 
 
 def why_no_leader(node: RaftNode) -> RaftError:

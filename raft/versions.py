@@ -41,15 +41,22 @@ class Versions:
 
     def to_raise(self) -> int | None:
         """Leader: the version that every member knows, where that is more than is in force or on its way."""
-        core = self._node.core
-        if core.state.role is not Role.LEADER:
+        if self._node.core.state.role is not Role.LEADER:
             return None
-        said = [self.known if member == self._node.id else self.said(member) for member in core.configuration.members]
-        lowest = min((FIRST_VERSION if version is None else version for version in said), default=FIRST_VERSION)
+        lowest = self._known_to_all()
         try:
             return lowest if lowest > self._needed() else None
         except ConfigurationBusy:
             return None
+
+    def is_about_to_rise(self) -> bool:
+        """Whether all members are connected to this node and know a higher version than the one in force."""
+        return self._known_to_all() > max(self.in_force(), FIRST_VERSION)
+
+    def _known_to_all(self) -> int:
+        members = self._node.core.configuration.members
+        said = [self.known if member == self._node.id else self.said(member) for member in members]
+        return min((FIRST_VERSION if version is None else version for version in said), default=FIRST_VERSION)
 
     def raise_to(self, version: int, command: bytes) -> Index:
         """Leader: append the entry that raises the group to what `to_raise` gave, with no await in between.

@@ -60,6 +60,7 @@ from services.node.limits import watch_limits
 from services.node.outside import SYSTEM, Outside
 from services.node.process_file import ProcessFile, take_process
 from services.node.slow_entries import time_entries
+from services.node.start_gate import StartGate
 from services.node.versions import attach_versions, begin_earliest, keep_raised, watch_versions
 from services.redis.port import serve_redis
 from services.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
@@ -280,6 +281,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     for group, node in nodes.items():
         attach_versions(node, partial(peers.known_by, group))
         SERVICES[group].attach(here, node)
+        here.starting[group] = StartGate(node, on_open=partial(here.starting.pop, group))
     peers.start()
     admission_client = AdmissionClient(peers.identity, peers.tls)
     for group, node in nodes.items():
@@ -288,10 +290,8 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
         tasks.start(f"admission to {group}", admission.run())
         tasks.start(f"version of {group}", keep_raised(node))
         tasks.start(f"leader of {group}", let_waiters_go(node))
-    for group, node in nodes.items():
-        chore = SERVICES[group].chore
-        if chore is not None:
-            tasks.start(f"chore of {group}", chore(here, node))
+        if (chore := SERVICES[group].chore) is not None:
+            tasks.start(f"chore of {group}", here.starting[group].run_when_open(partial(chore, here, node)))
     if settings.peers:
         tell = partial(setattr, here, "namesake")
         tasks.start("look for a namesake", look_for_namesake(peers.identity, peers.tls, tell))

@@ -137,6 +137,8 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
 async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
     """The operation's one answer, and how it is sent. If that fails, its caller does not hear of it: what it says is
     to be taken back is taken back."""
+    if call.host.starting:
+        await call.host.wait_started(operation.group)
     try:
         answer = await operation.carry_out(call, body)
         return answer, answer.body if type(answer) is Text else encode(answer)
@@ -178,6 +180,7 @@ async def _tell_events(request: web.Request, operation: Operation, call: HttpCal
     since = request.headers.get(LAST_EVENT_ID)
     if since:
         body.since = since
+    await call.host.wait_started(operation.group)
     async with aclosing(operation.carry_out(call, body)) as events:
         return await stream_events(request, events)
 

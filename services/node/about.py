@@ -70,8 +70,8 @@ class Alive(Answer, kw_only=True):
 
 class ReadyNode(Answer, kw_only=True):
     """200 where in every group this node votes, knows a leader and lacks at most 1,000 of the entries that it knows
-    the leader to have committed, and no snapshot is on its way; else 503 with `reasons`. A node that was taken in
-    with an empty disk is ready only once it has applied all that the group had committed then."""
+    the leader to have committed, and no snapshot is on its way; else 503 with `reasons`. After its start, a node
+    is ready only once it has applied everything that the group had committed by then."""
 
     id: str
 

@@ -20,6 +20,7 @@ from services.node.outside import SYSTEM, Outside
 if TYPE_CHECKING:
     from raft.node import RaftNode
     from services.node.damaged import DamagedGroup
+    from services.node.start_gate import StartGate
 
 
 @dataclass(slots=True)
@@ -38,6 +39,8 @@ class Host:
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
     #: The groups that this node takes no part in, because their data is damaged.
     damaged: dict[str, "DamagedGroup"] = field(default_factory=dict)
+    #: The groups whose requests have to wait, because this node has just started. Empty for most of a node's life.
+    starting: dict[str, "StartGate"] = field(default_factory=dict)
     #: Room on the file system of the data directory, as found last; None while that is not known.
     disk_space: DiskSpace | None = None
     #: Why this node may have the name of another one; empty where it has not.
@@ -75,6 +78,15 @@ class Host:
     def waiter_prefix(self) -> str:
         """Begins the ids of the requests that wait in this run of the node, and of no others."""
         return f"{self.settings.node_id}:{self.boot}:"
+
+    async def wait_started(self, group: str) -> None:
+        """Return when this node may start an operation of the group. Hot paths check `starting` first.
+
+        Raises:
+            RaftError: see `StartGate.wait`.
+        """
+        if group in self.starting:
+            await self.starting[group].wait()
 
     def new_waiter_id(self) -> str:
         """An id that no other request of this cluster has or had."""

@@ -23,6 +23,8 @@ from services.replicated.versions import AFTER_EARLIEST, RaiseVersion
 
 #: How often a leader looks whether all members know more by now.
 LOOK_S = 0.5
+#: The same while the group's version is below this node's. Nodes that have just started wait for the new version.
+LOOK_WHILE_LOWER_S = 0.05
 
 logger = get_logger("services.node.versions")
 
@@ -53,7 +55,7 @@ async def keep_raised(node: RaftNode) -> None:
     """Runs as long as the node does: where it leads, raise the group's version to what all members know."""
     while True:
         maybe_raise(node)
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(LOOK_S if node.versions.in_force() == node.versions.known else LOOK_WHILE_LOWER_S)
 
 
 def maybe_raise(node: RaftNode) -> bool:

@@ -113,6 +113,8 @@ class Batches:
         Raises:
             RaftError: see `Call.replicate`.
         """
+        if self._here.starting:
+            await self._here.wait_started(GROUP)
         rows = await read_rows(self._call, names)
 
         def find(name: str) -> Row | None:
@@ -149,6 +151,8 @@ class Batches:
         """Run and replicate commands until none is left that this sender can take."""
         batch: list[_Request] = []
         try:
+            if self._here.starting:
+                await self._wait_started()
             while self._small <= COMMITS_MAX:
                 draft, batch = self._run(sender)
                 if self._behind:
@@ -185,6 +189,15 @@ class Batches:
             raise
         finally:
             self._idle.append(sender)
+
+    async def _wait_started(self) -> None:
+        """Wait until this node has caught up after its start. If that takes too long, fail all commands."""
+        try:
+            await self._here.wait_started(GROUP)
+        except RaftError as error:
+            for request in self._waiting:
+                settle(request.answered, [error] * len(request.runs))
+            self._waiting.clear()
 
     async def _catch_up(self) -> None:
         """Let this node apply what the group had committed when these requests came."""

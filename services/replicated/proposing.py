@@ -34,8 +34,7 @@ def propose(
     """
     version = node.machine.version
     if newest[type(command)] > version and since(command) > version:
-        # A node that loads its log does not know yet which version is in force.
-        raise node.why_no_leader() if node.is_loading else NotKnownToAll()
+        raise NotKnownToAll()
     data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
     shares = version >= SHARED_SINCE and node.machine.inner.may_share(command)
     return node.propose(data, parting=parting, unheard=unheard, shares=shares)

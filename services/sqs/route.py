@@ -88,6 +88,7 @@ class SqsResource(web.DynamicResource):
         row = self._find(asked.operation)
         if role is not None:
             check_right(role, row.right)
+        await self._here.wait_started(GROUP)
         call = SqsCall(self._here, request, role)
         try:
             result = await row.carry_out(call, asked.read(row.asked))

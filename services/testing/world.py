@@ -163,7 +163,7 @@ class World:
     def all_serve(self) -> bool:
         for node in self.nodes.values():
             here = node.here
-            if here is None or set(here.nodes) != set(self.groups):
+            if here is None or set(here.nodes) != set(self.groups) or here.starting:
                 return False
             for replica in here.nodes.values():
                 if not replica.admitted or not replica.core.state.leader:

@@ -7,12 +7,8 @@ from typing import Any
 
 import pytest
 
-from raft.errors import NotKnownToAll, StillLoading
-from raft.loading import SHORT_LOG_BYTES
+from raft.errors import StillLoading
 from raft.node import RaftNode
-from raft.state_machine import FIRST_VERSION
-from services.queue.replicated.commands import AckThen
-from services.replicated.proposing import propose
 from tests.helpers import eventually
 from tests.node.group import Group, ListMachine
 
@@ -102,21 +98,16 @@ async def test_who_has_its_machine_leads_before_those_that_restore_theirs() -> N
         assert (await group.leader()).id == "a"
 
 
-async def test_what_a_loading_node_is_asked_is_certainly_not_done_when_its_time_is_over() -> None:
-    """Nor is anything read from the machine, which is empty."""
+async def test_a_read_at_a_loading_node_times_out_with_the_progress() -> None:
     async with GatedGroup(snapshot_entries=COMMANDS, leader_wait_ms=300) as group:
         await group.restart_behind_gate()
         leader = await group.leader()
 
         with pytest.raises(StillLoading, match=r"this node's snapshot is being restored: \d+%"):
-            await leader.propose(b"lost")
-        with pytest.raises(StillLoading):
             await leader.read_index()
 
         group.gate.set()
-        await eventually(lambda: not leader.is_loading)
-        await leader.propose(b"kept")
-        assert leader.machine.commands[-1] == b"kept" and b"lost" not in leader.machine.commands
+        await eventually(lambda: leader.is_current)
 
 
 async def test_a_node_that_stops_does_not_load_to_the_end() -> None:
@@ -136,21 +127,6 @@ async def test_a_node_that_stops_does_not_load_to_the_end() -> None:
         await eventually(lambda: len(group.nodes["a"].machine.commands) >= COMMANDS)
 
 
-async def test_a_node_that_loads_does_not_say_that_others_are_too_old() -> None:
-    """Which version is in force stands in what it loads."""
-    async with GatedGroup(snapshot_entries=COMMANDS) as group:
-        await group.restart_behind_gate()
-        leader = await group.leader()
-        leader.machine.version = FIRST_VERSION
-
-        with pytest.raises(StillLoading):
-            propose(leader, AckThen(1, None, ()))
-        group.gate.set()
-        await eventually(lambda: not leader.is_loading)
-        with pytest.raises(NotKnownToAll):
-            propose(leader, AckThen(1, None, ()))
-
-
 class SlowGroup(Group):
     """Its nodes apply one entry in a turn."""
 
@@ -158,23 +134,33 @@ class SlowGroup(Group):
         node.turn_work_max = 1
 
 
-async def test_a_long_log_is_replayed_before_clients_get_a_place_in_it() -> None:
-    """Else their time would be over before the answer, and nobody would know what became of what they asked."""
+async def test_a_node_is_ready_only_after_it_has_applied_what_was_committed_at_its_start() -> None:
+    """Its own log does not show how far the group has come, and it may lag by less than `READY_LAG_MAX`."""
+    async with SlowGroup() as group:
+        leader = await group.leader()
+        follower = await group.follower()
+        await group.crash(follower.id)
+        await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(300)))
+
+        node = group.start(follower.id)
+        async with asyncio.timeout(GATE_SECONDS_MAX):
+            while not node.status().ready:  # noqa: ASYNC110 - the test has to see each turn
+                await asyncio.sleep(0)
+
+        assert len(node.machine.commands) == 300
+
+
+async def test_the_replay_of_a_log_shows_its_progress() -> None:
     async with SlowGroup(("a",)) as group:
         node = await group.leader()
-        data = b"x" * (SHORT_LOG_BYTES // 100)
-        await asyncio.gather(*(node.propose(data) for _ in range(110)))
+        await asyncio.gather(*(node.propose(b"x") for _ in range(110)))
         await group.crash("a")
 
         node = group.start("a")
-        last_index = node.core.log.last_index
-        waits = asyncio.ensure_future(node.propose(b"new"))
         reasons = set()
         async with asyncio.timeout(GATE_SECONDS_MAX):
-            while node.is_loading:
+            while not node.is_current:
                 reasons.add(node.status().not_ready_reason)
-                assert node.core.log.last_index <= last_index + 1, "only the leader's own entry has come"
                 await asyncio.sleep(0)
 
-        assert "the log is being replayed: 50%" in reasons
-        assert await waits == 111
+        assert "the log is being replayed: 50%" in reasons and "" not in reasons

@@ -136,9 +136,6 @@ async def test_lag_is_measured_against_what_the_leader_has_committed(monkeypatch
         await eventually(lambda: follower.status().ready)
         applied = follower.applier.applied_index
 
-        follower.admitted_index = applied + 5
-        assert "5 entries behind what the group had when it took this node in" == follower.status().not_ready_reason
-
         follower.core.heard_commit_index = applied + 101
 
         assert "101 entries behind" == follower.status().not_ready_reason

@@ -56,8 +56,6 @@ class SharedLog:
 class Replica:
     """As much of `raft.node.RaftNode` as operations use."""
 
-    is_loading = False
-
     def __init__(self, node_id: str, log: SharedLog) -> None:
         self.id = node_id
         self.machine = log.service.replicated()

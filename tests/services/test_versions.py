@@ -51,8 +51,6 @@ def applied(machine: ReplicatedMachine, *commands: Any) -> list[tuple[dict, list
 class Node:
     """As much of a `RaftNode` as proposing needs: what was proposed."""
 
-    is_loading = False
-
     def __init__(self, machine: ReplicatedMachine) -> None:
         self.machine = machine
         self.proposed: list[bytes] = []

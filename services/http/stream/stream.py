@@ -356,7 +356,10 @@ class Stream:
         seconds.observe(perf_counter() - began)
 
     async def _carry_out(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
-        answer = await operation.carry_out(call, decode_body(bytes(asked.body), operation.body))
+        body = decode_body(bytes(asked.body), operation.body)
+        if self.here.starting:
+            await self.here.wait_started(operation.group)
+        answer = await operation.carry_out(call, body)
         return answer.body.decode() if type(answer) is Text else answer
 
     async def _go_on(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
@@ -364,6 +367,7 @@ class Stream:
         body = decode_body(bytes(asked.body), operation.body)
         credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
         try:
+            await self.here.wait_started(operation.group)
             async with aclosing(operation.carry_out(call, body)) as events:
                 async for told in events:
                     for event in told:

@@ -1,0 +1,83 @@
+"""Holds the requests for a group until this node has caught up after its start (`raft.startup_read`).
+
+Operations read the local state machine to choose a command: the log version, or the attributes of a queue. Every
+protocol therefore passes the gate before it starts an operation.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from common.turns import WOKEN_PER_TURN_MAX
+from raft.errors import Overloaded, RaftError
+from raft.node import CLOSED_TOPIC, RaftNode
+from raft.startup_read import CURRENT_TOPIC
+
+
+class StartGate:
+    """Releases requests in order of arrival, because a stream promises the order of its changes.
+
+    Args:
+        on_open: called when the node is current and no request is left. Later requests need not call `wait`.
+    """
+
+    def __init__(self, node: RaftNode, on_open: Callable[[], object]) -> None:
+        self._node = node
+        self._on_open = on_open
+        #: The future of each request, and the timer that fails it.
+        self._waiting: OrderedDict[asyncio.Future[None], asyncio.TimerHandle] = OrderedDict()
+        self._opened = asyncio.Event()
+        node.subscribe(CURRENT_TOPIC, self._release)
+        node.subscribe(CLOSED_TOPIC, self._fail_all)
+
+    async def wait(self) -> None:
+        """Return when the request may start. Waits as long as a request waits for a leader.
+
+        Raises:
+            NoLeader, NoQuorum, Overloaded, Stopping, StorageFailed: the request was not started.
+        """
+        node = self._node
+        if node.closed is not None:
+            raise node.closed
+        if len(self._waiting) >= node.config.proposals_max:
+            raise Overloaded("too many requests are waiting for this node to start")
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[None] = loop.create_future()
+        timer = self._waiting[future] = loop.call_later(node.config.leader_wait_ms / 1000, self._expire, future)
+        try:
+            await future
+        finally:
+            timer.cancel()
+            self._waiting.pop(future, None)
+
+    async def run_when_open(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a background task that reads the state machine."""
+        await self._opened.wait()
+        # A task of its own, because `services.testing.skipping` recognizes periodic work by the task's function.
+        await asyncio.create_task(work())
+
+    def _release(self, _: object = None) -> None:
+        """Release some requests in each turn of the event loop.
+
+        The gate opens only in a turn that finds no request. Otherwise a new request could start before one that was
+        released but has not run yet.
+        """
+        if not self._waiting:
+            self._opened.set()
+            self._on_open()
+            return
+        for _ in range(min(len(self._waiting), WOKEN_PER_TURN_MAX)):
+            future, _timer = self._waiting.popitem(last=False)
+            if not future.done():
+                future.set_result(None)
+        asyncio.get_running_loop().call_soon(self._release)
+
+    def _expire(self, future: asyncio.Future[None]) -> None:
+        if not future.done() and not self._node.is_current:
+            future.set_exception(self._node.why_no_leader())
+
+    def _fail_all(self, error: RaftError) -> None:
+        for future in self._waiting:
+            if not future.done():
+                future.set_exception(error)
