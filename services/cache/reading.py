@@ -23,7 +23,7 @@ from services.cache.bodies import KeysBody, ReadBody, key_of, lease_ms_of
 from services.cache.node.coherence import Coherence
 from services.cache.node.filling import FillLines
 from services.cache.node.held import HeldLine
-from services.cache.replicated.commands import KEYS_MAX, Fill, FillMany
+from services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from services.cache.replicated.line import Line
 from services.node.host import Host
 from services.operations.call import Call
@@ -70,7 +70,7 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     elif await _absent(call, coherence, [key]):
         result = dict(_ABSENT)
     else:
-        result = _filled(coherence, key, await _fill(call, Fill(key, here.node_id)))
+        result = _filled(coherence, key, await replicate_read(call, Fill(key, here.node_id)))
     _count_reads(here, [result])
     if "lease" in result:
         # If the client has gone, it does not get the lease, and another must.
@@ -135,12 +135,12 @@ async def _ask_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[st
     missing = [key for key in keys if key not in results]
     for first in range(0, len(missing), KEYS_MAX):
         command = FillMany(tuple(missing[first : first + KEYS_MAX]), call.host.node_id)
-        results |= (await _fill(call, command))["items"]
+        results |= (await replicate_read(call, command))["items"]
     return results
 
 
-async def _fill(call: Call, command: Fill | FillMany) -> dict[str, Any]:
-    """The answer to a fill. If the leader dies meanwhile, it is sent again: that changes nothing."""
+async def replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
+    """The answer to a command that only reads. If the leader dies meanwhile, it is safe to send it again."""
     for _ in range(FILLED_AGAIN_MAX):
         with suppress(OutcomeUnknown):
             return await call.replicate_anew(command)

@@ -23,12 +23,13 @@ from raft.errors import OutcomeUnknown, RaftError
 from services.cache import GROUP
 from services.cache.node.coherence import Coherence
 from services.cache.reading import Row, read_rows
-from services.cache.replicated.commands import KEYS_MAX
+from services.cache.replicated.commands import KEYS_MAX, Change
 from services.cache.replicated.scripts import Scripts
 from services.node.host import Host
 from services.operations.answers import check
 from services.redis.call import RedisCall
 from services.redis.drafts import CHANGED, Draft, Unread
+from services.redis.late_replies import LateReplies
 from services.redis.replies import RedisError
 from services.redis.scripts.lua import Interpreter
 from services.redis.sender import Sender
@@ -64,9 +65,10 @@ class _Request(Struct, eq=False):
     answered: asyncio.Future[list[Any]]
     #: A request with this function has a batch of its own.
     on_done: OnDone | None
-    #: Replies and errors of the commands that have run, and the versions that each has read.
+    #: Replies and errors of the commands that have run, the versions that each has read, and its `Draft.replaced`.
     outcomes: list[Any] = []
     versions: list[Mapping[str, int]] = []
+    replaced: list[list[tuple[str, Change | None]]] = []
     #: The key for which it waits, because a commit changes it; empty if there is none.
     blocked_by: str = ""
     #: Whether a linearizable read has finished since it came.
@@ -230,7 +232,7 @@ class Batches:
 
     def _run_one(self, request: _Request, draft: Draft, changing: Set[str]) -> bool:
         """Run the commands of a request until one has to wait. Returns whether the batch is full."""
-        request.blocked_by, request.outcomes, request.versions = "", [], []
+        request.blocked_by, request.outcomes, request.versions, request.replaced = "", [], [], []
         for run in request.runs:
             outcome = self._outcome(draft, run, request)
             if draft.misses_script and not request.has_read:
@@ -250,6 +252,7 @@ class Batches:
                 outcome = _TOO_MANY_KEYS
             request.outcomes.append(outcome)
             request.versions.append(draft.versions)
+            request.replaced.append(draft.replaced)
             draft.accept()
             if (
                 is_full
@@ -290,9 +293,11 @@ class Batches:
                 for request in batch:
                     request.has_read = True
                 return None
-        answer = await sender.send(versions, draft.changes, draft.loaded.values())
+        answer = await sender.send(versions, draft)
         if answer["ok"]:
             index: int = answer["version"]
+            # Before version 8 of the log the answer has no time. The commit was not applied before its draft.
+            self._correct_late_replies(draft, batch, index, answer.get("time_ms", draft.now_ms))
             return index
         if answer["reason"] == "quota" and len(read) > 1:
             # Only some of the commands may be the cause.
@@ -302,6 +307,16 @@ class Batches:
         for request in batch:
             request.losses += 1
         return None
+
+    def _correct_late_replies(self, draft: Draft, batch: list[_Request], index: int, applied_ms: int) -> None:
+        elapsed_ms = self._node.cluster_time_ms() - applied_ms
+        late = LateReplies(draft.changes, index, elapsed_ms, self._coherence.machine.line)
+        for request in batch if late.expired else ():
+            commands = zip(request.outcomes, request.versions, request.replaced, strict=True)
+            request.outcomes = [
+                late.corrected(outcome, [name for name, _ in replaced if name in versions])
+                for outcome, versions, replaced in commands
+            ]
 
     def _is_current(self, request: _Request) -> bool:
         """Whether the outcomes of commands that change nothing can be answered now, without an entry. Only the log

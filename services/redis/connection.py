@@ -60,7 +60,7 @@ class Connection(asyncio.Protocol):
         self._is_free = False
         #: Whether a command runs, and the task that runs it, if there is one.
         self._is_serving = False
-        self._serving: asyncio.Task[None] | None = None
+        self.task: asyncio.Task[None] | None = None
         #: End of input. Connection lost.
         self._is_heard_out = self._is_lost = False
         self._replies: list[bytes] = []
@@ -257,7 +257,7 @@ class Connection(asyncio.Protocol):
         if together and following is None and self._taking is None and self._broken is None:
             self._run_together(session, transport, together)
         else:
-            self._serving = asyncio.create_task(self._serve(session, transport, together, following), name=TASK_NAME)
+            self.task = asyncio.create_task(self._serve(session, transport, together, following), name=TASK_NAME)
 
     def _end(self, session: Session, transport: asyncio.Transport) -> None:
         """All commands are answered."""
@@ -297,7 +297,7 @@ class Connection(asyncio.Protocol):
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
             rest = self._reply_all(session, together, answered.result())
             if rest:
-                self._serving = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
+                self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
             else:
                 self._begin(session, transport)
 
@@ -338,7 +338,7 @@ class Connection(asyncio.Protocol):
             log.error("a connection failed", repr(type(error)), exc_info=error)
             transport.abort()
         finally:
-            self._serving = None
+            self.task = None
         self._end(session, transport)
 
     async def _answer(self, session: Session, arguments: Arguments) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from common.api_error import ApiError
 from common.names import check_name
 from services.cache.reading import Passed, Row
-from services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, Change
+from services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, TRANSIENT, Change
 from services.cache.replicated.scripts import FLUSH, digest_of
 from services.redis.errors import from_api
 from services.redis.replies import RedisError
@@ -59,7 +59,7 @@ class Draft:
         find_script: Callable[[str], bytes | None],
     ) -> None:
         self._find = find
-        self._now_ms = now_ms
+        self.now_ms = now_ms
         self.wall_ms = wall_ms
         self._name_bytes_max = name_bytes_max
         self.value_bytes_max = value_bytes_max
@@ -75,6 +75,8 @@ class Draft:
         self.changed_bytes = self.values_bytes = 0
         #: Number of commands, and of steps that their scripts took.
         self.commands = self.steps = 0
+        #: `Commit.absent_since`, if a transaction watches a key that does not exist.
+        self.absent_since = 0
         # The rest belongs to the present command, transaction or script.
         #: Versions of the rows that it has read.
         self.versions: dict[str, int] = {}
@@ -84,7 +86,7 @@ class Draft:
         self.misses_script = False
         #: Each change that it has replaced, the keys that no earlier command used, and the scripts that were loaded
         #: before, to undo it.
-        self._replaced: list[tuple[str, Change | None]] = []
+        self.replaced: list[tuple[str, Change | None]] = []
         self._new_names: list[str] = []
         self._loaded_before = self.loaded
         self._values_bytes_max = VALUES_BYTES_MAX
@@ -102,17 +104,17 @@ class Draft:
         self.versions = {}
         self.script_steps = 0
         self.misses_script = False
-        self._replaced, self._new_names, self._loaded_before = [], [], self.loaded
+        self.replaced, self._new_names, self._loaded_before = [], [], self.loaded
         self._values_bytes_max = self.values_bytes + VALUES_BYTES_MAX
 
     def mark(self) -> int:
         """A position for `undo`. It stays the same until the next change."""
-        return len(self._replaced)
+        return len(self.replaced)
 
     def undo(self, mark: int = 0) -> None:
         """Undo the changes since `mark`."""
-        while len(self._replaced) > mark:
-            name, before = self._replaced.pop()
+        while len(self.replaced) > mark:
+            name, before = self.replaced.pop()
             self.changed_bytes -= len(self.changes.pop(name)[1] or b"")
             if before is not None:
                 self.changes[name] = before
@@ -171,7 +173,7 @@ class Draft:
         row = self._row(name)
         if isinstance(row, Passed):
             raise Unread
-        return None if row is None or row.expires_at is None else max(1, row.expires_at - self._now_ms)
+        return None if row is None or row.expires_at is None else max(1, row.expires_at - self.now_ms)
 
     def set(self, key: bytes, value: bytes, ttl_ms: int | None = None, *, is_pinned: bool = False) -> None:
         """Write a value, whether or not the key exists."""
@@ -199,7 +201,8 @@ class Draft:
         if before is not None:
             # A pinned key stays pinned, as in the store.
             is_pinned |= before[4]
-            ttl_ms = before[2] if ttl_ms == KEEP_EXPIRY else ttl_ms
+            if ttl_ms == KEEP_EXPIRY:
+                ttl_ms = None if before[1] is None else before[2]
         self._change((name, stored, ttl_ms, tags, is_pinned))
 
     def edit(self, key: bytes, value: bytes) -> None:
@@ -223,7 +226,10 @@ class Draft:
         self._change((name, stored, ttl_ms, tags, is_pinned))
 
     def remove(self, key: bytes) -> None:
-        self._change((self.name(key), None, None, (), False))
+        name = self.name(key)
+        before = self.changes.get(name)
+        was_written = before is not None and (before[1] is not None or before[2] == TRANSIENT)
+        self._change((name, None, TRANSIENT if was_written else None, (), False))
 
     def script(self, digest: str) -> bytes | None:
         """The text of a loaded script; None if there is none with this digest."""
@@ -260,7 +266,7 @@ class Draft:
             self.changed_bytes += len(stored)
         if before is not None and before[1]:
             self.changed_bytes -= len(before[1])
-        self._replaced.append((name, before))
+        self.replaced.append((name, before))
         self.changes[name] = change
         self._use(name)
 

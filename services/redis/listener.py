@@ -12,16 +12,22 @@ from common.listener import LOOK_SECONDS, Limits, Progress, counted_address, fol
 from common.logs import SparseLog, get_logger
 from services.cache import GROUP
 from services.node.host import Host
+from services.operations.refusals import refused
 from services.redis.batches import Batches
 from services.redis.call import RedisCall
 from services.redis.channels import Channels
 from services.redis.commands.keeping import forget
 from services.redis.commands.keyspace import Cursors
 from services.redis.connection import Connection
+from services.redis.errors import from_api
 from services.redis.replies import RedisError, encode
 from services.redis.sentinel import Sentinel
 from services.redis.session import QueuedBytes, Session
 from services.redis.tracking import Tracking
+from services.redis.watches import Watches
+
+#: Maximum time for which a stopping node waits for commands that are under way.
+CLOSE_SECONDS_MAX = 0.5
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -49,6 +55,7 @@ class RedisListener:
         self.here = here
         self._channels = here.parts[Channels] = Channels()
         here.parts[Tracking] = Tracking(here.nodes[GROUP])
+        here.parts[Watches] = Watches(here.nodes[GROUP])
         here.parts[Batches] = Batches(here)
         here.parts[QueuedBytes] = QueuedBytes()
         here.parts[Cursors] = Cursors(here.outside.random)
@@ -57,6 +64,7 @@ class RedisListener:
         self._open: dict[Connection, str] = {}
         self._by_address: Counter[str] = Counter()
         self._ids = count(1)
+        self._is_closed = False
         self._progress: dict[Connection, Progress] = {}
         here.metrics.redis_connections.watch(lambda: [((), len(self._open))])
 
@@ -78,15 +86,27 @@ class RedisListener:
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())
 
-    def close(self) -> None:
-        """End all connections, once what was under way is answered."""
+    async def close(self) -> None:
+        """Close each connection after the reply to its present command, and wait until no task serves a client."""
+        self._is_closed = True
         for connection in tuple(self._open):
             connection.leave()
+        tasks = {connection.task: connection for connection in self._open if connection.task is not None}
+        if not tasks:
+            return
+        await asyncio.wait(tasks, timeout=CLOSE_SECONDS_MAX)
+        for task, connection in tasks.items():
+            if task.cancel():
+                # The client does not read its replies.
+                connection.abort()
+        await asyncio.wait(tasks)
 
     def _welcome(self, connection: Connection, transport: asyncio.Transport) -> Session:
         address = counted_address(transport.get_extra_info("peername"))
         self._open[connection] = address
         self._by_address[address] += 1
+        if self._is_closed:
+            raise from_api(refused("stopping"))
         if len(self._open) > self.limits.connections_max:
             self.count_refused("too_many_connections")
             raise RedisError("ERR max number of clients reached")

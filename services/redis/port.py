@@ -46,5 +46,5 @@ async def serve_redis(here: Host, shares: Shares) -> AsyncIterator[None]:
     yield
     if port is not None:
         port.close()
-    listener.close()
     looking.cancel()
+    await listener.close()

@@ -1,14 +1,15 @@
 """Replicates the changes of commands, one commit after another."""
 
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Mapping, Set
 from typing import Any
 
 from raft.errors import OutcomeUnknown, RaftError
 from services.cache import GROUP
-from services.cache.replicated.commands import Change, Commit
+from services.cache.replicated.commands import Commit
 from services.cache.writing import write
 from services.node.host import Host
 from services.operations.call import Call
+from services.redis.drafts import Draft
 from services.replicated.machine import machine_of
 
 #: A commit whose outcome is unknown is sent again so many times.
@@ -32,28 +33,24 @@ class Sender:
         """Whether all members of the group know senders and replicated scripts."""
         return machine_of(self._node).version >= Commit.FIELDS_SINCE["sender"]
 
-    async def send(
-        self, versions: Mapping[str, int], changes: Mapping[str, Change], scripts: Iterable[bytes | None]
-    ) -> dict[str, Any]:
-        """The machine's answer to a commit.
+    async def send(self, versions: Mapping[str, int], draft: Draft) -> dict[str, Any]:
+        """The machine's answer to the commit of a draft whose commands have read these versions.
 
         Raises:
             RaftError: see `Call.replicate`.
         """
-        self.changing = changes.keys()
+        self.changing = draft.changes.keys()
         try:
-            return await self._send(versions, changes, scripts)
+            return await self._send(versions, draft)
         finally:
             self.changing = frozenset()
 
-    async def _send(
-        self, versions: Mapping[str, int], changes: Mapping[str, Change], scripts: Iterable[bytes | None]
-    ) -> dict[str, Any]:
-        values = tuple(versions.items()), tuple(changes.values()), self._node.id
+    async def _send(self, versions: Mapping[str, int], draft: Draft) -> dict[str, Any]:
+        values = tuple(versions.items()), tuple(draft.changes.values()), self._node.id
         if not self.is_known:
             return await write(self._call, Commit(*values))
         self._number += 1
-        command = Commit(*values, self._id, self._number, tuple(scripts))
+        command = Commit(*values, self._id, self._number, tuple(draft.loaded.values()), draft.absent_since)
         unknown: OutcomeUnknown | None = None
         for _ in range(1 + SENT_AGAIN_MAX):
             try:

@@ -20,6 +20,7 @@ from services.redis.replies import RedisError
 from services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
 from services.redis.table import Arguments, Command, find
 from services.redis.tracking import TrackedClient, Tracking
+from services.redis.watches import Watch, Watches
 
 if TYPE_CHECKING:
     from services.redis.connection import Connection
@@ -62,11 +63,8 @@ class Session:
     is_spoiled: bool = False
     #: Memory of the queue.
     queued_bytes: int = 0
-    #: Versions of the keys that are watched.
-    watched: dict[str, int] = field(default_factory=dict)
-    #: Whether the client has since read one of them in another version, so that `EXEC` does nothing. (The present
-    #: version does not show this if the key was created and deleted: a missing key always has version 0.)
-    is_overtaken: bool = False
+    #: The keys of `WATCH`; None if there are none.
+    watch: Watch | None = None
     #: Subscriptions (`services.redis.channels`).
     channels: set[bytes] = field(default_factory=set)
     patterns: set[bytes] = field(default_factory=set)
@@ -85,7 +83,6 @@ class Session:
         """Whether a read needs no check of the session's state."""
         return (
             self.queue is None
-            and not self.watched
             and self.tracked is None
             and not self.channels
             and not self.patterns
@@ -140,7 +137,7 @@ class Session:
     async def run_alone(self, run: Run, *, is_read: bool) -> Any:
         """The reply to a command or transaction; raises its error. `is_read`: the client may keep what it reads."""
         on_done = None
-        if self.watched or self.tracked is not None:
+        if self.tracked is not None:
             on_done = self._on_read if is_read else self._on_written
         (outcome,) = await self.batches.run(run, on_done=on_done)
         if isinstance(outcome, Exception):
@@ -166,8 +163,6 @@ class Session:
         return reply
 
     def _on_written(self, versions: Mapping[str, int], changed: Set[str], index: int) -> None:
-        if self.watched:
-            self.is_overtaken |= any(versions.get(name, known) != known for name, known in self.watched.items())
         if self.tracked is not None:
             self.tracked.on_written(changed, index)
 
@@ -200,8 +195,9 @@ class Session:
         self.unwatch()
 
     def unwatch(self) -> None:
-        self.watched.clear()
-        self.is_overtaken = False
+        if self.watch is not None:
+            self.call.host.parts[Watches].end(self.watch)
+            self.watch = None
 
     def _enqueue(self, queue: list[tuple[Command, Arguments]], command: Command, arguments: Arguments) -> str:
         if not command.is_queued:

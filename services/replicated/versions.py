@@ -34,7 +34,8 @@ from raft.state_machine import EARLIEST_VERSION
 #:         their `Nack` and `Reject`, new settings, labels, `begins` of their `Configure` and `EnqueueBatch`, and dead
 #:         letters that say how they failed; the locks' `AcquireMany`, `period`, `slots` and `take` of their
 #:         `Acquire`, `done` of their `Release`; entries that several commands share
-#:     8   `sender`, `number` and `scripts` of the cache's `Commit`; an entry does a bounded amount of work
+#:     8   `sender`, `number`, `scripts` and `absent_since` of the cache's `Commit`, and its `Barrier`; an entry does
+#:         a bounded amount of work
 KNOWN = 8
 #: From this version on, one entry does a bounded amount of work, and the entries after it do the rest. Entries of
 #: earlier versions keep their effect.

@@ -156,6 +156,10 @@ class Replica:
         self.subscribers.append((topic, callback))
         return lambda: self.subscribers.remove((topic, callback))
 
+    @property
+    def applier(self) -> Any:
+        return SimpleNamespace(applied_index=self.log.index)
+
     def cluster_time_ms(self) -> int:
         return self.log.time_ms
 

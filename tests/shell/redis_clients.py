@@ -35,6 +35,9 @@ PIPELINE = (1, 1, 2, 5)
 #: A client that leaves does so after so long, at most.
 LEAVES_S = (0.001, 0.01, 0.1, 0.5)
 
+#: Microseconds of the world in which a second of cluster time can pass, if a node's clock is fast.
+EARLY_US = 900_000
+
 #: A command, and what it does to its key.
 Asked = tuple[tuple[Any, ...], Deed]
 
@@ -250,6 +253,10 @@ class RedisCacheClient(CacheClient):
             deed.value = reply
         elif deed.kind == "remove":
             deed.found = bool(reply)
+        elif deed.kind == "swap" and not reply and deed.ttl_s and self.now_us - deed.asked_us > deed.ttl_s * EARLY_US:
+            # A lock that was taken and expired before the reply gets nil, too (`services.redis.late_replies`).
+            deed.told_us, deed.fate = None, "unknown"
+            return
         elif deed.kind == "swap" and not reply:
             deed.fate = "refused"
         self.world.count(f"redis: {deed.kind} {deed.fate}")

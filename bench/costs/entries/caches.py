@@ -5,6 +5,7 @@ from functools import partial
 from bench.costs.entries.case import Case, Group, Ready
 from services.cache.replicated.commands import (
     KEYS_MAX,
+    Barrier,
     Change,
     Commit,
     Delete,
@@ -80,7 +81,7 @@ def write_where_evicted() -> Ready:
     return Ready(group, (PutMany(tagged(TAGGED), "n1"),))
 
 
-def sweep(*commands: Delete | Fill | FillMany | PutMany | Commit) -> Ready:
+def sweep(*commands: Barrier | Delete | Fill | FillMany | PutMany | Commit) -> Ready:
     return Ready(gone(), commands, after_ms=2 * MINUTE_MS)
 
 
@@ -137,6 +138,7 @@ CASES = (
     Case("read 1,000 lines that another node holds", (FillMany,), fill_many),
     Case("get a lease where others have ended", (Fill,), partial(sweep, Fill("k", "n2", MINUTE_MS, "boot", ""))),
     Case("delete a line where lines are swept", (Delete,), partial(sweep, Delete("key-1"))),
+    Case("a barrier where lines are swept", (Barrier,), partial(sweep, Barrier())),
     Case("10,000 lines have expired, 10,000 leases have ended", (), sweep),
     Case("invalidate a tag and count its lines", (Invalidate,), invalidate),
     Case("give 500 leases back", (ReturnLeases,), give_back),

@@ -104,6 +104,11 @@ class Coherence:
             del self._removed[oldest]
         return self._all_removed_ms <= known_since_ms and self._removed.get(key, known_since_ms) <= known_since_ms
 
+    def has_recent_removals(self) -> bool:
+        """Whether another node may still serve a key that this node has removed."""
+        latest_ms = max(self._all_removed_ms, next(reversed(self._removed.values()), self._all_removed_ms))
+        return latest_ms > self._node.now_ms() - self._node.removal_unknown_ms()
+
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
         """An entry that changed these lines was applied on this node."""
         find_held = self._held.find

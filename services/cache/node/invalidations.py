@@ -30,7 +30,7 @@ from common.wire import WireError, pack, unpack
 from raft.node import RaftNode
 from raft.withheld import IsDone
 from services.cache.replicated.line import Answered, Invalidated, Transition
-from services.cache.replicated.machine import ANSWER_TOPIC, tag_key
+from services.cache.replicated.machine import ANSWER_TOPIC, BARRIER_KEY, BARRIER_TOPIC, tag_key
 from services.cache.replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
 
 #: Causes of transitions that take the line from its holders.
@@ -65,6 +65,7 @@ class Invalidations:
         self._listening = [
             self._node.subscribe(TRANSITION_TOPIC, self.on_transitions),
             self._node.subscribe(INVALIDATED_TOPIC, self.on_invalidated),
+            self._node.subscribe(BARRIER_TOPIC, self.on_barrier),
             self._node.subscribe(ANSWER_TOPIC, self.on_answer),
         ]
 
@@ -98,10 +99,17 @@ class Invalidations:
     def on_invalidated(self, invalidated: Invalidated) -> None:
         # Whoever owes the apply of an earlier entry may still serve a line of the tag that this entry did not find
         # any more, because it had just been replaced or removed. Which lines those were nobody remembers.
-        nodes = sorted({*invalidated.holders, *self._owed})
-        for node in nodes:
+        self._owe_all(invalidated.index, tag_key(invalidated.tag), invalidated.holders)
+
+    def on_barrier(self, barrier: tuple[int, tuple[str, ...]]) -> None:
+        index, holders = barrier
+        self._owe_all(index, BARRIER_KEY, holders)
+
+    def _owe_all(self, index: int, key: str, holders: Iterable[str]) -> None:
+        """Wait for these nodes, and for each node that has not applied an earlier invalidation."""
+        for node in sorted({*holders, *self._owed}):
             if node != self._node.id:
-                self._owe(invalidated.index, tag_key(invalidated.tag), node)
+                self._owe(index, key, node)
 
     def _owe(self, index: int, key: str, node: str) -> None:
         """The node may serve what the entry at `index` replaced of `key`."""

@@ -33,6 +33,8 @@ Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
 KEEP_VALUE = b""
 #: `ttl_ms` of a change that leaves the expiry as it is.
 KEEP_EXPIRY = -1
+#: `ttl_ms` of a removal that replaces a write of the same commit. The key counts as changed even if it did not exist.
+TRANSIENT = 0
 
 
 class Put(Struct, frozen=True):
@@ -65,18 +67,20 @@ class Commit(Struct, frozen=True):
     Keys of changes are distinct. A pinned line stays so as long as only commits write it, with an expiry.
 
     With `sender` and `number`, the commit can be sent again without being applied twice (`last_commits`). `scripts`
-    are texts to load (`services.cache.replicated.scripts`), also if a version differs."""
+    are texts to load (`services.cache.replicated.scripts`), also if a version differs. With `absent_since`, a key of
+    version 0 must not have existed after that log index either (`services.cache.replicated.removals`)."""
 
     OP: ClassVar[str] = "commit"
     SINCE: ClassVar[int] = 6
-    ADDED: ClassVar[dict[str, Any]] = {"sender": "", "number": 0, "scripts": ()}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"sender": 8, "number": 8, "scripts": 8}
+    ADDED: ClassVar[dict[str, Any]] = {"sender": "", "number": 0, "scripts": (), "absent_since": 0}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"sender": 8, "number": 8, "scripts": 8, "absent_since": 8}
     versions: tuple[tuple[str, int], ...]
     changes: tuple[Change, ...]
     node: str
     sender: str = ""
     number: int = 0
     scripts: tuple[bytes | None, ...] = ()
+    absent_since: int = 0
 
 
 class Fill(Struct, frozen=True):
@@ -146,3 +150,11 @@ class Invalidate(Struct, frozen=True):
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"exact": 4}
     tag: str
     exact: bool = False
+
+
+class Barrier(Struct, frozen=True):
+    """Change nothing, and answer with the entry's cluster time. The answer is withheld until no node can serve a line
+    that was removed before this entry or has expired by that time."""
+
+    OP: ClassVar[str] = "barrier"
+    SINCE: ClassVar[int] = 8

@@ -4,6 +4,7 @@ The rule of this file: plain data, and the one place where the snapshot's rows a
 
     ["machine", time_ms, evicted, expired]
     ["dead", tag, index]                                                one per generation of `Tags` to be swept
+    ["commit", ...], ["removals", ...], ["script", ...]                 see `LastCommits`, `Removals`, `Scripts`
     ["lease", ...], ["invalidated", ...], ["forgotten", ...]            see `FillLeases.rows`
     ["directory", node, state, node, state, ...]                        one per set of holders, numbered from 0
     ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]           one per line

@@ -16,6 +16,8 @@ from raft.state_machine import ApplyContext
 from services.cache.replicated.commands import (
     KEEP_EXPIRY,
     KEEP_VALUE,
+    TRANSIENT,
+    Barrier,
     Change,
     Commit,
     Delete,
@@ -30,6 +32,7 @@ from services.cache.replicated.commands import (
 from services.cache.replicated.directory import I, M
 from services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 from services.cache.replicated.line import Answered, Line
+from services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 from services.cache.replicated.store import LEASE_TOLD_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
 
 #: Range of a number that `Incr` counts in.
@@ -38,6 +41,10 @@ INTEGER_MAX = 2**63 - 1
 
 #: Topic in `context.events` of one `Answered` for each command.
 ANSWER_TOPIC = "cache.answer"
+#: Topic of `(index, nodes)` for each `Barrier`, with the nodes that hold any line.
+BARRIER_TOPIC = "cache.barrier"
+#: The answer to a `Barrier` waits under this name. No key has it, because keys have no control characters.
+BARRIER_KEY = "\1"
 
 #: Commands that make a node the owner of what it wrote.
 WRITES = (Put, PutMany, Commit, Incr)
@@ -64,7 +71,9 @@ _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 class CacheMachine(LineStore):
     """The cache as a pure function of its log."""
 
-    COMMANDS: tuple[type, ...] = (Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate)
+    COMMANDS: tuple[type, ...] = (
+        Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier,
+    )  # fmt: skip
 
     def __init__(self, **limits: int) -> None:
         """See `LineStore`."""
@@ -79,6 +88,7 @@ class CacheMachine(LineStore):
             ReturnLeases: self._give_back,
             Incr: self._incr,
             Invalidate: self._invalidate_tag,
+            Barrier: self._barrier,
         }
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
@@ -173,6 +183,8 @@ class CacheMachine(LineStore):
         for text in command.scripts:
             self.scripts.load(text)
         answer = self._commit(context, command)
+        # The sender may get this answer much later, and has to find out which keys have expired by then.
+        answer["time_ms"] = context.time_ms
         # Without the state: an answer that is given again does not make the sender the owner once more.
         kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
         self._last_commits.keep(command.sender, command.number, kept)
@@ -184,6 +196,8 @@ class CacheMachine(LineStore):
         for key, version in sorted(command.versions):
             line = self._live(context, key)
             if version != _version(line):
+                return _mismatch(key, line)
+            if command.absent_since and line is None and self._removals.may_have_existed(key, command.absent_since):
                 return _mismatch(key, line)
         rows = {key: self._live(context, key) for key, *_ in command.changes}
         asked = sorted(command.changes, key=itemgetter(0))
@@ -201,8 +215,11 @@ class CacheMachine(LineStore):
             refused = {"ok": False, "reason": "quota", "detail": _PINNED_FULL}
             return {**refused, "limit": limit, "limit_value": self._limit[limit]}
         if len(written) < len(asked):
-            for key in [key for key, value, *_ in asked if value is None]:
+            for key, ttl_ms in [(key, ttl_ms) for key, value, ttl_ms, *_ in asked if value is None]:
                 self._remove(context, key, self._row(key))
+                if ttl_ms == TRANSIENT and context.version >= REMOVALS_SINCE:
+                    self._removals.add(key, context.index)
+                    context.events.append((TRANSIENT_TOPIC, key))
         for key, value, expires_at, tags, is_pinned in written:
             self._write(context, self._row(key), key, value, command.node, expires_at, tags, is_pinned=is_pinned)
         if self._is_over():
@@ -244,6 +261,11 @@ class CacheMachine(LineStore):
         return {"ok": True, "invalidated": self._invalidate(context, command.tag, exact=command.exact)}
 
     # Reading
+
+    def _barrier(self, context: ApplyContext, command: Barrier) -> dict[str, Any]:
+        holders = {node for each in self._directories if each.lines for node, _ in each.holders}
+        context.events.append((BARRIER_TOPIC, (context.index, tuple(sorted(holders)))))
+        return {"ok": True, "time_ms": context.time_ms}
 
     def _fill(self, context: ApplyContext, command: Fill) -> dict[str, Any]:
         answer = self._filled(context, command.key, command.node)
@@ -317,6 +339,8 @@ def keys_of(command: Any) -> tuple[str, ...]:
         return tuple(command.keys)
     if isinstance(command, Invalidate):
         return (tag_key(command.tag),)
+    if isinstance(command, Barrier):
+        return (BARRIER_KEY,)
     # Of leases that are given back: the answer shows nothing of any line.
     return ()
 

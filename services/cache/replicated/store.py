@@ -42,6 +42,7 @@ from services.cache.replicated.line import (
 from services.cache.replicated.long_order import Texts
 from services.cache.replicated.pinned import PinnedLines
 from services.cache.replicated.recency import RecentLines
+from services.cache.replicated.removals import REMOVALS_SINCE, Removals
 from services.cache.replicated.scripts import Scripts
 from services.cache.replicated.tags import Tags
 from services.replicated.limits import Limits
@@ -110,6 +111,7 @@ class LineStore:
         self._tags = Tags()
         self._fill_leases = FillLeases()
         self._last_commits = LastCommits()
+        self._removals = Removals()
         self.scripts = Scripts()
         #: Sum of `_bytes_of` over all lines.
         self._bytes = 0
@@ -263,6 +265,8 @@ class LineStore:
             self._lines.remove(line)
         self._take_out(line)
         self._bytes -= self._bytes_of(line)
+        if context.version >= REMOVALS_SINCE:
+            self._removals.add(key, line.version)
         self._tell(
             context,
             Transition(key, cause, line.version, 0, before, after, context.index, context.time_ms),
@@ -417,7 +421,7 @@ class LineStore:
         lines, pinned = self._lines.values(), list(self._pinned.by_key.values())
         head: list[list[Any]] = [["machine", self._time_ms, self._evicted, self._expired]]
         head += [["dead", tag, index] for tag, index in self._tags.dead()]
-        kept = chain(self._last_commits.rows(), self.scripts.rows(), self._fill_leases.rows())
+        kept = chain(self._last_commits.rows(), self._removals.rows(), self.scripts.rows(), self._fill_leases.rows())
         return chain(head, kept, encode_lines(directories, lines, pinned))
 
     def restore(self, records: Iterable[list[Any]]) -> None:
@@ -450,6 +454,8 @@ class LineStore:
                 self._fill_leases.restore_row(record)
             elif record[0] == "commit":
                 self._last_commits.restore_row(record)
+            elif record[0] == "removals":
+                self._removals.restore_row(record)
             elif record[0] == "script":
                 self.scripts.load(record[1])
             else:

@@ -9,18 +9,18 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from services.cache.replicated.commands import KEYS_MAX
+from services.cache.node.coherence import Coherence
+from services.cache.reading import replicate_read
+from services.cache.replicated.commands import KEYS_MAX, Barrier
+from services.cache.replicated.line import Line
 from services.redis.drafts import Draft
 from services.redis.numbers import integer, one_of, options
 from services.redis.patterns import beginning_of, glob
 from services.redis.replies import OK, RedisError
 from services.redis.session import Session
 from services.redis.table import Arguments, connection
-
-if TYPE_CHECKING:
-    from services.cache.replicated.machine import CacheMachine
 
 #: Keys that `KEYS` answers.
 KEYS_ANSWERED_MAX = 100_000
@@ -49,19 +49,37 @@ class Cursors:
         return cursor
 
 
-def _there(machine: "CacheMachine", now_ms: int, names: list[str]) -> list[str]:
-    """Those that have not gone by now."""
-    rows = ((name, machine.line(name)) for name in names)
-    return [name for name, row in rows if row is not None and (row.expires_at is None or row.expires_at > now_ms)]
+async def _existing(session: Session, names: list[str]) -> list[str]:
+    """The keys of a page that exist. Returns only when no node serves a key that the page omits.
+
+    Another node may not have applied a removal yet, and its estimate of the cluster time may be earlier.
+    """
+    call, node = session.call, session.call.node()
+    coherence: Coherence = call.host.parts[Coherence]
+    lines, now_ms = [coherence.machine.line(name) for name in names], node.cluster_time_ms()
+    existing = [name for name, line in zip(names, lines, strict=True) if _lives(line, now_ms)]
+    if node.machine.version < Barrier.SINCE or (existing == names and not coherence.has_recent_removals()):
+        return existing
+    now_ms = (await replicate_read(call, Barrier()))["time_ms"]
+    # A key may have got a new expiry in the meantime.
+    machine = coherence.machine
+    return [name for name, line in zip(names, lines, strict=True) if _lives(line, now_ms) or machine.line(name)]
+
+
+def _lives(line: Line | None, now_ms: int) -> bool:
+    return line is not None and (line.expires_at is None or line.expires_at > now_ms)
 
 
 async def _pages(session: Session, prefix: str = "") -> AsyncIterator[list[str]]:
-    """All keys that begin so, page by page."""
+    """All keys with this prefix, page by page."""
+    await session.call.linearizable()
+    coherence: Coherence = session.call.host.parts[Coherence]
     after = ""
-    machine = await session.call.linearizable()
-    node = session.call.node()
-    while page := machine.page(prefix, after, KEYS_MAX):
-        yield _there(machine, node.cluster_time_ms(), page)
+    while True:
+        page = coherence.machine.page(prefix, after, KEYS_MAX)
+        yield await _existing(session, page)
+        if len(page) < KEYS_MAX:
+            return
         after = page[-1]
         await asyncio.sleep(0)
 
@@ -92,7 +110,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
     machine = await session.call.linearizable()
     names = machine.page(beginning_of(pattern).decode("utf-8", "ignore"), cursors.take(cursor), count + 1)
     following = cursors.keep(names[count - 1]) if len(names) > count else 0
-    there = _there(machine, session.call.node().cluster_time_ms(), names[:count])
+    there = await _existing(session, names[:count])
     if given.get("TYPE", b"string").lower() != b"string":
         there = []
     fitting = glob(pattern).fullmatch
@@ -102,11 +120,10 @@ async def scan(session: Session, arguments: Arguments) -> Any:
 @connection("randomkey", 1, is_queued=False)
 async def randomkey(session: Session, arguments: Arguments) -> Any:
     machine = await session.call.linearizable()
-    now_ms = session.call.node().cluster_time_ms()
     random = session.call.host.outside.random
     # From a random place in the order on, then from its beginning.
     for after in (chr(random.randrange(0x20, 0x7F)), ""):
-        there = _there(machine, now_ms, machine.page("", after, KEYS_MAX))
+        there = await _existing(session, machine.page("", after, KEYS_MAX))
         if there:
             return random.choice(there).encode()
     return None

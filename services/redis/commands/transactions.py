@@ -1,22 +1,21 @@
 """Transactions: `MULTI`, `EXEC`, `WATCH` and what belongs to them."""
 
-from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from services.cache import GROUP
 from services.cache.reading import read_rows
 from services.cache.replicated.commands import KEYS_MAX
 from services.redis.drafts import Draft, name_of
 from services.redis.replies import NO_ARRAY, OK, RedisError
 from services.redis.session import Session, run_one
 from services.redis.table import Arguments, Command, connection
+from services.redis.watches import Watch, Watches
 
 
-def _run(
-    session: Session, queue: list[tuple[Command, Arguments]], watched: Mapping[str, int], draft: Draft
-) -> Any:
+def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None, draft: Draft) -> Any:
     """The replies to the commands of a transaction. A command that fails changes nothing, and the others continue."""
-    if any(draft.version(name) != version for name, version in watched.items()):
+    if watch is not None and not session.call.host.parts[Watches].is_unchanged(watch, draft):
         return NO_ARRAY
     replies: list[Any] = []
     for command, arguments in queue:
@@ -47,28 +46,33 @@ def discard(session: Session, arguments: Arguments) -> Any:
 
 @connection("exec", 1)
 async def execute(session: Session, arguments: Arguments) -> Any:
-    queue, is_spoiled, watched = session.queue, session.is_spoiled, dict(session.watched)
-    is_overtaken = session.is_overtaken
+    queue, is_spoiled, watch = session.queue, session.is_spoiled, session.watch
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
+    # The keys stay watched until the transaction has run, also if it contains `UNWATCH`.
+    session.watch = None
     session.end_transaction()
-    if is_spoiled:
-        raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-    if is_overtaken:
-        return NO_ARRAY
-    return await session.run_alone(partial(_run, session, queue, watched), is_read=True)
+    try:
+        if is_spoiled:
+            raise RedisError("EXECABORT Transaction discarded because of previous errors.")
+        return await session.run_alone(partial(_run, session, queue, watch), is_read=True)
+    finally:
+        if watch is not None:
+            session.call.host.parts[Watches].end(watch)
 
 
 @connection("watch", -2)
 async def watch(session: Session, arguments: Arguments) -> Any:
     if session.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
-    name_bytes_max = session.call.host.settings.name_bytes_max
-    names = {name_of(key, name_bytes_max) for key in arguments[1:]} - session.watched.keys()
-    if len(names) + len(session.watched) > KEYS_MAX:
+    here, watched = session.call.host, session.watch or Watch()
+    names = {name_of(key, here.settings.name_bytes_max) for key in arguments[1:]} - watched.versions.keys()
+    if len(names) + len(watched.versions) > KEYS_MAX:
         raise RedisError(f"ERR at most {KEYS_MAX} keys can be watched")
+    await here.wait_started(GROUP)
     for name, row in (await read_rows(session.call, names)).items():
-        session.watched[name] = 0 if row is None else row.version
+        here.parts[Watches].add(watched, name, 0 if row is None else row.version)
+    session.watch = watched
     return OK
 
 

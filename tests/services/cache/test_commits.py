@@ -247,7 +247,7 @@ def test_a_commit_that_is_sent_again_is_applied_once():
     log.apply(Incr("a", 1, "node2"))
     again = log.apply(numbered(1, put("a")))
 
-    assert again == {"ok": True, "version": first["version"]}
+    assert again == {"ok": True, "version": first["version"], "time_ms": first["time_ms"]}
     assert log.machine.line("a").value == b"2"
     assert answered(log) == Answered(3, ("a",), "")
 

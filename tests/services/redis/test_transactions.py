@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
-from services.cache.replicated.commands import Fill, Put
+from services.cache.replicated import removals
+from services.cache.replicated.commands import Delete, Fill, Put
+from services.redis.watches import Watches
 from tests.helpers import eventually
 from tests.services.redis.tools import Refused
 
@@ -18,15 +20,66 @@ async def test_a_watched_key_that_others_changed_stops_the_transaction(redis, cl
     assert await client.together(("MULTI",), ("INCR", "a"), ("EXEC",)) == ["OK", "QUEUED", [3]]
 
 
-async def test_a_watched_key_that_came_and_went_again_stops_the_transaction(redis, client):
-    """Goal: what was read of it is not written over what is there now. Absence has no version of its own."""
+TRANSACTION = (("MULTI",), ("SET", "x", 1), ("EXEC",))
+
+
+@pytest.mark.parametrize(
+    ("commands", "reply"),
+    [
+        ([("SET", "a", 1), ("DEL", "a")], None),
+        ([("MULTI",), ("SET", "a", 1), ("DEL", "a"), ("DEL", "a"), ("EXEC",)], None),
+        ([("SET", "a", 1), ("RENAME", "a", "b")], None),
+        ([("SET", "a", 1, "PX", 50)], None),
+        ([("DEL", "a")], ["OK"]),
+        ([("SET", "b", 1), ("DEL", "b"), ("GET", "a")], ["OK"]),
+    ],
+)
+@pytest.mark.parametrize("is_pipelined", [False, True])
+async def test_a_watched_key_that_was_created_and_removed_stops_the_transaction(
+    redis, client, commands, reply, is_pipelined
+):
+    """A missing key has no version. A pipeline's changes are merged, so the key may never be stored."""
     other = await redis.connect("node2")
     assert await client("WATCH", "a") == "OK"
-    await other("SET", "a", 1)
-    assert await client("GET", "a") == b"1"
-    await other("DEL", "a")
-    assert await client.together(("MULTI",), ("SET", "a", 2), ("EXEC",)) == ["OK", "QUEUED", None]
-    assert await client.together(("MULTI",), ("INCR", "a"), ("EXEC",)) == ["OK", "QUEUED", [1]]
+
+    for part in [commands] if is_pipelined else [[command] for command in commands]:
+        await other.together(*part)
+    redis.cluster.log.advance(5_000)
+
+    assert (await client.together(*TRANSACTION))[-1] == reply
+    assert (await client.together(*TRANSACTION))[-1] == ["OK"]
+    assert redis.cluster.hosts["node1"].parts[Watches]._by_missing_key == {}
+
+
+@pytest.mark.parametrize(("buckets", "key", "reply"), [(removals.BUCKETS, "a", None), (1, "b", ["OK"])])
+async def test_a_watched_key_is_checked_up_to_the_entry_of_the_transaction(
+    redis, client, monkeypatch, buckets, key, reply
+):
+    """The node has not seen these entries when it runs `EXEC`. Another key of the same bucket stops nothing."""
+    monkeypatch.setattr(removals, "BUCKETS", buckets)
+    log = redis.cluster.log
+    await client("WATCH", "a")
+    node = redis.cluster.replica("node1")
+    node.before_append = lambda: (log.apply(Put(key, b"1", "node2")), log.apply(Delete(key)))
+
+    assert (await client.together(*TRANSACTION))[-1] == reply
+
+
+async def test_a_snapshot_stops_transactions_that_watch_a_missing_key(redis, client):
+    log = redis.cluster.log
+    await client("WATCH", "a")
+    with redis.cluster.replica("node1").behind_a_snapshot():
+        log.apply(Put("a", b"1", "node2"))
+        log.apply(Delete("a"))
+
+    assert (await client.together(*TRANSACTION))[-1] is None
+    assert len({b"".join(node.machine.snapshot()) for node in log.nodes}) == 1
+
+
+async def test_a_key_that_is_removed_and_created_again_in_one_commit_does_not_expire(client):
+    await client.together(("SET", "a", 1, "EX", 10), ("DEL", "a"), ("APPEND", "a", "x"))
+
+    assert await client.together(("GET", "a"), ("TTL", "a")) == [b"x", -1]
 
 
 async def test_a_transaction_is_one_entry(redis, client):

@@ -86,7 +86,7 @@ PLANTED = [
         "invalidation_of_a_tag_waits_for_nobody",
         "a tag is invalidated while others serve its values",
         "cache",
-        ((f"{_INVALIDATIONS}.on_invalidated", "nodes = sorted({*invalidated.holders, *self._owed})", "nodes = []"),),
+        ((f"{_INVALIDATIONS}._owe_all", "in sorted({*holders, *self._owed}):", "in ():"),),
     ),
     Planted(
         "fill_waits_for_nobody",

@@ -1,0 +1,79 @@
+"""The keys that clients watch for a transaction (`WATCH`).
+
+The commit of `EXEC` compares the version of each watched key. That is not enough for a key that does not exist: it
+may be created and removed again. So the node follows the log for such keys. For the entries that it has not applied
+yet, the commit asks the machine (`services.cache.replicated.removals`).
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+
+from raft.node import RaftNode
+from raft.replica import RESTORED_TOPIC
+from services.cache.replicated.line import Transition
+from services.cache.replicated.removals import TRANSIENT_TOPIC
+from services.cache.replicated.store import TRANSITION_TOPIC
+from services.redis.drafts import Draft
+
+
+@dataclass(eq=False, slots=True)
+class Watch:
+    """The keys that one client watches."""
+
+    #: The version of each key when the client began to watch it; 0 if it did not exist.
+    versions: dict[str, int] = field(default_factory=dict)
+    #: Whether a key that did not exist was written since.
+    is_dirty: bool = False
+
+
+class Watches:
+    """All watches of one node."""
+
+    def __init__(self, node: RaftNode) -> None:
+        self._node = node
+        self._by_missing_key: dict[str, set[Watch]] = {}
+        #: Ends the subscriptions, which exist only while a missing key is watched.
+        self._unsubscribe: list[Callable[[], None]] = []
+
+    def add(self, watch: Watch, key: str, version: int) -> None:
+        watch.versions[key] = version
+        if version:
+            return
+        self._by_missing_key.setdefault(key, set()).add(watch)
+        if not self._unsubscribe:
+            self._unsubscribe = [
+                self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
+                self._node.subscribe(TRANSIENT_TOPIC, self._on_changed),
+                self._node.subscribe(RESTORED_TOPIC, self._on_restored),
+            ]
+
+    def end(self, watch: Watch) -> None:
+        for key, version in watch.versions.items():
+            if not version:
+                self._by_missing_key[key].remove(watch)
+                if not self._by_missing_key[key]:
+                    del self._by_missing_key[key]
+        while self._unsubscribe and not self._by_missing_key:
+            self._unsubscribe.pop()()
+
+    def is_unchanged(self, watch: Watch, draft: Draft) -> bool:
+        """Whether no watched key has changed. If so, the draft's commit checks that this is still true."""
+        if watch.is_dirty or any(draft.version(key) != version for key, version in watch.versions.items()):
+            return False
+        if not all(watch.versions.values()):
+            draft.absent_since = self._node.applier.applied_index
+        return True
+
+    def _on_transitions(self, transitions: Iterable[Transition]) -> None:
+        for transition in transitions:
+            if transition.key in self._by_missing_key and transition.version_after != transition.version_before:
+                self._on_changed(transition.key)
+
+    def _on_changed(self, key: str) -> None:
+        for watch in self._by_missing_key.get(key, ()):
+            watch.is_dirty = True
+
+    def _on_restored(self, _: object) -> None:
+        """A snapshot does not show the entries that it replaces."""
+        for key in self._by_missing_key:
+            self._on_changed(key)

@@ -1,0 +1,76 @@
+"""Redis's protocol at whole nodes that lag or stop, in a simulated world."""
+
+import asyncio
+
+import pytest
+
+from services.testing.world import mufakat_world
+from tests.services.redis.tools import RedisClient, said
+from tests.shell.plan import REDIS_PORT
+
+
+@pytest.fixture
+def world():
+    with mufakat_world(seed=5, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world:
+        world.until_all_serve()
+        world.sleep(3)
+        yield world
+        assert world.failures == []
+
+
+async def connect(node):
+    return RedisClient(*await asyncio.open_connection(node.host.address, REDIS_PORT))
+
+
+@pytest.mark.parametrize("listing", [("KEYS", "*"), ("SCAN", 0), ("RANDOMKEY",)], ids=lambda words: words[0])
+@pytest.mark.parametrize("removal", [("DEL", "k"), ("PEXPIRE", "k", 1)], ids=lambda words: words[0])
+def test_a_key_that_a_listing_omits_is_not_returned_by_another_node(world, listing, removal):
+    """A follower that is cut off serves the key until its lease ends."""
+    leader = world.leader("cache")
+    follower = next(node for node in world.nodes.values() if node is not leader)
+
+    async def list_then_get():
+        writer, lister, reader = await connect(leader), await connect(leader), await connect(follower)
+        await writer("SET", "k", "v")
+        assert await reader("GET", "k") == b"v"
+        world.isolate(follower.name)
+        writer.writer.write(said(*removal))
+        while await lister(*listing) not in ([], [b"0", []], None):
+            pass
+        return await reader("GET", "k")
+
+    assert world.run(list_then_get()).startswith("LOADING")
+
+
+def test_a_listing_needs_no_log_entry_if_no_key_was_removed_lately(world):
+    leader = world.leader("cache")
+    log = leader.here.nodes["cache"].core.log
+
+    async def count_entries():
+        client = await connect(leader)
+        await client("SET", "k", "v")
+        before = log.last_index
+        assert await client("KEYS", "*") == [b"k"]
+        return log.last_index - before
+
+    assert world.run(count_entries()) == 0
+
+
+def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
+    node = world.nodes["n1"]
+    process, left = node.process, []
+    world.on_exit = lambda *_: left.append([task.get_name() for task in process.tasks])
+
+    async def ask_without_reading():
+        client = await connect(node)
+        await client("SET", "k", "x" * 500_000)
+        client.writer.transport.pause_reading()
+        client.writer.write(said("GET", "k") * 50)
+        return client
+
+    client = world.run(ask_without_reading())
+    world.until(lambda: "serve a client of Redis" in [task.get_name() for task in process.tasks], 5, "a task serves")
+    node.stop()
+    world.until(lambda: not node.runs, 10, "the node has stopped")
+
+    assert left == [[]] and client is not None
