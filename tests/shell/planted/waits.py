@@ -122,7 +122,7 @@ PLANTED = [
         "who_waits_does_it_again",
         "what is to be done once in a period is done twice",
         "lock",
-        ((f"{_MACHINE}._end_period", "if place.period == hold.period]", "if False]"),),
+        (("services.lock.replicated.lines:LockLines._tell_done", "if place.period in periods]", "if False]"),),
     ),
     Planted(
         "who_waits_for_several_has_what_is_free",
