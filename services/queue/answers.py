@@ -11,17 +11,21 @@ State = Literal["ready", "in_flight", "delayed", "dead"]
 
 
 class Enqueued(Answer, kw_only=True):
-    """A decimal text. `duplicate`: nothing was put in, and this is the message that has the `dedup_id` already."""
+    """A decimal text. `duplicate`: nothing was put in, and this is the message that has the `dedup_id` already.
+    `warning`: `not_before` is in the past."""
 
     msg_id: str
     duplicate: bool | UnsetType = UNSET
+    warning: str | UnsetType = UNSET
 
 
 class EnqueuedMany(Answer, kw_only=True):
-    """In the order of the request. `duplicates` are those of them that were there, because of their `dedup_id`."""
+    """In the order of the request. `duplicates` are those of them that were there, because of their `dedup_id`.
+    `warning`: a `not_before` is in the past."""
 
     msg_ids: list[str]
     duplicates: list[str] | UnsetType = UNSET
+    warning: str | UnsetType = UNSET
 
 
 class Message(Struct):
@@ -76,10 +80,11 @@ class Popped(Answer, kw_only=True):
 
 
 class Acknowledged(Answer, kw_only=True):
-    """It is gone for good. `msg_ids`, `duplicates`: of what `then` put in."""
+    """It is gone for good. `msg_ids`, `duplicates`, `warning`: of what `then` put in."""
 
     msg_ids: list[str] | UnsetType = UNSET
     duplicates: list[str] | UnsetType = UNSET
+    warning: str | UnsetType = UNSET
 
 
 class NotCurrent(NotDone, kw_only=True):

@@ -5,13 +5,12 @@ The rule: both vocabularies are read by the same structs. Fields of the other vo
 in requests are seconds; they become whole milliseconds, rounded up, so that a short time never becomes none.
 """
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from math import ceil
 from typing import Annotated, ClassVar, Literal
 
 import msgspec
 from msgspec import Meta, Raw, Struct, field
-from msgspec.structs import replace
 
 from common.api_error import ApiError, bad_request
 from common.clock import Moment, since_1970_ms
@@ -320,21 +319,6 @@ def _delay_until(moment: Moment, delay: float, now_ms: int, place: str) -> int:
             f"{DELAY_MS_MAX // 86_400_000} days."
         )
     return delay_ms
-
-
-def as_asked(
-    command: Enqueue | EnqueueBatch | AckThen, messages: Sequence[NewMessage]
-) -> Enqueue | EnqueueBatch | AckThen:
-    """What tells this request from another: its moments, where the command has what was left until then. The same
-    request comes later when it is sent again. No delay is as long as the years since 1970."""
-    moments = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    if isinstance(command, Enqueue):
-        return replace(command, delay_ms=moments[0] or 0)
-    as_said = tuple(
-        (queue, payload, priority, delay_ms if moment is None else moment, ttl_ms)
-        for (queue, payload, priority, delay_ms, ttl_ms), moment in zip(command.messages, moments, strict=True)
-    )
-    return replace(command, messages=as_said)
 
 
 def check_queue(name: str, queues: Container[str], name_bytes_max: int, field: str = "queue") -> None:

@@ -52,6 +52,7 @@ from services.queue.answers import (
 )
 from services.queue.config_bodies import ConfigBody, configure_of
 from services.queue.node.consuming import UnheardDeliveries, consume, named_in, store_of
+from services.queue.node.dates import replicate_dated
 from services.queue.node.measuring import Deliveries, count_deliveries, count_put, measure
 from services.queue.node.subscribing import AbandonedDeliveries, goes_on_here, heard_of, subscribe
 from services.queue.node.sweeping import swept
@@ -138,12 +139,10 @@ def _replicate_new(
     command: commands.Enqueue | commands.EnqueueBatch | commands.AckThen,
     messages: Sequence[bodies.NewMessage],
 ) -> Coroutine[Any, Any, dict[str, Any]]:
-    asked = None
     for each in messages:
         if each.not_before is not None:
-            asked = bodies.as_asked(command, messages)
-            break
-    return call.replicate_at(call.node(), command, asked)
+            return replicate_dated(call, command, messages)
+    return call.replicate_at(call.node(), command)
 
 
 def _bounds(call: Call) -> bodies.Bounds:
@@ -397,12 +396,14 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
     _check_queue(call, body.queue)
     after = bodies.place_after(body)
     machine = await call.linearizable()
-    now_ms = call.node().cluster_time_ms()
+    now_ms, wall_ms = call.node().cluster_time_ms(), call.host.outside.wall_ms()
     if body.msg_id is not None:
-        found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms)
+        found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms)
         result = found or {"queue": body.queue, "state": None, "messages": [], "next": None}
     else:
-        page = queries.peek(machine.store, body.queue, body.state, body.limit, now_ms, after, body.contains)
+        page = queries.peek(
+            machine.store, body.queue, body.state, body.limit, now_ms, after, body.contains, wall_ms=wall_ms
+        )
         result = {"queue": body.queue, "state": body.state, **page}
     return msgspec.convert({**result, "messages": with_raw_payloads(result["messages"])}, Peeked)
 

@@ -35,7 +35,8 @@ from raft.state_machine import EARLIEST_VERSION
 #:         letters that say how they failed; the locks' `AcquireMany`, `period`, `slots` and `take` of their
 #:         `Acquire`, `done` of their `Release`; entries that several commands share
 #:     8   `sender`, `number`, `scripts` and `absent_since` of the cache's `Commit`, and its `Barrier`; an entry does
-#:         a bounded amount of work
+#:         a bounded amount of work; the queues' `ReachDate`, `ChangeDelay` and dates of new messages, their rules for
+#:         redriven and moved messages (`REQUEUE_SINCE`) and for delays in FIFO queues (`FIFO_SINCE`)
 KNOWN = 8
 #: From this version on, one entry does a bounded amount of work, and the entries after it do the rest. Entries of
 #: earlier versions keep their effect.

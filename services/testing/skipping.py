@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 LOOK_US = 10_000
 #: So long before a delay, a hold or a line ends nothing is skipped: its leader may look at the clock so late.
 BEFORE_END_US = 100_000
-#: The same before a schedule is due: its leader looks at the clock so often.
+#: The same before a schedule or the date of a message is due: its leader looks at the clock so often.
 BEFORE_DUE_US = 600_000
 #: After a fault or an election nothing is skipped for so long: groups find leaders, and nodes that start catch up.
 SETTLE_US = 5_000_000
@@ -43,6 +43,7 @@ TASKS = {
     "keep_raised",
     "let_waiters_go",
     "measure_loop_lag",
+    "report_dates",
     "review_schedules",
     "watch_data",
 }
@@ -123,9 +124,10 @@ class Skipping:
                 store = store_of(replica)
                 if any(store.moves.running()):
                     yield self._loop.now_us
-                next_ms = store.schedules.next_ms()
-                if next_ms is not None:
-                    yield self._loop.now_us + next_ms * 1000 - here.outside.wall_us() - BEFORE_DUE_US
+                dated = store.dates.first()
+                for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
+                    if next_ms is not None:
+                        yield self._loop.now_us + next_ms * 1000 - here.outside.wall_us() - BEFORE_DUE_US
 
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():

@@ -184,6 +184,18 @@ def test_a_task_waits_in_the_cluster_until_it_is_due_or_expires(app, key, mk):
     assert second["expires_in_s"] is None
 
 
+def test_the_eta_of_a_task_is_sent_as_a_date(app, monkeypatch):
+    """An outage of the cluster would extend a delay."""
+    sent = []
+    monkeypatch.setattr("mufakat.sync.Queue.send", lambda self, message, **options: sent.append(options))
+    eta = datetime.now(UTC) + timedelta(hours=8)
+
+    app.send_task("some", eta=eta)
+    app.send_task("some", eta=eta - timedelta(days=1))
+
+    assert [(each["at"], each["delay"]) for each in sent] == [(eta, 0), (None, 0)]
+
+
 def test_a_purge_drops_tasks_that_wait_for_their_time(app, key, mk):
     app.send_task("some")
     app.send_task("some", countdown=3_600)

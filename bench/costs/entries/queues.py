@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from bench.costs.entries.case import Case, Group, Ready
 from raft.proposals import SHARING_MAX
 from services.queue.replicated.commands import (
@@ -22,6 +24,7 @@ from services.queue.replicated.commands import (
     Nack,
     Pop,
     Purge,
+    ReachDate,
     Redrive,
     Reject,
 )
@@ -35,6 +38,8 @@ from services.replicated.withdrawals import WITHDRAWN_PER_ENTRY_MAX
 MANY = 5_000
 MINUTE_MS = 60_000
 DAY_MS = 1440 * MINUTE_MS
+#: A date, in milliseconds since 1970.
+DATE_MS = 1_797_796_800_000
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 #: Messages that one step of all moves takes (`services.queue.node.moving.COUNT_MAX`).
 MOVED = 250
@@ -245,6 +250,27 @@ def keep_no_dead_letters() -> Ready:
     return Ready(dead(), (Configure("q", max_dead=0),))
 
 
+def dated_batch(start: int) -> EnqueueBatch:
+    """Later messages have earlier dates."""
+    dates_ms = tuple(DATE_MS - number for number in range(start, start + BATCH_MAX))
+    return replace(batch(start, own_group, queue="q.fifo", ttl_ms=DAY_MS), dates_ms=dates_ms)
+
+
+def dated() -> Group:
+    group = Group(QueueMachine)
+    for start in range(0, MANY, BATCH_MAX):
+        group.apply(dated_batch(start))
+    return group
+
+
+def put_in_many_with_dates() -> Ready:
+    return Ready(dated(), (dated_batch(MANY),), key="key")
+
+
+def reach_dates() -> Ready:
+    return Ready(dated(), (ReachDate(DATE_MS),))
+
+
 def change_the_delay() -> Ready:
     group = Group(QueueMachine)
     for start in range(0, MANY, BATCH_MAX):
@@ -363,6 +389,8 @@ CASES = (
     Case("cancel 1,000 messages", (Cancel,), cancel_many),
     Case("let 5,000 messages be too old", (Configure,), shorten_the_time_to_live),
     Case("keep none of 5,000 dead letters", (Configure,), keep_no_dead_letters),
+    Case("put in 1,000 messages with dates", (EnqueueBatch,), put_in_many_with_dates),
+    Case("reach the dates of 5,000 messages", (ReachDate,), reach_dates),
     Case("end the delay of 5,000 messages of a FIFO queue", (ChangeDelay,), change_the_delay),
     Case("put 5,000 dead letters back", (Redrive,), redrive),
     Case("purge 5,000 messages", (Purge,), purge),

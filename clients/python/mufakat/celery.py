@@ -47,6 +47,8 @@ TASK_SECONDS_MAX = 366 * 86_400.0
 
 #: What is to be dropped so soon after it is due is not sent: nodes count in milliseconds.
 SOON_SECONDS = 0.001
+#: Expected maximum difference between the clocks of a sender and a node.
+SKEW_SECONDS_MAX = 60.0
 
 #: AMQP's `delivery_mode` of what is not meant to last.
 TRANSIENT = 1
@@ -214,7 +216,8 @@ class Channel(virtual.Channel):
 
     def _put(self, queue: str, message: Mapping[str, Any], **options: Any) -> None:
         properties = message["properties"]
-        delay = _delay(message)
+        eta = _eta(message)
+        delay = 0.0 if eta is None else max((eta - datetime.now(UTC)).total_seconds(), 0.0)
         ttl = int(properties["expiration"]) / 1000 if properties.get("expiration") else None
         if ttl is not None and ttl - delay < SOON_SECONDS:
             # It is never to run.
@@ -227,9 +230,13 @@ class Channel(virtual.Channel):
             properties["reply_to"] += TOLD
         if ttl is None and properties.get("delivery_mode") == TRANSIENT:
             ttl = delay + TRANSIENT_SECONDS
+        # An outage extends a delay, but does not move a date. A node checks a date against `ttl` and its limit by its
+        # own clock, so a date that is close to either is sent as a delay.
+        has_date = 0 < delay < min(ttl or inf, TASK_SECONDS_MAX) - SKEW_SECONDS_MAX
         self._transport.site.queue(queue).send(
             message,
-            delay=min(delay, TASK_SECONDS_MAX),
+            delay=0.0 if has_date else min(delay, TASK_SECONDS_MAX),
+            at=eta if has_date else None,
             priority=self._get_message_priority(message),
             ttl=ttl if ttl is not None and ttl <= TASK_SECONDS_MAX else None,
         )
@@ -453,11 +460,9 @@ async def _reach(client: mufakat.Client) -> None:
         raise Unavailable(f"No node can be reached ({error})") from None
 
 
-def _delay(message: Mapping[str, Any]) -> float:
-    """Seconds until a task of Celery is due."""
+def _eta(message: Mapping[str, Any]) -> datetime | None:
+    """When a task of Celery is due. None if it has no date with a time zone."""
     text = message["headers"].get("eta")
     due = datetime.fromisoformat(text) if text else None
-    if due is None or due.tzinfo is None:
-        # Which time zone is meant the worker knows, and waits itself.
-        return 0.0
-    return max((due - datetime.now(UTC)).total_seconds(), 0.0)
+    # Without a zone, only the worker knows which one is meant. It then waits itself.
+    return None if due is None or due.tzinfo is None else due

@@ -179,6 +179,8 @@ class Message(Generic[Payload]):
             raise
         if may_stay:
             self._consumer.on_ended()
+        if "warning" in answer:
+            logger.warning("the messages that follow %r: %s", self, answer["warning"])
         return bool(answer["ok"])
 
     async def extend(self, visibility: float) -> None:

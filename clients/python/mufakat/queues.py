@@ -146,7 +146,8 @@ class Queue(Scheduling, Moving):
             key: names this message. Sent again with the same key within ten minutes, also by another process, it is
                 put in once. It has 1 to 128 printable ASCII characters.
             delay: seconds until it is delivered.
-            at: when it is delivered, instead of a `delay`: a `datetime` with a zone.
+            at: when it is delivered, instead of a `delay`: a `datetime` with a zone. If it is more than a minute in
+                the past, the message is delivered immediately and a warning is logged.
             priority: 0 to 9, higher first.
             ttl: seconds after which nobody gets it, the `delay` included.
             group: messages of one group are delivered in their order, one after the other.
@@ -161,7 +162,10 @@ class Queue(Scheduling, Moving):
             payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
             headers=headers,
         )  # fmt: skip
-        return str((await self.client.calls.ask("queue.push", draft.body, key=key_of(key)))["msg_id"])
+        answer = await self.client.calls.ask("queue.push", draft.body, key=key_of(key))
+        if "warning" in answer:
+            logger.warning("queue %r: %s", self.name, answer["warning"])
+        return str(answer["msg_id"])
 
     async def send_many(
         self,
@@ -183,7 +187,10 @@ class Queue(Scheduling, Moving):
         described = _described(delay, at, priority, ttl, group, headers)
         for batch in batches(several(payloads, "payloads")):
             body = {"queue": self.name, "messages": [{"payload": each, **described} for each in batch]}
-            ids += map(str, (await self.client.calls.ask("queue.enq_batch", body))["msg_ids"])
+            answer = await self.client.calls.ask("queue.enq_batch", body)
+            if "warning" in answer and not ids:
+                logger.warning("queue %r: %s", self.name, answer["warning"])
+            ids += map(str, answer["msg_ids"])
         return ids
 
     def draft(

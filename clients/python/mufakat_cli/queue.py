@@ -102,6 +102,8 @@ def send_command(
     message: dict[str, Any] = {"payload": value_of(value, is_text=is_text), "delay": delay, "priority": priority}
     message |= {"group": group, "dedup_id": dedup_id, "headers": dict(map(_header, headers)) or None}
     answer = cluster.ask("queue.push", idempotency_key=key, queue=queue, ttl=ttl, not_before=at, **message)
+    if "warning" in answer:
+        click.echo(visible(f"Warning: {answer['warning']}"), err=True)
     if answer.get("duplicate"):
         note(f"`{dedup_id}` is there already.")
     cluster.tell(answer, lambda: click.echo(answer["msg_id"]))

@@ -27,8 +27,8 @@ class Enqueue(Struct, frozen=True):
     """Put one message into a queue, which comes into being if need be."""
 
     OP: ClassVar[str] = "enq"
-    ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": "", "until_done": False, "headers": b""}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 7)
+    ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": "", "until_done": False, "headers": b"", "date_ms": 0}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 7) | {"date_ms": 8}
     queue: str
     payload: bytes
     #: 0 to 9, higher first.
@@ -42,19 +42,33 @@ class Enqueue(Struct, frozen=True):
     dedup_id: str = ""
     until_done: bool = False
     headers: bytes = b""
+    #: Replaces `delay_ms`: the message is delayed until a `ReachDate` has this date, in ms since 1970. 0: none.
+    date_ms: int = 0
 
 
 class EnqueueBatch(Struct, frozen=True):
     """Put many messages in, all or none."""
 
     OP: ClassVar[str] = "enq_batch"
-    ADDED: ClassVar[dict[str, Any]] = {"more": (), "begins": True}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"more": 7, "begins": 7}
+    ADDED: ClassVar[dict[str, Any]] = {"more": (), "begins": True, "dates_ms": ()}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"more": 7, "begins": 7, "dates_ms": 8}
     messages: tuple[NewFields, ...]
     #: The others of each, where any of these messages has them.
     more: tuple[More, ...] = ()
     #: False: refuse where there is no such queue.
     begins: bool = True
+    #: The `date_ms` of each message; empty if no message has one.
+    dates_ms: tuple[int, ...] = ()
+
+
+class ReachDate(Struct, frozen=True):
+    """The wall clock of the leader shows this time. Ends the delay of up to `DUE_ALONE_MAX` messages with a date up
+    to it. The reading is not stored, so a clock that was ahead has no effect on later messages."""
+
+    OP: ClassVar[str] = "reach_date"
+    SINCE: ClassVar[int] = 8
+    #: Milliseconds since 1970.
+    wall_ms: int
 
 
 class Dequeue(Struct, frozen=True):
@@ -109,11 +123,14 @@ class AckThen(Struct, frozen=True):
 
     OP: ClassVar[str] = "ack_then"
     SINCE: ClassVar[int] = 7
+    ADDED: ClassVar[dict[str, Any]] = {"dates_ms": ()}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"dates_ms": 8}
     msg_id: int
     receipt: str | None
     #: As in `EnqueueBatch`.
     messages: tuple[NewFields, ...]
     more: tuple[More, ...] = ()
+    dates_ms: tuple[int, ...] = ()
 
 
 class Nack(Struct, frozen=True):

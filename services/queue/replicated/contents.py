@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from common.sorted_set import SortedSet
 from raft.state_machine import ApplyContext
 from services.queue.replicated.commands import NewFields
 from services.queue.replicated.deadlines import DeadlineCalendar
@@ -21,6 +22,7 @@ from services.queue.replicated.limits import (
     MESSAGE_OVERHEAD_BYTES,
 )
 from services.queue.replicated.messages import (
+    DATED_MS,
     DEAD,
     IN_FLIGHT,
     NO_DETAILS,
@@ -65,7 +67,9 @@ class QueueContents:
         #: Cluster time of the last entry.
         self.time_ms = 0
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
-        #: The same of queues, by name: their `due_ms`; see `aging`.
+        #: `(date_ms, id)` of the messages that are delayed until a date. It follows from the messages.
+        self.dates: SortedSet[tuple[int, int]] = SortedSet()
+        #: The calendar of queues, by name: their `due_ms`; see `aging`.
         self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
         #: How many have one.
         self.queues_due = 0
@@ -103,7 +107,7 @@ class QueueContents:
         if queue.settings.message_ttl_ms:
             self.moved[queue] = None
         if message.due_ms or message.expires_ms:
-            self.calendar.set(message_id, message.deadline_ms)
+            self._set_deadlines(message_id, message)
         if message.state == READY and (message.details is None or not message.details.group):
             self.tell_ready(context, queue, 1)
         if message.details is not None:
@@ -155,16 +159,26 @@ class QueueContents:
             self.moved[queue] = None
         for message_id, message in zip(ids, messages, strict=True):
             if message.due_ms or message.expires_ms:
-                self.calendar.set(message_id, message.deadline_ms)
+                self._set_deadlines(message_id, message)
         if ready:
             self.tell_ready(context, queue, ready)
         return ids
+
+    def _set_deadlines(self, message_id: int, message: Message) -> None:
+        """Record the deadline and the date of a message that was just added."""
+        deadline_ms = message.deadline_ms
+        if deadline_ms:
+            self.calendar.set(message_id, deadline_ms)
+        if message.due_ms > DATED_MS:
+            self.dates.add((message.due_ms - DATED_MS, message_id))
 
     def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
         """Replace a message by itself in another state. A ready one's id has been popped by the caller."""
         deadline_ms = old.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
+        if old.due_ms > DATED_MS:
+            self.dates.remove((old.due_ms - DATED_MS, message_id))
         queue.leave(message_id, old)
         self.messages.put(message_id, new)
         queue.enter(message_id, new)
@@ -196,6 +210,8 @@ class QueueContents:
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
+        if message.due_ms > DATED_MS:
+            self.dates.remove((message.due_ms - DATED_MS, message_id))
         was_in_order = queue.leave(message_id, message)
         self.messages.remove(message_id)
         if message.consumer is not None:
@@ -356,9 +372,7 @@ class QueueContents:
             self._add_details(queue, message_id, message)
         if message.state == DEAD:
             self.dead_bytes += message.counted_bytes
-        deadline_ms = message.deadline_ms
-        if deadline_ms:
-            self.calendar.set(message_id, deadline_ms)
+        self._set_deadlines(message_id, message)
 
     def queue(self, name: str) -> Queue:
         """The queue of that name, which comes into being if need be."""

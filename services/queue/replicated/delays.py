@@ -1,17 +1,47 @@
-"""Commands that end or change the initial delay of messages. Each handles a bounded number of messages."""
+"""Commands that end or change the initial delay of messages. Each handles a bounded number of messages.
+
+A delay counts in cluster time, which stands still during an outage. A date must not move with it, and the machine has
+no wall clock. So a message with a date stays delayed until the leader reports that date (`node/dates.py`).
+"""
 
 from collections.abc import Callable
 from itertools import islice, takewhile
 from typing import Any
 
 from raft.state_machine import ApplyContext
-from services.queue.replicated.commands import ChangeDelay
+from services.queue.replicated.commands import ChangeDelay, NewFields, ReachDate
 from services.queue.replicated.limits import DUE_ALONE_MAX
-from services.queue.replicated.messages import DELAYED
+from services.queue.replicated.messages import DATED_MS, DELAYED
 from services.queue.replicated.room import Room
 from services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
+
+#: Topic of the event for an entry that added or reached dates. The event has no body.
+DATES_TOPIC = "queue.dates"
+
+
+def with_dates(
+    context: ApplyContext, messages: tuple[NewFields, ...], dates_ms: tuple[int, ...]
+) -> tuple[NewFields, ...]:
+    """New messages with their dates in place of their delays. Also announces the dates."""
+    context.events.append((DATES_TOPIC, None))
+    return tuple([
+        (queue, payload, priority, DATED_MS + date_ms - context.time_ms if date_ms else delay_ms, ttl_ms)
+        for (queue, payload, priority, delay_ms, ttl_ms), date_ms in zip(messages, dates_ms, strict=True)
+    ])  # fmt: skip
+
+
+def reach_date(store: QueueStore, room: Room, context: ApplyContext, command: ReachDate) -> Answer:
+    """End the delay of the messages whose date has come, by date and then by id."""
+    due = [*islice(takewhile(lambda each: each[0] <= command.wall_ms, store.dates), DUE_ALONE_MAX)]
+    for _, message_id in due:
+        message = store.messages.get(message_id)
+        assert message is not None, message_id
+        store.end_delay(context, store.queues[message.queue], message_id, message)
+    context.spend(len(due))
+    context.events.append((DATES_TOPIC, None))
+    return {"ok": True}
 
 
 def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: ChangeDelay) -> Answer:
@@ -39,4 +69,7 @@ def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: 
 
 
 #: What each command does.
-HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {ChangeDelay: change_delay}
+HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
+    ChangeDelay: change_delay,
+    ReachDate: reach_date,
+}

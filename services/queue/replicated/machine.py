@@ -204,7 +204,7 @@ class QueueMachine:
     # Putting in
 
     def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> Answer:
-        if command.group or command.dedup_id or command.headers:
+        if command.group or command.dedup_id or command.headers or command.date_ms:
             return self._enqueue_with_more(context, command)
         refusal = self._room.refusal_of_one(command.queue, len(command.payload))
         if refusal is not None:
@@ -217,8 +217,9 @@ class QueueMachine:
 
     def _enqueue_with_more(self, context: ApplyContext, command: commands.Enqueue) -> Answer:
         new = (command.queue, command.payload, command.priority, command.delay_ms, command.ttl_ms)
+        messages = delays.with_dates(context, (new,), (command.date_ms,)) if command.date_ms else (new,)
         more = (command.group, command.dedup_id, command.until_done, command.headers)
-        answer = self._put_in(context, (new,), (more,))
+        answer = self._put_in(context, messages, (more,))
         if not answer["ok"]:
             return answer
         told = {"ok": True, "msg_id": answer["msg_ids"][0]}
@@ -233,10 +234,13 @@ class QueueMachine:
     def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> Answer:
         if not command.begins and any(name not in self.store.queues for name, *_ in command.messages):
             return {"ok": False, "reason": "queue_gone"}
+        messages = command.messages
+        if command.dates_ms:
+            messages = delays.with_dates(context, messages, command.dates_ms)
         if command.more:
-            return self._put_in(context, command.messages, command.more)
+            return self._put_in(context, messages, command.more)
         # Messages that follow one another into the same queue go in together.
-        runs = [(name, list(run)) for name, run in groupby(command.messages, itemgetter(0))]
+        runs = [(name, list(run)) for name, run in groupby(messages, itemgetter(0))]
         wanted: dict[str, tuple[int, int]] = {}
         for name, run in runs:
             count, size = wanted.get(name, (0, 0))
@@ -352,7 +356,10 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return message
-        new = Arrivals(context, command.messages, command.more or (PLAIN,) * len(command.messages))
+        messages = command.messages
+        if command.dates_ms:
+            messages = delays.with_dates(context, messages, command.dates_ms)
+        new = Arrivals(context, messages, command.more or (PLAIN,) * len(messages))
         refusal = new.refusal(self.store, self._room, done_id=command.msg_id)
         if refusal is not None:
             return refusal

@@ -38,6 +38,9 @@ ENDLESS_MS = 1 << 52
 #: In place of the end of a message that was cancelled while a consumer has it: it is over, and only an ack can still
 #: count. No cluster time is so early.
 CANCELLED_MS = -1
+#: Added to a date (milliseconds since 1970) to make a `due_ms`. Cluster time never reaches the sum: the wall clock of
+#: the leader ends such a delay (`delays.reach_date`).
+DATED_MS = ENDLESS_MS
 
 
 class State(IntEnum):
@@ -163,7 +166,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     expires_ms: int
     #: A number of `State`.
     state: int
-    #: End of the delay or of the visibility.
+    #: End of the delay or of the visibility. Above `DATED_MS`, it is a date.
     due_ms: int
     #: The newest delivery's; 0 as long as there was none (or since a redrive).
     receipt: int
@@ -178,7 +181,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         """When the calendar must look at this message next; 0 where never."""
         if self.state == IN_FLIGHT:
             return self.due_ms
-        if self.state == READY:
+        if self.state == READY or self.due_ms > DATED_MS:
             return self.expires_ms if self.expires_ms < ENDLESS_MS else 0
         if self.state == DELAYED:
             return min(self.due_ms, self.expires_ms) if self.expires_ms else self.due_ms

@@ -1,4 +1,5 @@
-"""What can be asked of the queues without changing them. Plain functions of the state; `now_ms` is cluster time.
+"""What can be asked of the queues without changing them. Plain functions of the state; `now_ms` is cluster time,
+and `wall_ms` is the wall clock of this node.
 
 The rule: nothing here looks at more than it answers by a constant factor.
 
@@ -17,7 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from services.queue.replicated.limits import DELIVERY_BYTES_MAX
-from services.queue.replicated.messages import ENDLESS_MS, IN_FLIGHT, Details, Message, State
+from services.queue.replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
 from services.queue.replicated.state import Queue, QueueCounters, QueueSettings, rising
 from services.queue.replicated.store import QueueStore
 
@@ -169,7 +170,15 @@ def place_of(text: str, state: str) -> Place | None:
 
 
 def peek(
-    store: QueueStore, name: str, state: str, limit: int, now_ms: int, after: Place | None = None, contains: str = ""
+    store: QueueStore,
+    name: str,
+    state: str,
+    limit: int,
+    now_ms: int,
+    after: Place | None = None,
+    contains: str = "",
+    *,
+    wall_ms: int,
 ) -> dict[str, Any]:
     """The first `messages` of a queue in one state behind a place, only those with a text in their payload; `next` is
     the place to go on behind, None at the end. A search may end before it has found anything."""
@@ -186,16 +195,16 @@ def peek(
         if message is not None and not _is_over(store, message, now_ms):
             size += message.told_bytes
             if any(map(message.payload.__contains__, needles)):
-                messages.append(_peeked(store, place.msg_id, message, now_ms))
+                messages.append(_peeked(store, place.msg_id, message, now_ms, wall_ms))
     return {"messages": messages, "next": None}
 
 
-def find(store: QueueStore, message_id: int, now_ms: int) -> dict[str, Any] | None:
+def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> dict[str, Any] | None:
     """One message, whatever its queue and state; None where there is none."""
     message = store.messages.get(message_id)
     if message is None or _is_over(store, message, now_ms):
         return None
-    shown = [_peeked(store, message_id, message, now_ms)]
+    shown = [_peeked(store, message_id, message, now_ms, wall_ms)]
     return {"queue": message.queue, "state": STATES[message.state], "messages": shown, "next": None}
 
 
@@ -250,7 +259,8 @@ def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:
     return rising(above)
 
 
-def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int) -> dict[str, Any]:
+def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int) -> dict[str, Any]:
+    due_in_ms = message.due_ms - (DATED_MS + wall_ms if message.due_ms > DATED_MS else now_ms)
     expires_ms = store.queues[message.queue].expires_ms(message)
     consumer = message.consumer
     return {
@@ -259,7 +269,7 @@ def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int) -
         "priority": message.priority,
         "deliveries": message.deliveries,
         "age_s": max(0, now_ms - message.enqueued_ms) / 1000,
-        "due_in_s": max(0, message.due_ms - now_ms) / 1000 if message.due_ms else None,
+        "due_in_s": max(0, due_in_ms) / 1000 if message.due_ms else None,
         "expires_in_s": max(0, expires_ms - now_ms) / 1000 if 0 < expires_ms < ENDLESS_MS else None,
         "consumer": consumer.name if consumer else None,
         "node": consumer.node if consumer else None,

@@ -21,7 +21,7 @@ def test_a_dead_letter_goes_to_the_queue_that_is_set() -> None:
     message_id = failing(queue, headers=b'{"n":1}', dedup_id="once", until_done=True)
     queue = queue.restored()
 
-    shown = queries.find(queue.machine.store, int(message_id), queue.time_ms)
+    shown = queries.find(queue.machine.store, int(message_id), queue.time_ms, wall_ms=0)
     (moved,) = queue(Dequeue("failed"))["messages"]
 
     assert shown is not None and (shown["queue"], shown["state"]) == ("failed", "ready")

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from services.queue.replicated import commands, groups, queries, reinstating, spread
+from services.queue.replicated.delays import DATES_TOPIC
 from services.queue.replicated.messages import State
 from tests.services.queue.driving import Driver
 from tests.services.queue.twin import TwinQueues
@@ -17,6 +18,7 @@ QUEUES = ("orders.fifo", "mail", "ünïcode")
 FAILED = "failed"
 #: Delays that several messages share.
 DELAYS_MS = (1_000, 4_000)
+WALL_MS = 1_797_796_800_000
 REASONS = ("", "no such address", "zu spät")
 #: And the nodes that they ask; the first does not say who it is.
 CONSUMERS = (("", ""), ("worker-1", "node1"), ("worker-1", "node2"), ("wörker", "node2"))
@@ -32,13 +34,16 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
     named = rng.choice((None, receipt, receipt))
     kind = rng.random()
     if kind < 0.36:
-        return commands.Enqueue(queue, *random_message(rng), *random_more(rng))
+        return commands.Enqueue(queue, *random_message(rng), *random_more(rng), random_date(rng))
     if kind < 0.39:
         batch = tuple((rng.choice(QUEUES), *random_message(rng)) for _ in range(rng.randint(1, 9)))
         more = tuple(random_more(rng) for _ in batch) if rng.random() < 0.7 else ()
+        dates_ms = tuple(random_date(rng) for _ in batch) if rng.random() < 0.5 else ()
         if more and rng.random() < 0.5:
-            return commands.AckThen(message_id, named, batch, more)
-        return commands.EnqueueBatch(batch, more)
+            return commands.AckThen(message_id, named, batch, more, dates_ms)
+        return commands.EnqueueBatch(batch, more, dates_ms=dates_ms)
+    if kind < 0.42:
+        return commands.ReachDate(WALL_MS + rng.randint(0, 9))
     if kind < 0.62:
         consumer, node = rng.choice(CONSUMERS)
         count, visibility_ms = rng.choice((1, 1, 3)), rng.choice((0, 500, 1500, 4000))
@@ -102,6 +107,11 @@ def random_message(rng: random.Random) -> tuple[bytes, int, int, int]:
     delay_ms = rng.choice((0, 0, 0, rng.choice((rng.randint(1, 5000), *DELAYS_MS))))
     ttl_ms = rng.choice((0, 0, 0, rng.randint(1, 8000)))
     return b'{"n":%d}' % rng.randint(0, 10**9), rng.choice((0, 0, 0, 5, 9)), delay_ms, ttl_ms
+
+
+def random_date(rng: random.Random) -> int:
+    """Most messages have none."""
+    return WALL_MS + rng.randint(0, 9) if rng.random() < 0.15 else 0
 
 
 def random_more(rng: random.Random) -> tuple[str, str, bool, bytes]:
@@ -193,7 +203,8 @@ def test_the_machine_does_what_the_twin_does(seed: int, monkeypatch: pytest.Monk
         answer.pop("after_id", None)
         assert answer == twin.apply(real.time_ms, command, real.context.part), (seed, step, command)
         for topic, count in real.events:
-            told[topic] += count
+            if topic != DATES_TOPIC:
+                told[topic] += count
         real.events.clear()
         assert told == twin.told, (seed, step, command)
         if step % 10 == 0:

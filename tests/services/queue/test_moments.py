@@ -8,6 +8,7 @@ import pytest
 import pytest_asyncio
 
 from services.node.outside import SYSTEM
+from services.queue.node import dates
 from tests.services.queue.hosting import Queues, queues
 
 #: 2026-12-20T20:00:00Z
@@ -33,7 +34,7 @@ def pass_to(served: Queues, after_s: float) -> None:
     [("push", {"queue": "default", "payload": 1}), ("enq", {"value": 1}), ("enq_batch", {"payload": 1})],
 )
 async def test_a_message_comes_at_its_moment(served: Queues, path: str, body: dict[str, Any]) -> None:
-    """Not a millisecond before, whichever way it is put in."""
+    """Until all members can store dates, it has a delay. It does not come a millisecond early."""
     message = {**body, "not_before": AT_EIGHT}
     await served.ok(path, {"messages": [message]} if path == "enq_batch" else message)
 
@@ -52,6 +53,47 @@ async def test_a_moment_that_has_passed_is_now(served: Queues) -> None:
     assert len((await served.ok("deq", {"max": 9}))["messages"]) == 2
 
 
+@pytest.mark.parametrize("path", ["push", "enq", "enq_batch", "ack"])
+@pytest.mark.parametrize(("age_s", "is_warned"), [(-1, False), (60, False), (61, True), (365 * 86_400, True)])
+async def test_an_old_date_gets_a_warning(
+    served: Queues, monkeypatch: pytest.MonkeyPatch, path: str, age_s: int, is_warned: bool
+) -> None:
+    """A wrong year is a common mistake. The message is sent anyway."""
+    monkeypatch.setattr(dates, "CONFIRM_S_MAX", 0)
+    served.upgrade()
+    await served.ok("enq", {"value": 0})
+    step = await served.ok("deq")
+    message = {"queue": "default", "value" if path == "enq" else "payload": 1, "not_before": AT_EIGHT}
+    bodies = {"enq_batch": {"messages": [message]}, "ack": {"msg_id": step["msg_id"], "then": [message]}}
+    pass_to(served, UNTIL_EIGHT_MS / 1000 + age_s)
+
+    answer = await served.ok(path, bodies.get(path, message))
+
+    warning = f"The date {AT_EIGHT} is in the past, so the message is not delayed."
+    assert answer.get("warning") == (warning if is_warned else None)
+    # This host has no leader that confirms a recent date.
+    assert (await served.ok("deq"))["ok"] is is_warned
+
+
+async def test_a_repeated_request_gets_the_warning_again(served: Queues) -> None:
+    """The first answer may have been lost."""
+    body = {"queue": "default", "payload": 1, "not_before": "2025-12-21T08:00:00Z"}
+
+    first, again = [await served.ok("push", body, headers={"Idempotency-Key": "k"}) for _ in range(2)]
+
+    assert again["warning"] == first["warning"]
+
+
+async def test_peek_counts_down_to_a_date_by_the_wall_clock(served: Queues) -> None:
+    served.upgrade()
+    sent = await served.ok("push", {"queue": "default", "payload": 1, "not_before": AT_EIGHT})
+    pass_to(served, 3_600)
+
+    for query in ({"state": "delayed"}, {"msg_id": sent["msg_id"]}):
+        _, answer = await served.get("peek", **query)
+        assert [each["due_in_s"] for each in answer["messages"]] == [10 * 3_600]
+
+
 @pytest.mark.parametrize("path", ["push", "enq_batch"])
 async def test_a_request_that_is_sent_again_later_is_the_same(served: Queues, path: str) -> None:
     """Less is left until its moment then, or nothing. In another zone it is the same moment; another one is not, nor
@@ -63,6 +105,7 @@ async def test_a_request_that_is_sent_again_later_is_the_same(served: Queues, pa
         return {"messages": [{"payload": 0}, message]} if path == "enq_batch" else {"queue": "default", **message}
 
     first = await served.ok(path, asked(not_before=AT_EIGHT), **key)
+    served.upgrade()
     pass_to(served, 30.5)
     again = await served.ok(path, asked(not_before=AT_EIGHT), **key)
     pass_to(served, 2 * UNTIL_EIGHT_MS / 1000)

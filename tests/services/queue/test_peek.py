@@ -19,7 +19,7 @@ def all_pages(driver: Driver, state: str, limit: int, contains: str = "", queue:
     ids: list[int] = []
     after = None
     while True:
-        page = queries.peek(driver.machine.store, queue, state, limit, driver.time_ms, after, contains)
+        page = queries.peek(driver.machine.store, queue, state, limit, driver.time_ms, after, contains, wall_ms=0)
         ids += [int(message["msg_id"]) for message in page["messages"]]
         assert len(ids) <= len(driver.machine.store.messages), "it goes round"
         if page["next"] is None:
@@ -53,11 +53,11 @@ def test_a_page_goes_on_behind_a_message_that_has_been_delivered_meanwhile() -> 
     driver = Driver()
     for _ in range(6):
         driver(Enqueue("q", b"1"))
-    page = queries.peek(driver.machine.store, "q", "ready", 2, driver.time_ms)
+    page = queries.peek(driver.machine.store, "q", "ready", 2, driver.time_ms, wall_ms=0)
     driver(Dequeue("q", 3))
 
     after = queries.place_of(page["next"], "ready")
-    rest = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, after)
+    rest = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, after, wall_ms=0)
 
     assert [message["msg_id"] for message in rest["messages"]] == ["4", "5", "6"]
 
@@ -109,7 +109,7 @@ def test_the_first_of_many_are_found_without_sorting_them(state: str) -> None:
     queue.delayed = type(queue.delayed)([CountedId(id) for id in queue.delayed])
     CountedId.compared = 0
 
-    shown = queries.peek(driver.machine.store, "q", state, 10, driver.time_ms)["messages"]
+    shown = queries.peek(driver.machine.store, "q", state, 10, driver.time_ms, wall_ms=0)["messages"]
 
     assert [message["msg_id"] for message in shown] == [str(number) for number in range(1, 11)]
     assert CountedId.compared < 200
@@ -123,10 +123,10 @@ def test_a_look_passes_so_many_ids_and_bytes(monkeypatch: pytest.MonkeyPatch) ->
     driver.machine.store.queues["q"].lanes[0].returned = SortedSet(range(1_000, 1_008))
 
     monkeypatch.setattr(queries, "LOOKED_AT_MAX", 5)
-    of_ids = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms)
+    of_ids = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, wall_ms=0)
     monkeypatch.setattr(queries, "LOOKED_AT_MAX", 1_000)
     monkeypatch.setattr(queries, "DELIVERY_BYTES_MAX", 100)
-    of_bytes = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, None, "9.")
+    of_bytes = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, None, "9.", wall_ms=0)
 
     assert (of_ids["messages"], of_ids["next"]) == ([], "0.1.1004")
     assert (of_bytes["messages"], of_bytes["next"]) == ([], "0.0.2")

@@ -105,7 +105,7 @@ def test_peek_pages_through_a_group_in_the_order_of_delivery(dead_letter_queue: 
 
     payloads, after = [], None
     for _ in range(5):
-        page = queries.peek(queue.machine.store, "q", "ready", 1, queue.time_ms, after)
+        page = queries.peek(queue.machine.store, "q", "ready", 1, queue.time_ms, after, wall_ms=0)
         payloads += [each["payload"] for each in page["messages"]]
         after = queries.place_of(page["next"] or "", "ready")
 

@@ -44,7 +44,7 @@ class TwinQueues:
         _, _, message = min(due, key=lambda entry: entry[:2])
         if message["state"] == "in_flight":
             self._give_back(now_ms, message)
-        elif message["state"] == "delayed" and message["due"] <= now_ms:
+        elif message["state"] == "delayed" and not message["date"] and message["due"] <= now_ms:
             self._end_delay(now_ms, message)
         else:
             self._drop(message)
@@ -115,7 +115,8 @@ class TwinQueues:
             "priority": command.priority,
             "expires": now_ms + command.ttl_ms if command.ttl_ms else 0,
             "state": "delayed",
-            "due": now_ms + command.delay_ms,
+            "due": 0 if command.date_ms else now_ms + command.delay_ms,
+            "date": command.date_ms,
             "receipt": 0,
             "deliveries": 0,
             "place": 0,
@@ -131,7 +132,7 @@ class TwinQueues:
         }
         self.next_id += 1
         self.messages.append(message)
-        if not command.delay_ms:
+        if not command.delay_ms and not command.date_ms:
             self._make_ready(message)
         return {"ok": True, "msg_id": str(message["id"])}
 
@@ -155,7 +156,8 @@ class TwinQueues:
 
     def on_enq_batch(self, now_ms: int, command: commands.EnqueueBatch) -> dict[str, Any]:
         more = command.more or [()] * len(command.messages)
-        enqueued = [commands.Enqueue(*new, *each) for new, each in zip(command.messages, more, strict=True)]
+        rows = zip(command.messages, more, command.dates_ms or [0] * len(more), strict=True)
+        enqueued = [commands.Enqueue(*new, *each, date_ms=date_ms) for new, each, date_ms in rows]
         answers = [self.on_enq(now_ms, each) for each in enqueued]
         duplicates = [answer["msg_id"] for answer in answers if "duplicate" in answer]
         told = {"ok": True, "msg_ids": [answer["msg_id"] for answer in answers]}
@@ -319,7 +321,14 @@ class TwinQueues:
                 self._end_delay(now_ms, message)
         return {"ok": True, "changed": len(changed), "more": False, "before_id": self.next_id}
 
+    def on_reach_date(self, now_ms: int, command: commands.ReachDate) -> dict[str, Any]:
+        due = [m for m in self.messages if 0 < m["date"] <= command.wall_ms]
+        for message in sorted(due, key=lambda m: m["date"]):
+            self._end_delay(now_ms, message)
+        return {"ok": True}
+
     def _end_delay(self, now_ms: int, message: dict[str, Any]) -> None:
+        message["date"] = 0
         (self._drop if self._is_expired(now_ms, message) else self._make_ready)(message)
 
     def ids(self, queue: str, state: str) -> list[int]:
@@ -492,7 +501,7 @@ class TwinQueues:
     def _deadline(message: dict[str, Any]) -> int:
         if message["state"] == "in_flight":
             return message["due"]
-        if message["state"] == "ready":
+        if message["state"] == "ready" or message["date"]:
             return message["expires"]
         if message["state"] == "delayed":
             return min(message["due"], message["expires"] or message["due"])

@@ -67,7 +67,7 @@ PLANTED = [
         "restored_queue_knows_no_deadlines",
         "what was delivered or delayed when a snapshot was taken never comes back",
         "queue",
-        ((f"{_STORE}.reinstate", "self.calendar.set(message_id, deadline_ms)", "pass"),),
+        ((f"{_STORE}.reinstate", "self._set_deadlines(message_id, message)", "pass"),),
     ),
     Planted(
         "nack_forgets_its_delay",

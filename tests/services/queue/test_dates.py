@@ -1,0 +1,177 @@
+"""A message with a date comes at that date by the wall clock of the leader, whatever happens to cluster time."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from aiohttp import ClientSession
+
+import mufakat
+from mufakat.testing import simulated_cluster
+from services.queue.replicated import delays
+from services.queue.replicated.commands import Dequeue, Enqueue, ReachDate
+from services.replicated.machine import machine_of
+from services.replicated.versions import KNOWN
+from services.testing.cluster import SimulatedCluster
+from tests.services.queue.driving import Driver
+
+EVENING = datetime(2026, 12, 20, 20, tzinfo=UTC)
+MORNING = datetime(2026, 12, 21, 8, tzinfo=UTC)
+DATE_MS = 1_797_840_000_000
+
+
+def taken(queue: Driver) -> list[bytes]:
+    return [each["payload"] for each in queue(Dequeue("q", 9))["messages"]]
+
+
+def test_only_the_clock_of_the_leader_ends_the_delay() -> None:
+    """Also after a restore from a snapshot or a backup. No entries are needed for cluster time in the meantime."""
+    queue = Driver()
+    queue(Enqueue("q", b"1", date_ms=DATE_MS))
+    queue = queue.restored()
+    assert queue.machine.next_due_ms() is None
+
+    queue.advance(2 * DATE_MS)
+    queue(ReachDate(DATE_MS - 1))
+    assert taken(queue) == []
+
+    queue(ReachDate(DATE_MS))
+    assert taken(queue) == [b"1"]
+
+
+def test_a_clock_that_was_ahead_has_no_effect_on_later_messages() -> None:
+    queue = Driver()
+    queue(ReachDate(2 * DATE_MS))
+
+    queue(Enqueue("q", b"1", date_ms=DATE_MS))
+
+    assert taken(queue) == []
+
+
+def test_overdue_messages_come_by_date_over_several_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(delays, "DUE_ALONE_MAX", 2)
+    queue = Driver()
+    for number in (3, 1, 2):
+        queue(Enqueue("q", b"%d" % number, date_ms=DATE_MS + number))
+
+    queue(ReachDate(DATE_MS + 9))
+    assert taken(queue) == [b"1", b"2"]
+
+    queue(ReachDate(DATE_MS + 9))
+    assert taken(queue) == [b"3"]
+
+
+# Whole nodes
+
+
+def play(story: Callable[[SimulatedCluster], Awaitable[None]]) -> None:
+    """Run a story in the evening, on three nodes that can all store dates."""
+    with simulated_cluster(now=EVENING) as cluster:
+        nodes = cluster.world.nodes.values()
+
+        def is_upgraded() -> bool:
+            return all(node.here and machine_of(node.here.nodes["queue"]).version == KNOWN for node in nodes)
+
+        cluster.world.until(is_upgraded, 60, "the newest version is in force")
+        cluster.run(story(cluster))
+
+
+async def lateness_s(cluster: SimulatedCluster, due: datetime) -> float:
+    """Wait for the next message; how long after `due` it came."""
+    async with mufakat.connect(cluster.addresses) as client:
+        for _ in range(24):
+            if (message := await client.queue("mail").take(wait=3_600)) is not None:
+                late_s = (cluster.datetime.now(UTC) - due).total_seconds()
+                await message.ack()
+                return late_s
+    raise AssertionError("no message came")
+
+
+async def send_in_every_way(cluster: SimulatedCluster) -> int:
+    """Send messages for the morning; their number."""
+    async with mufakat.connect(cluster.addresses) as client:
+        queue = client.queue("mail")
+        await queue.send("first step")
+        step: Any = await queue.take()
+        await step.ack(then=[queue.draft("then", at=MORNING)])
+        await queue.send("push", at=MORNING, group="g")
+        await queue.send_many(["batch"], at=MORNING)
+        await client.calls.ask("queue.enq", {"queue": "mail", "value": "enq", "not_before": MORNING.isoformat()})
+    return 4
+
+
+@pytest.mark.parametrize(("ends_h", "late_s_max"), [(-4, 0.2), (2, 10)], ids=["before the date", "after the date"])
+def test_an_outage_does_not_move_a_date(ends_h: int, late_s_max: float) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        count = await send_in_every_way(cluster)
+        end = MORNING + timedelta(hours=ends_h)
+
+        for name in cluster.nodes:
+            await cluster.kill(name)
+        await cluster.sleep_until(end)
+        await asyncio.gather(*map(cluster.start, cluster.nodes))
+
+        for _ in range(count):
+            assert 0 <= await lateness_s(cluster, max(MORNING, end)) < late_s_max
+
+    play(story)
+
+
+def test_suspended_machines_do_not_move_a_date() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        due = cluster.datetime.now(UTC) + timedelta(seconds=10)
+        async with mufakat.connect(cluster.addresses) as client:
+            await client.queue("mail").send(1, at=due)
+
+        for node in cluster.world.nodes.values():
+            node.suspend()
+        await asyncio.sleep(4)
+        for node in cluster.world.nodes.values():
+            node.resume()
+
+        assert 0 <= await lateness_s(cluster, due) < 0.2
+
+    play(story)
+
+
+def test_a_date_sooner_than_the_next_poll_is_on_time() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async with mufakat.connect(cluster.addresses) as client:
+            for _ in range(3):
+                soon = cluster.datetime.now(UTC) + timedelta(seconds=0.1)
+                await client.queue("mail").send(1, at=soon)
+                assert 0 <= await lateness_s(cluster, soon) < 0.05
+
+    play(story)
+
+
+def test_a_message_for_now_is_ready_after_the_answer() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async with mufakat.connect(cluster.addresses) as client:
+            queue = client.queue("mail")
+
+            await queue.send(1, at=cluster.datetime.now(UTC))
+
+            assert (await queue.stats())["ready"] == 1
+
+    play(story)
+
+
+def test_a_follower_whose_clock_is_ahead_delivers_nothing_early() -> None:
+    """By its clock, the date has already passed."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await cluster.leader("queue")
+        follower = next(node for name, node in cluster.world.nodes.items() if name != leader)
+        follower.wall_beginning_us += 30_000_000
+        due = cluster.datetime.now(UTC) + timedelta(seconds=10)
+
+        async with ClientSession() as session:
+            body = {"queue": "mail", "payload": 1, "not_before": due.isoformat()}
+            await session.post(cluster.world.url(follower.name) + "/queue/push", json=body, raise_for_status=True)
+
+        assert 0 <= await lateness_s(cluster, due) < 0.2
+
+    play(story)
