@@ -1,8 +1,10 @@
 """The two lines of the README that install, away from the checkout: from wheels and from a git URL, by pip and by uv.
 
-They run where an application has packages that are called as ours are in a checkout.
+They run where an application has packages that are called as ours are in a checkout. The main features run against
+one such installation.
 """
 
+import json
 import os
 import re
 import subprocess
@@ -11,13 +13,23 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from shutil import copytree, ignore_patterns
+from typing import NamedTuple
+from urllib.request import urlopen
+from zipfile import ZipFile
 
+import aiohttp
 import pytest
 from redis import Redis
 
+from server_wheel import OURS, PACKAGE
+from services.catalogue import OPERATIONS
 from services.cluster.topology import REDIS_PORT
-from tests.cluster.tools import free_port_offset
+from services.http import pages
+from services.http.openapi.document import document
+from services.offline.restore import load_backup
+from tests.cluster.tools import free_port_offset, wait_raised
 from tests.redis_clients.counting import check_django_redis, check_limits, make_limiter
+from tests.sqs_clients.work import client_of
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -37,9 +49,32 @@ with mufakat.sync.connect(sys.argv[1]) as client, client.lock("invoice:42") as l
     print("locked", lock.token)
 """
 
-#: Its test, with nodes that are processes, and with simulated ones.
+#: Uses the main features of the library, and prints one line for each result.
+FEATURES = """
+import sys
+
+import mufakat.sync
+
+with mufakat.sync.connect(sys.argv[1]) as client:
+    with client.locks("a", "b") as held:
+        print(held.safe())
+    queue = client.queue("mail")
+    queue.send("hello")
+    queue.schedule("yearly", payload="never", cron="0 8 29 2 *", zone="Asia/Jakarta")
+    queue.schedule("often", payload="tick", every=1)
+    for _ in range(2):
+        message = queue.take(wait=30)
+        print(message.payload)
+        message.ack()
+    print(queue.unschedule("often"))
+    client.cache().put("user", {"name": "Arya"})
+    print(client.cache().get("user"))
+"""
+
+#: The test of the application, with nodes that are processes, and with simulated ones.
 TEST = """
 import asyncio
+import time
 
 import mufakat
 import mufakat.sync
@@ -53,13 +88,21 @@ def test_with_a_real_cluster():
         client.queue("mail").send("hello")
 
 
-def test_with_a_simulated_one():
+def test_a_simulated_one_skips_a_day():
     async def story(addresses):
         async with mufakat.connect(addresses) as client:
-            await client.queue("mail").send("hello")
+            await client.queue("mail").send("hello", delay=86_400)
+            # A day takes about a second of processor time if it is skipped, and hours if it is not.
+            until = time.process_time() + 30
+            for _ in range(24 * 6):
+                assert time.process_time() < until, "time is not skipped"
+                await asyncio.sleep(600)
+            message = await client.queue("mail").take(wait=5)
+            await message.ack()
+            return message.payload
 
     with mufakat.testing.simulated_cluster() as nodes:
-        nodes.run(story(nodes.addresses))
+        assert "hello" == nodes.run(story(nodes.addresses))
 
 
 def test_the_earlier_name_of_the_simulated_world():
@@ -113,7 +156,11 @@ def locked(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def application(tmp_path: Path) -> Path:
-    folder = tmp_path / "application"
+    return make_application(tmp_path)
+
+
+def make_application(parent: Path) -> Path:
+    folder = parent / "application"
     for name in ("common", "raft", "services"):
         (folder / name).mkdir(parents=True)
         (folder / name / "__init__.py").write_text("")
@@ -189,23 +236,126 @@ def test_the_oldest_versions_that_are_allowed_do(wheels, tmp_path, application):
     lock_in_a_new_cluster(server, library, application)
 
 
-def test_libraries_that_use_scripts_of_redis_run_on_an_installed_cluster(wheels, tmp_path, locked, application):
+# The main features, with one installation and one cluster. The build renames the packages (`server_wheel.py`), so
+# code that depends on a module name or a path can work in a clone and fail here.
+
+
+@pytest.fixture(scope="module")
+def installed(wheels: dict[str, str], locked: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The folder with the programs of an environment that has both wheels."""
+    packages = (wheels["library"], f"{wheels['server']}[certs,world]", "pytest")
+    return environment(tmp_path_factory.mktemp("installed") / "venv", "uv", "--constraint", locked, *packages)
+
+
+class Running(NamedTuple):
+    #: The folder in which `mufakat up` ran.
+    folder: Path
+    offset: int
+
+    @property
+    def port(self) -> int:
+        return 8001 + self.offset
+
+    @property
+    def address(self) -> str:
+        return f"http://127.0.0.1:{self.port}"
+
+    def get(self, path: str) -> bytes:
+        with urlopen(self.address + path, timeout=30) as response:
+            return response.read()
+
+
+@pytest.fixture(scope="module")
+def running(installed: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+    folder = make_application(tmp_path_factory.mktemp("running"))
+    with new_cluster(installed / "mufakat", folder) as offset:
+        wait_raised(8001 + offset)
+        yield Running(folder, offset)
+
+
+def test_the_wheel_has_every_file_of_the_packages(wheels):
+    """A file with a new suffix is left out unless `package-data` lists the suffix."""
+    paths = (path for name in OURS for path in (ROOT / name).rglob("*.*") if "__pycache__" not in path.parts)
+    expected = {f"{PACKAGE}/{path.relative_to(ROOT).as_posix()}" for path in paths if path.is_file()}
+
+    with ZipFile(wheels["server"]) as wheel:
+        assert set() == expected - set(wheel.namelist())
+
+
+def test_every_installed_module_can_be_imported(installed, application):
+    """The application's own `common`, `raft` and `services` are empty, so an import that was not renamed fails."""
+    paths = (path.relative_to(ROOT).with_suffix("") for name in OURS for path in (ROOT / name).rglob("*.py"))
+    modules = [".".join((PACKAGE, *path.parts)) for path in paths if not path.name.startswith("__")]
+    program = "import importlib, sys; print(len([importlib.import_module(name) for name in sys.argv[1:]]))"
+
+    assert f"{len(modules)}\n" == output(installed / "python", "-c", program, *modules, cwd=application)
+
+
+def test_an_installed_node_serves_the_same_openapi_document_as_a_clone(running):
+    served, expected = json.loads(running.get("/openapi.json")), json.loads(json.dumps(document(OPERATIONS)))
+
+    assert expected["components"] == served["components"]
+    assert expected["paths"] == served["paths"]
+
+
+def test_an_installed_node_serves_its_page_and_docs_with_all_their_files(running):
+    files = {f"/web/{path.relative_to(pages.FOLDER).as_posix()}": path for path in pages.FOLDER.rglob("*.*")}
+
+    assert [] == [url for url, path in {**pages.PAGES, **files}.items() if running.get(url) != path.read_bytes()]
+
+
+def test_the_installed_library_uses_locks_queues_schedules_and_the_cache(installed, running):
+    printed = output(installed / "python", "-c", FEATURES, running.address, cwd=running.folder)
+
+    assert ["True", "hello", "tick", "True", "{'name': 'Arya'}"] == printed.splitlines()
+
+
+async def test_an_installed_node_answers_on_the_stream(running):
+    """The library would fall back to plain HTTP without it."""
+    async with aiohttp.ClientSession() as session, session.ws_connect(f"{running.address}/stream") as socket:
+        await socket.receive_json()
+        await socket.send_json([[1, "lock.status", {"key": "free"}]])
+        [(request, status, answer)] = await socket.receive_json()
+
+    assert (1, 200, False) == (request, status, answer["held"])
+
+
+def test_libraries_that_use_scripts_of_redis_run_on_an_installed_cluster(running, tmp_path):
     """The server brings all that they need."""
-    server = environment(tmp_path / "server", "uv", "--constraint", locked, wheels["server"])
     limiters = [make_limiter(language, tmp_path / language) for language in ("node", "go", "java")]
+    ports = [REDIS_PORT + running.offset + node for node in range(3)]
 
-    with new_cluster(server / "mufakat", application) as offset:
-        ports = [REDIS_PORT + offset + node for node in range(3)]
-        for limiter in limiters:
-            check_limits(limiter, ports, lambda: None)
-            Redis(port=ports[0]).flushall()
-        check_django_redis(ports, lambda: None)
+    for limiter in limiters:
+        check_limits(limiter, ports, lambda: None)
+        Redis(port=ports[0]).flushall()
+    check_django_redis(ports, lambda: None)
 
 
-def test_an_application_tests_itself_where_the_server_is_installed(wheels, tmp_path, locked, application):
-    packages = (wheels["library"], f"{wheels['server']}[world]", "pytest")
-    scripts = environment(tmp_path / "tests", "uv", "--constraint", locked, *packages)
+def test_an_installed_node_answers_clients_of_sqs(running):
+    sqs = client_of(running.port)
+    url = sqs.create_queue(QueueName="letters")["QueueUrl"]
 
-    told = output(scripts / "pytest", "-q", "--rootdir", application, application, cwd=application, PYTHONPATH=".")
+    sqs.send_message(QueueUrl=url, MessageBody="hello")
+
+    assert ["hello"] == [each["Body"] for each in sqs.receive_message(QueueUrl=url, WaitTimeSeconds=10)["Messages"]]
+
+
+def test_an_installed_node_serves_metrics(running):
+    assert b'mufakat_limit{group="lock",limit="holds_max"}' in running.get("/metrics")
+
+
+def test_the_installed_command_writes_a_backup_and_restores_it(installed, running, tmp_path):
+    mufakat, backup, data = installed / "mufakat", tmp_path / "lock.backup", tmp_path / "node1"
+    output(mufakat, "lock", "acquire", "backed-up", cwd=running.folder, **HERE)
+
+    output(mufakat, "backup", "--group", "lock", backup, cwd=running.folder, **HERE)
+    output(mufakat, "restore", "--data-dir", data, "--cluster", "node1=127.0.0.1:9", backup, cwd=tmp_path)
+    output(mufakat, "backup", "--data-dir", data, "--id", "node1", tmp_path / "restored.backup", cwd=tmp_path)
+
+    assert b"backed-up" in b"".join(load_backup(tmp_path / "restored.backup").chunks)
+
+
+def test_an_application_tests_itself_where_the_server_is_installed(installed, application):
+    told = output(installed / "pytest", "-q", "--rootdir", application, application, cwd=application, **HERE)
 
     assert "3 passed" in told

@@ -47,16 +47,18 @@ TASKS = {
     "review_schedules",
     "watch_data",
 }
-#: What else does so: timers of nodes and of the client library, and kernels that nobody answers.
+#: Prefix of the server's module names: empty in a clone, `mufakat_server.` when installed (`server_wheel.py`).
+_PREFIX = __name__.partition("services.")[0]
+#: Callbacks that may also run late: timers of nodes and of the client library, and retries of a TCP connect.
 CALLS = {
     "aiohttp.helpers._weakref_handle",
     "aiohttp.web_protocol.RequestHandler._process_keepalive",
-    "common.listener.Listener._look_at_all",
+    f"{_PREFIX}common.listener.Listener._look_at_all",
     "mufakat._websocket.WebSocketLink._look",
-    "raft.alarm.Alarm._on_timer",
-    "raft.transport.stream.Stream._ping",
-    "services.http.stream.stream.Stream._ping",
-    "services.testing.network.Network.connect.<locals>.ask",
+    f"{_PREFIX}raft.alarm.Alarm._on_timer",
+    f"{_PREFIX}raft.transport.stream.Stream._ping",
+    f"{_PREFIX}services.http.stream.stream.Stream._ping",
+    f"{_PREFIX}services.testing.network.Network.connect.<locals>.ask",
 }
 
 

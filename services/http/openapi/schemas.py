@@ -105,8 +105,10 @@ def name_of(kind: type[Struct]) -> str:
 
 
 def _service(kind: type[Struct]) -> str:
-    """The package of `services` that it lives in."""
-    return kind.__module__.split(".")[1]
+    """The package of `services` that defines it."""
+    # An installed server has `services` inside another package (`server_wheel.py`).
+    depth = __name__.split(".").index("services") + 1
+    return kind.__module__.split(".")[depth]
 
 
 def ref_to(kind: type[Struct]) -> Schema:
