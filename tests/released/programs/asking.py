@@ -62,6 +62,11 @@ class Asking:
         what = said(request, headers, fields)
         return await self.send(what, method, path, data, headers, query, is_of_moment=is_of_moment)
 
+    async def post(self, path: str, /, **fields: Any) -> Any:
+        """For a body with a field `headers`, which a call would take for the HTTP headers."""
+        what = said(f"POST {path}", {}, fields)
+        return await self.send(what, "POST", path, json.dumps(fields), {"Content-Type": "application/json"})
+
     async def wait(self, path: str, is_so: Callable[[Any], Any]) -> None:
         """Look there until it is so. Nobody is told."""
         while True:

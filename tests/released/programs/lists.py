@@ -99,7 +99,8 @@ def public_names() -> Iterator[str]:
             if is_theirs or value.__module__ == module.__name__:
                 yield f"{module.__name__}.{name}"
                 if module.__name__ not in ADAPTERS:
-                    yield from (f"{module.__name__}.{name}.{member}" for member in dir(value) if member[0] != "_")
+                    members = (each for each in dir(value) if each[0] != "_" and not hasattr(Exception, each))
+                    yield from (f"{module.__name__}.{name}.{member}" for member in members)
 
 
 def _public(module: ModuleType) -> Iterator[tuple[str, Any]]:

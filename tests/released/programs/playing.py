@@ -64,5 +64,6 @@ def play(program: ModuleType, shell: Shell) -> list[Line]:
     """What any program is told beside the cluster that the shell has."""
     if needs_only_a_loop(program):
         return asyncio.run(play_alone(program, shell.addresses))
+    asyncio.run(_wait_settled(shell.addresses))
     program.program(shell)
     return shell.told.lines

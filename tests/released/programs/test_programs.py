@@ -4,6 +4,7 @@ import json
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from importlib import import_module
 from itertools import zip_longest
 from pathlib import Path
 from types import ModuleType
@@ -33,10 +34,15 @@ from tests.released.programs.shell import Shell
 from tests.released.programs.told import Line, differences, read
 from tests.released.programs.using import unused
 
-RELEASES = ("fc3f489", "a6f0564")
+RELEASES = ("fc3f489", "a6f0564", "34a1b20")
 PROGRAMS = [program for release in RELEASES for program in programs_of(release)]
 ALONE = [program for program in PROGRAMS if needs_only_a_loop(program)]
-BESIDE_PROCESSES = [program for program in PROGRAMS if program not in ALONE]
+BESIDE_PROCESSES = [
+    pytest.param(release, program, id=name_of(program))
+    for release in RELEASES
+    for program in programs_of(release)
+    if program not in ALONE
+]
 ROOT = Path(__file__).parents[3]
 
 
@@ -81,15 +87,15 @@ def test_a_program_gets_what_it_got(program: ModuleType) -> None:
 
 
 @pytest.fixture(scope="module")
-def make_shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Shell]]:
-    """Each is beside the same cluster."""
-    make = partial(Shell, tmp_path_factory.mktemp("shell"), free_port_offset("combined"), Forked())
+def make_shell(release: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Shell]]:
+    """The programs of one release share a cluster, as they did when they were recorded."""
+    make = partial(Shell, tmp_path_factory.mktemp(release), free_port_offset("combined"), Forked())
     with make().cluster():
         yield make
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("program", BESIDE_PROCESSES, ids=name_of)
+@pytest.mark.parametrize(("release", "program"), BESIDE_PROCESSES, scope="module")
 @pytest.mark.long
 def test_a_program_with_processes_gets_what_it_got(program: ModuleType, make_shell: Callable[[], Shell]) -> None:
     compare(program, play(program, make_shell()))
@@ -114,8 +120,17 @@ def test_nothing_is_gone_that_a_release_offers(release: str) -> None:
 
 
 def test_programs_use_all_that_is_offered() -> None:
-    """The lists of the release say what there is."""
-    offered = dict(read(FOLDER / "a6f0564" / "lists.json"))
-    lines = [line for program in programs_of("a6f0564") for line in read(recording_of(program))]
+    """The lists of the newest release say what there is. Its programs use only what was new in it."""
+    releases = RELEASES[RELEASES.index("a6f0564") :]
+    offered = dict(read(FOLDER / releases[-1] / "lists.json"))
+    lines = [line for each in releases for program in programs_of(each) for line in read(recording_of(program))]
+    known = UNUSED | import_module("tests.released.programs.34a1b20").UNUSED
 
-    check(unused(offered, lines, FOLDER / "a6f0564"), UNUSED)
+    check(unused(offered, lines, [FOLDER / each for each in releases]), known)
+
+
+def test_the_redis_program_sends_every_command_of_its_release() -> None:
+    """Its first line has the names that `COMMAND` listed."""
+    (_, listed), *sent = read(FOLDER / "34a1b20" / "redis_protocol.json")
+
+    assert set() == {name[1:].upper() for name in listed} - {what.removeprefix("~").split()[0] for what, _ in sent}

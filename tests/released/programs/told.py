@@ -19,8 +19,8 @@ KINDS = ANY, NUMBER, TEXT, TRUTH = "(any)", "(number)", "(text)", "(truth)"
 
 #: Fields that differ from cluster to cluster.
 VARY = {
-    "bytes", "cluster", "detail", "hash", "highest_token", "leader", "lease", "msg_id", "msg_ids", "position",
-    "previous_version", "receipt", "token", "version",
+    "began", "bytes", "cluster", "detail", "duplicates", "hash", "highest_token", "last_due", "leader", "lease",
+    "move_id", "msg_id", "msg_ids", "next_due", "position", "previous_version", "receipt", "token", "version",
 }  # fmt: skip
 #: Ends of the names of others.
 VARYING_ENDS = ("_s", "_ms", "_index")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -20,14 +20,15 @@ MADE = {"Backoff", "Client", "MufakatBroker", "MufakatResultBackend"}
 SHARED = {"--json", "--node", "--nodes", "--token", "--ca", "--help", "-h"}
 
 
-def unused(offered: Mapping[str, Any], lines: Iterable[Line], folder: Path) -> Iterator[str]:
-    """Names, each with what it belongs to. `folder` has the source of the programs."""
+def unused(offered: Mapping[str, Any], lines: Iterable[Line], folders: Sequence[Path]) -> Iterator[str]:
+    """Names, each with what it belongs to. `folders` have the source of the programs."""
     by_kind = defaultdict[str, dict[str, Any]](dict)
     for name, each in offered.items():
         by_kind[_kind_of(name, each)][name] = each
     yield from _unused_requests(by_kind["request"], lines)
-    yield from _unused_flags(by_kind["command"], lines, (folder / "mufakat.env").read_text("utf-8"))
-    yield from _unused_names(by_kind["name"], folder.glob("*.py"))
+    settings = "".join((folder / "mufakat.env").read_text("utf-8") for folder in folders)
+    yield from _unused_flags(by_kind["command"], lines, settings)
+    yield from _unused_names(by_kind["name"], (path for folder in folders for path in folder.glob("*.py")))
 
 
 def _kind_of(name: str, offered: Mapping[str, Any]) -> str:
@@ -61,7 +62,7 @@ def _unused_flags(commands: Mapping[str, Mapping[str, str]], lines: Iterable[Lin
             command = next(each for each in longest_first if f"{line} ".startswith(f"{each} ".lstrip()))
             used[command].update(each for each in line.split() if each.startswith("-"))
     set_there = re.findall(r"^MUFAKAT_(\w+)=", settings, re.MULTILINE)
-    used["serve"] = {f"--{name.lower().replace('_', '-')}" for name in set_there}
+    used["serve"] |= {f"--{name.lower().replace('_', '-')}" for name in set_there}
     yield from (f"mufakat {flag}" for flag in SHARED - set().union(*used.values()))
     for command, flags in commands.items():
         if command not in used and not any(other.startswith(f"{command} ") for other in used):
