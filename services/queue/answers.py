@@ -37,6 +37,8 @@ class Message(Struct):
     delivery: int
     queue: str
     headers: Raw | UnsetType = UNSET
+    #: Earlier deliveries ended without an answer: run it alone.
+    suspect: bool | UnsetType = UNSET
 
 
 class Delivered(Answer, kw_only=True):
@@ -48,6 +50,7 @@ class Delivered(Answer, kw_only=True):
     delivery: int
     queue: str
     headers: Raw | UnsetType = UNSET
+    suspect: bool | UnsetType = UNSET
 
 
 class DeliveredMany(Answer, kw_only=True):

@@ -7,9 +7,11 @@ from math import inf, isnan, nan
 import msgspec
 import pytest
 from dogpile.cache import make_region
+from taskiq import TaskiqResult
 
 import mufakat.sync
 from mufakat._encoding import encode
+from mufakat.taskiq import MufakatResultBackend
 
 
 @dataclass
@@ -105,3 +107,12 @@ def test_dogpile_stores_non_finite_numbers(node, key):
     region.set(key, Report(inf))
 
     assert Report(inf) == region.get(key)
+
+
+async def test_a_taskiq_result_with_a_non_finite_number_is_an_error(node, key):
+    backend = MufakatResultBackend(node)
+    await backend.set_result(key, TaskiqResult(is_err=False, return_value=[Report(nan)], execution_time=1))
+
+    with pytest.raises(ValueError, match="which JSON does not have"):
+        (await backend.get_result(key)).raise_for_error()
+    await backend.shutdown()

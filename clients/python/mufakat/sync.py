@@ -174,6 +174,7 @@ class Message(Generic[Payload]):
         self.id: str = message.id
         self.payload = message.payload
         self.delivery: int = message.delivery
+        self.is_suspect: bool = message.is_suspect
         self.queue: str = message.queue
         self.headers: Mapping[str, Any] = message.headers
         self._portal = portal

@@ -31,9 +31,10 @@ from taskiq import (
 from taskiq.depends.progress_tracker import TaskProgress
 
 from mufakat._adapters import acknowledge, as_bytes, as_value, pause_after
+from mufakat._encoding import NotFinite, check_finite
 from mufakat.client import connect
 from mufakat.errors import MufakatError
-from mufakat.messages import Message
+from mufakat.messages import Consumer, Message
 
 #: How long a worker without work waits at one time; then it asks again.
 WAIT_SECONDS = 60.0
@@ -70,6 +71,7 @@ class MufakatBroker(AsyncBroker):
         super().__init__()
         self._client = connect(addresses, token=token)
         self._queue = self._client.queue(queue_name, visibility=visibility)
+        self._visibility = visibility
         self._prefetch = prefetch
         #: What this worker was told to do and may not have ended.
         self._taken: WeakSet[Message[Any]] = WeakSet()
@@ -89,11 +91,12 @@ class MufakatBroker(AsyncBroker):
         Raises:
             MufakatError: the cluster does not let this program take tasks.
         """
+        consumer = Consumer(self._client, self._queue.name, self._visibility, 0)
         waiting: list[Message[Any]] = []
         try:
             while True:
                 try:
-                    waiting += await self._queue.take_many(self._prefetch, wait=WAIT_SECONDS)
+                    waiting += await consumer.take_to_run(self._prefetch, WAIT_SECONDS)
                 except MufakatError as error:
                     await pause_after(error, self._queue.name, self._client)
                 while waiting:
@@ -135,7 +138,12 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         self._ttl = ttl
 
     async def set_result(self, task_id: str, result: TaskiqResult[Returned]) -> None:
-        """Keep what a task returned."""
+        """Keep what a task returned. A result with NaN or infinity is stored as an error."""
+        try:
+            # Pydantic would replace these numbers with None.
+            check_finite(result.model_dump(include={"return_value"}))
+        except NotFinite as error:
+            result = result.model_copy(update={"is_err": True, "return_value": None, "error": ValueError(str(error))})
         await self._results.put(task_id, result.model_dump(mode="json"), ttl=self._ttl)
 
     async def is_result_ready(self, task_id: str) -> bool:
@@ -154,7 +162,8 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         return TaskiqResult[Returned].model_validate(value)
 
     async def set_progress(self, task_id: str, progress: TaskProgress[Any]) -> None:
-        """Keep how far a task is."""
+        """Keep how far a task is. Raises `ValueError` if it contains NaN or infinity."""
+        check_finite(progress.model_dump())
         await self._progress.put(task_id, progress.model_dump(mode="json"), ttl=self._ttl)
 
     async def get_progress(self, task_id: str) -> TaskProgress[Any] | None:

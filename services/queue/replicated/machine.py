@@ -387,7 +387,7 @@ class QueueMachine:
         queue.counters.acknowledged += 1
         return {"ok": True}
 
-    def _nack(self, context: ApplyContext, command: commands.Nack) -> Answer:
+    def _nack(self, context: ApplyContext, command: commands.Nack, *, is_abandoned: bool = False) -> Answer:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return message
@@ -398,6 +398,7 @@ class QueueMachine:
             message,
             command.delay_ms,
             unseen=command.unseen,
+            is_abandoned=is_abandoned,
             reason=command.reason,
         )
         return {"ok": True, "state": state}
@@ -408,7 +409,7 @@ class QueueMachine:
             message = self.store.messages.get(message_id)
             if command.due_ms and (message is None or message.due_ms != command.due_ms[place]):
                 continue
-            self._nack(context, commands.Nack(message_id, receipt, unseen=not command.seen))
+            self._nack(context, commands.Nack(message_id, receipt, unseen=not command.seen), is_abandoned=True)
         return {"ok": True}
 
     def _extend(self, context: ApplyContext, command: commands.Extend) -> Answer:

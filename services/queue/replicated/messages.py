@@ -128,6 +128,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     position: int = 0
     #: Later messages of its group wait for it even during its initial delay.
     keeps_position: bool = False
+    #: How many of its last deliveries ended without an answer, up to `SUSPECT_UNANSWERED`.
+    unanswered: int = 0
 
     @property
     def taken_id(self) -> str:
@@ -149,6 +151,11 @@ class Details(msgspec.Struct, frozen=True, gc=False):
 
 
 NO_DETAILS = Details()
+#: After this number of deliveries without an answer, a message may be the reason why its consumers crash. One is not
+#: enough: each lost machine causes one, and consumers run suspect messages one at a time.
+SUSPECT_UNANSWERED = 2
+#: By `unanswered`. Messages without other details share these, so the number needs no memory.
+_ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):
@@ -223,6 +230,12 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         if details.first_ms and self.deliveries > 1:
             return self
         return msgspec.structs.replace(self, details=msgspec.structs.replace(details, first_ms=wall_ms))
+
+    def with_unanswered(self, count: int) -> "Message":
+        """The same message with another number of deliveries that ended without an answer."""
+        if self.details is None or self.details in _ONLY_UNANSWERED:
+            return msgspec.structs.replace(self, details=_ONLY_UNANSWERED[count])
+        return msgspec.structs.replace(self, details=msgspec.structs.replace(self.details, unanswered=count))
 
     def failed(self, failure: Failure) -> "Message":
         """The same message with why it was not acknowledged."""

@@ -12,6 +12,7 @@ from services.queue.replicated.messages import (
     IN_FLIGHT,
     NO_DETAILS,
     READY,
+    SUSPECT_UNANSWERED,
     Details,
     Failure,
     Message,
@@ -20,6 +21,8 @@ from services.queue.replicated.state import Queue
 
 #: From this version of the log on, dead letters say how their last delivery ended.
 FAILURES_SINCE = 7
+#: From this log version on, deliveries that end without an answer are counted.
+UNANSWERED_SINCE = 8
 
 
 class QueueStore(QueueContents):
@@ -75,9 +78,10 @@ class QueueStore(QueueContents):
         unseen: bool = False,
         reason: str = "",
         is_late: bool = False,
+        is_abandoned: bool = False,
     ) -> str:
         """A delivery ended without an ack; gives what became of the message. `unseen`: it reached nobody, and
-        does not count. `reason` and `is_late` as in `Failure`."""
+        does not count. `reason` and `is_late` as in `Failure`. `is_abandoned`: its consumer disconnected."""
         settings = queue.settings
         deliveries = message.deliveries - unseen
         if message.is_cancelled:
@@ -94,6 +98,14 @@ class QueueStore(QueueContents):
             delay_ms = settings.pause_ms(deliveries)
         state, due_ms = (DELAYED, context.time_ms + delay_ms) if delay_ms else (READY, 0)
         back = message.moved(state, due_ms, message.receipt, deliveries)
+        if not unseen and context.version >= UNANSWERED_SINCE:
+            before, count = 0 if back.details is None else back.details.unanswered, 0
+            if is_late or is_abandoned:
+                # One more crash of its consumer would make it a dead letter, whichever message causes that crash.
+                is_last = deliveries + 1 == settings.max_deliveries
+                count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
+            if count != before:
+                back = back.with_unanswered(count)
         if reason:
             back = back.failed(_failure(context, message, reason, is_late))
         self.move(queue, message_id, message, back)

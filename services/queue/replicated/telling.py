@@ -3,7 +3,7 @@
 from typing import Any
 
 from services.queue.replicated import commands
-from services.queue.replicated.messages import Message
+from services.queue.replicated.messages import SUSPECT_UNANSWERED, Message
 
 Answer = dict[str, Any]
 
@@ -13,6 +13,8 @@ def with_content(delivery: Answer, message: Message) -> Answer:
     told = {**delivery, "payload": message.payload}
     if message.details is not None and message.details.headers:
         told["headers"] = message.details.headers
+    if message.details is not None and message.details.unanswered == SUSPECT_UNANSWERED:
+        told["suspect"] = True
     return told
 
 
@@ -20,6 +22,7 @@ def without_content(told: Answer) -> Answer:
     """A delivery as `with_content` takes it."""
     kept = {**told, "payload": b""}
     kept.pop("headers", None)
+    kept.pop("suspect", None)
     return kept
 
 

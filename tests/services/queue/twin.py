@@ -43,7 +43,7 @@ class TwinQueues:
             return False
         _, _, message = min(due, key=lambda entry: entry[:2])
         if message["state"] == "in_flight":
-            self._give_back(now_ms, message)
+            self._give_back(now_ms, message, is_answered=False)
         elif message["state"] == "delayed" and not message["date"] and message["due"] <= now_ms:
             self._end_delay(now_ms, message)
         else:
@@ -129,6 +129,7 @@ class TwinQueues:
             "headers": command.headers,
             "source": "",
             "first_ms": 0,
+            "unanswered": 0,
         }
         self.next_id += 1
         self.messages.append(message)
@@ -187,6 +188,7 @@ class TwinQueues:
             out.append(
                 {
                     **({"headers": message["headers"]} if message["headers"] else {}),
+                    **({"suspect": True} if message["unanswered"] >= 2 else {}),
                     "msg_id": str(message["id"]),
                     "payload": message["payload"],
                     "receipt": str(message["receipt"]),
@@ -225,17 +227,17 @@ class TwinQueues:
         refused = [result for result in results if not result["ok"]]
         return {"ok": not refused, **({"reason": refused[0]["reason"]} if refused else {}), "results": results}
 
-    def on_nack(self, now_ms: int, command: commands.Nack) -> dict[str, Any]:
+    def on_nack(self, now_ms: int, command: commands.Nack, is_answered: bool = True) -> dict[str, Any]:
         message, refusal = self._current(command)
         if refusal:
             return refusal
         message["deliveries"] -= command.unseen
-        state = self._give_back(now_ms, message, command.delay_ms, command.unseen, command.reason)
+        state = self._give_back(now_ms, message, command.delay_ms, command.unseen, command.reason, is_answered)
         return {"ok": True, "state": state}
 
     def on_give_back(self, now_ms: int, command: commands.GiveBack) -> dict[str, Any]:
         for delivery in command.deliveries:
-            self.on_nack(now_ms, commands.Nack(*delivery, unseen=not command.seen))
+            self.on_nack(now_ms, commands.Nack(*delivery, unseen=not command.seen), is_answered=False)
         return {"ok": True}
 
     def on_extend(self, now_ms: int, command: commands.Extend) -> dict[str, Any]:
@@ -421,7 +423,7 @@ class TwinQueues:
 
     def _bury(self, now_ms: int, message: dict[str, Any], reason: str) -> None:
         self._note_failure(message, reason)
-        message["state"] = "dead"
+        message.update(state="dead", unanswered=0)
         self._note(message)
         queue = message["queue"]
         to = self.settings[queue]["dead_letter_queue"]
@@ -458,8 +460,9 @@ class TwinQueues:
             self._line_up(message)
 
     def _give_back(
-        self, now_ms: int, message: dict[str, Any], delay_ms: int = 0, unseen: bool = False, reason: str = ""
-    ) -> str:
+        self, now_ms: int, message: dict[str, Any], delay_ms: int = 0, unseen: bool = False, reason: str = "",
+        is_answered: bool = True,
+    ) -> str:  # fmt: skip
         settings = self.settings[message["queue"]]
         if message["cancelled"]:
             self._drop(message)
@@ -473,6 +476,9 @@ class TwinQueues:
         if 0 < settings["max_deliveries"] <= message["deliveries"]:
             self._bury(now_ms, message, reason)
             return "dead"
+        if not unseen:
+            is_last = message["deliveries"] + 1 == settings["max_deliveries"]
+            message["unanswered"] = 0 if is_answered else message["unanswered"] + 1 + is_last
         if reason:
             self._note_failure(message, reason)
         if delay_ms:
