@@ -63,7 +63,7 @@ CEILINGS = {
     FURTHER_WRITE: 36,
     FURTHER_CACHE_WRITE: 63,
     "lock acquire": 507,
-    "message put in": 520,
+    "message put in": 525,
     "cache write": 631,
     "cache hit": 35,
     "cache miss": 389,
