@@ -108,6 +108,9 @@ class QueueContents:
             self.moved[queue] = None
         if message.due_ms or message.expires_ms:
             self._set_deadlines(message_id, message)
+            if context.version < REQUEUE_SINCE and not message.deadline_ms:
+                # `34a1b20` drops a moved message with `ENDLESS_MS` in the next entry. All replicas must do the same.
+                self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
             self.tell_ready(context, queue, 1)
         if message.details is not None:

@@ -1,0 +1,30 @@
+"""A wrong effect of an entry is corrected only from a new log version on. Otherwise replicas would differ."""
+
+import pytest
+
+from raft.state_machine import EARLIEST_VERSION, ApplyContext
+from services.catalogue import SERVICES
+from services.queue.replicated.commands import Configure, Enqueue, Pop
+from services.queue.replicated.move_commands import Move, MoveOn, Step
+from services.replicated.envelope import encode_command
+from services.replicated.versions import RaiseVersion
+
+
+@pytest.mark.parametrize(("version", "is_delivered"), [(7, False), (8, True)])
+def test_a_moved_message_of_fc3f489_that_never_expires_is_kept_from_version_8_on(
+    version: int, is_delivered: bool
+) -> None:
+    """In `fc3f489`, a `message_ttl` did not apply to earlier messages. `34a1b20` drops them when they are moved."""
+    machine = SERVICES["queue"].replicated(EARLIEST_VERSION)
+    log = [
+        Enqueue("old", b"1"),
+        Configure("old", message_ttl_ms=60_000),
+        RaiseVersion(version),
+        Move("old", "new", 0, 0),
+        MoveOn((Step(1, 0, 1),)),
+        Pop("new"),
+    ]
+
+    answers = [machine.apply(ApplyContext(at, at * 1000), encode_command(each)) for at, each in enumerate(log, 1)]
+
+    assert (1, is_delivered) == (answers[3]["count"], answers[-1]["ok"])
