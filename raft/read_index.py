@@ -2,9 +2,10 @@
 
     new ──ask──> asked under a context ──ReadState──> known index ──applied──> answered
 
-All reads that are new when the node asks share one context. A refusal, a lost leader or silence sends them back
-to new: asking again under a new context is always safe. Contexts start at a random number, so that an answer to
-an earlier run of the node is never taken for one to this.
+All reads that are new when the node asks share one context. A refusal or a lost leader sends them back to new:
+asking again under a new context is always safe. After silence the node asks again, but still accepts the first
+answer, because a round trip may be long. An answer is valid for all reads that were asked before its question.
+Contexts start at a random number, so that an answer to an earlier run of the node is never taken for one to this.
 """
 
 from asyncio import Future
@@ -30,8 +31,10 @@ class ReadIndexClient:
         self._clock_ms = clock_ms
         self._context = random.getrandbits(61)
         self._new: list[Read] = []
-        #: context -> (asked at, reads)
+        #: First context -> (last asked at, reads), lowest context first.
         self._asked: dict[int, tuple[int, list[Read]]] = {}
+        #: Whether a question has had no answer for `ASK_AGAIN_MS`.
+        self._is_overdue = False
         self._known: list[tuple[Index, list[Read]]] = []
         #: Reads that wait, wherever they stand.
         self.count = 0
@@ -45,11 +48,13 @@ class ReadIndexClient:
 
     def ask(self, core: RaftCore, now_ms: int) -> None:
         """Put all new reads to the leader under one context, where one is known."""
-        if not self._new or core.state.leader == NOBODY:
+        if not (self._new or self._is_overdue) or core.state.leader == NOBODY:
             return
         self._context += 1
-        self._asked[self._context] = (now_ms, self._new)
-        self._new = []
+        self._is_overdue = False
+        if self._new:
+            self._asked[self._context] = (now_ms, self._new)
+            self._new = []
         core.read(self._context, now_ms)
 
     def ask_again(self) -> None:
@@ -59,12 +64,12 @@ class ReadIndexClient:
         self._asked.clear()
 
     def on_read_state(self, state: ReadState) -> None:
-        _, reads = self._asked.pop(state.context, (0, []))
         if not state.index:
-            self._new.extend(reads)
-        elif reads:
-            # Else it was put again meanwhile, and this answer comes too late: nobody would take it away.
-            self._known.append((state.index, reads))
+            self._new.extend(self._asked.pop(state.context, (0, []))[1])
+            return
+        # A higher context than the last one belongs to an earlier run.
+        while self._asked and (first := next(iter(self._asked))) <= state.context <= self._context:
+            self._known.append((state.index, self._asked.pop(first)[1]))
 
     def serve(self, applied_index: Index) -> None:
         """Answer the reads whose index has been applied here."""
@@ -85,7 +90,10 @@ class ReadIndexClient:
         """Give up on reads whose time is over; ask again what got no answer. `why` gives the reason where that is not
         the leader."""
         for context in [c for c, (asked_ms, _) in self._asked.items() if now_ms - asked_ms > ASK_AGAIN_MS]:
-            self._new.extend(self._asked.pop(context)[1])
+            if kept := [read for read in self._asked[context][1] if not self._gave_up(read, now_ms, why)]:
+                self._asked[context], self._is_overdue = (now_ms, kept), True
+            else:
+                del self._asked[context]
         self._new = [read for read in self._new if not self._gave_up(read, now_ms, why)]
         self._known = [
             (index, kept)

@@ -5,6 +5,7 @@ while the node was down. Until the read completes, the state machine may have an
 """
 
 import asyncio
+from sys import maxsize
 from typing import TYPE_CHECKING
 
 from raft.core.types import NOBODY
@@ -28,27 +29,21 @@ class StartupRead:
         self._completed_ms: int | None = None
 
     def advance(self, now_ms: int) -> None:
-        """Start the read, repeat it after a timeout, or finish. Called after each turn until the node is current."""
+        """Start the read, or finish. Called after each turn until the node is current."""
         node = self._node
+        if self._read is None and node.core.state.leader != NOBODY:
+            self._read = asyncio.get_running_loop().create_future()
+            # No task awaits this future. Without the callback, asyncio logs its error when the node stops.
+            self._read.add_done_callback(asyncio.Future.exception)
+            # No deadline: a repeated read would get a later index, which a lagging node might never reach in time.
+            node.reads.add(self._read, give_up_ms=maxsize)
+            node.wake()
+        if self._read is None or not self._read.done() or node.closed is not None:
+            return
         if self._completed_ms is None:
-            if self._read is not None and not self._read.done():
-                return
-            if self._read is None or self._read.exception() is not None:
-                self._start(now_ms)
-                return
             self._completed_ms = now_ms
         # A new group raises its log version in its first moments. Until then it would refuse newer commands.
         if node.versions.is_about_to_rise() and now_ms < self._completed_ms + RAISE_WAIT_MS_MAX:
             return
         node.is_current = True
         node.applier.announce(CURRENT_TOPIC, None)
-
-    def _start(self, now_ms: int) -> None:
-        node = self._node
-        self._read = None
-        if node.core.state.leader != NOBODY:
-            self._read = asyncio.get_running_loop().create_future()
-            # No task awaits this future. Without the callback, asyncio logs its error when the node stops.
-            self._read.add_done_callback(asyncio.Future.exception)
-            node.reads.add(self._read, give_up_ms=now_ms + node.config.leader_wait_ms)
-            node.wake()

@@ -288,9 +288,9 @@ async def test_a_command_that_lost_its_place_is_answered_at_its_deadline_and_not
 # Reads
 
 
-async def test_late_answers_leave_nothing_behind() -> None:
-    """A question without an answer is put again. The answers to all but the last concern nobody, and while nobody
-    reads, no turn would clear them away."""
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+async def test_the_answer_to_either_question_serves_a_read_that_was_asked_again(order: tuple[int, int]) -> None:
+    """The first question may be lost, or its round trip may be long. The other answer leaves nothing behind."""
     core = follower_of("b").core
     reads = ReadIndexClient(lambda: 0, Random(1))
     future = asyncio.get_running_loop().create_future()
@@ -299,14 +299,15 @@ async def test_late_answers_leave_nothing_behind() -> None:
     for now_ms in (0, ASK_AGAIN_MS + 1):
         reads.expire(now_ms)
         reads.ask(core, now_ms)
-        contexts += reads._asked
+        contexts.append(reads._context)
 
-    first, second = contexts
-    reads.on_read_state(ReadState(second, 7))
+    for foreign in (contexts[0] - 1, contexts[1] + 1):
+        reads.on_read_state(ReadState(foreign, 1))
+    reads.on_read_state(ReadState(contexts[order[0]], 7))
     reads.serve(6)
-    assert not future.done()
+    assert not future.done() and contexts[0] != contexts[1]
     reads.serve(7)
-    reads.on_read_state(ReadState(first, 7))
+    reads.on_read_state(ReadState(contexts[order[1]], 7))
 
     assert (True, 0, []) == (future.done(), len(reads), reads._known)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from itertools import permutations
 from statistics import median
 
 import aiohttp
@@ -56,3 +57,15 @@ def test_a_read_takes_one_round_trip_however_many_clients_read(world: World, is_
     assert median(alone) < 1.1 * round_trip
     assert median(many) < 1.15 * round_trip
     assert max(many) < 1.3 * round_trip
+
+
+def test_nodes_become_ready_and_read_with_a_round_trip_of_300_ms() -> None:
+    """A node asks the leader again after 150 ms, and must still accept the answer to its first question."""
+    settings = {"MUFAKAT_ELECTION_TIMEOUT_MIN_MS": "2000", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": "4000"}
+    with mufakat_world(seed=1, groups=("lock",), settings=settings) as world:
+        for one, other in permutations(world.hosts("nodes"), 2):
+            world.network.link(one, other).delay_us = (150_000, 150_000)
+
+        world.until_all_serve(30)
+
+        assert max(max(world.run(read_times(world.url(name), 1))) for name in world.nodes) < 0.4
