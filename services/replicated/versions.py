@@ -36,7 +36,8 @@ from raft.state_machine import EARLIEST_VERSION
 #:         `Acquire`, `done` of their `Release`; entries that several commands share
 #:     8   `sender`, `number`, `scripts` and `absent_since` of the cache's `Commit`, and its `Barrier`; an entry does
 #:         a bounded amount of work; the queues' `ReachDate`, `ChangeDelay` and dates of new messages, their rules for
-#:         redriven and moved messages (`REQUEUE_SINCE`) and for delays in FIFO queues (`FIFO_SINCE`)
+#:         redriven and moved messages (`REQUEUE_SINCE`) and for delays in FIFO queues (`FIFO_SINCE`), suspect
+#:         deliveries (`UNANSWERED_SINCE`); the locks' rules `PASSING_SINCE` and `WITHDRAWN_TOGETHER_SINCE`
 KNOWN = 8
 #: From this version on, one entry does a bounded amount of work, and the entries after it do the rest. Entries of
 #: earlier versions keep their effect.

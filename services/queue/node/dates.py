@@ -5,8 +5,8 @@ from the replicated dates.
 """
 
 import asyncio
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -25,13 +25,10 @@ from services.replicated.proposing import propose
 
 Send = Enqueue | EnqueueBatch | AckThen
 
-#: A date that is this old at most may be due to clock skew or a slow client. It gets no warning, and the leader
-#: decides whether it has come.
+#: A date that is this old at most may be due to clock skew or a slow client. It gets no warning.
 SKEW_MS_MAX = 60_000
 #: A repeated request may have been on time at its first try. It gets a warning only if its date is older than this.
 REPEAT_MS_MAX = 86_400_000
-#: The longest time for which an answer waits for the leader to confirm that a date has come.
-CONFIRM_S_MAX = 0.5
 #: How often the leader reads its wall clock, which can jump, and how often other nodes check whether they lead.
 POLL_S = 0.5
 
@@ -47,14 +44,13 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
     # The time until a date differs between the tries of one request, so the fingerprint has the date itself.
     asked = _with_delays(command, dates_ms)
-    stored_ms = [0 if each is None or each < now_ms - SKEW_MS_MAX else each for each in dates_ms]
+    # A date that has passed is not stored: other messages of the group would overtake the delayed one.
+    stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
     if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)
     result = await call.replicate_at(node, command, asked)
     if not result["ok"]:
         return result
-    if passed_ms := max((each for each in stored_ms if each <= now_ms), default=0):
-        await _wait_reached(node, passed_ms)
     oldest = min(each.not_before for each in messages if each.not_before is not None)
     if now_ms - since_1970_ms(oldest) <= (REPEAT_MS_MAX if "replayed" in result else SKEW_MS_MAX):
         return result
@@ -80,41 +76,21 @@ def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
     return replace(command, dates_ms=tuple(dates_ms))
 
 
-async def _wait_reached(node: RaftNode, date_ms: int) -> None:
-    """Wait briefly until no message is delayed for this date. A client that sends a message for "now" expects it to
-    be ready after the answer."""
-    with _date_changes(node) as changed, suppress(TimeoutError):
-        async with asyncio.timeout(CONFIRM_S_MAX):
-            while (first := store_of(node).dates.first()) is not None and first[0] <= date_ms:
-                changed.clear()
-                await changed.wait()
-
-
 async def report_dates(here: Host, node: RaftNode) -> None:
     """While this node leads, propose a `ReachDate` whenever a date has come. Runs as long as the node does."""
-    with _date_changes(node) as changed:
-        while True:
-            changed.clear()
-            first = store_of(node).dates.first() if node.leads else None
-            now_ms = here.outside.wall_ms()
-            wait_s = POLL_S
-            if first is not None and first[0] > now_ms:
-                wait_s = min(wait_s, (first[0] - now_ms) / 1000)
-            elif first is not None:
-                with suppress(RaftError):
-                    await propose(node, ReachDate(now_ms))
-                    continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await changed.wait()
-
-
-@contextmanager
-def _date_changes(node: RaftNode) -> Iterator[asyncio.Event]:
-    """An event that is set after each entry that added or reached dates."""
     changed = asyncio.Event()
-    unsubscribe = node.subscribe(DATES_TOPIC, lambda _: changed.set())
-    try:
-        yield changed
-    finally:
-        unsubscribe()
+    node.subscribe(DATES_TOPIC, lambda _: changed.set())
+    while True:
+        changed.clear()
+        first = store_of(node).dates.first() if node.leads else None
+        now_ms = here.outside.wall_ms()
+        wait_s = POLL_S
+        if first is not None and first[0] > now_ms:
+            wait_s = min(wait_s, (first[0] - now_ms) / 1000)
+        elif first is not None:
+            with suppress(RaftError):
+                await propose(node, ReachDate(now_ms))
+                continue
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await changed.wait()

@@ -159,14 +159,24 @@ def test_a_message_for_now_is_ready_after_the_answer() -> None:
     play(story)
 
 
-def test_a_follower_whose_clock_is_ahead_delivers_nothing_early() -> None:
-    """By its clock, the date has already passed."""
+def test_a_date_that_has_just_passed_keeps_the_order_of_a_group() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async with mufakat.connect(cluster.addresses) as client:
+            passed = (cluster.datetime.now(UTC) - timedelta(seconds=10)).isoformat()
+            messages = [{"payload": 1, "group": "g", "not_before": passed}, {"payload": 2, "group": "g"}]
+            await client.ask("queue.enq_batch", {"queue": "mail", "messages": messages})
 
+            assert (await client.ask("queue.deq", {"queue": "mail"}))["payload"] == 1
+
+    play(story)
+
+
+def test_a_follower_whose_clock_is_ahead_delivers_nothing_early() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await cluster.leader("queue")
         follower = next(node for name, node in cluster.world.nodes.items() if name != leader)
         follower.wall_beginning_us += 30_000_000
-        due = cluster.datetime.now(UTC) + timedelta(seconds=10)
+        due = cluster.datetime.now(UTC) + timedelta(seconds=40)
 
         async with ClientSession() as session:
             body = {"queue": "mail", "payload": 1, "not_before": due.isoformat()}

@@ -8,7 +8,6 @@ import pytest
 import pytest_asyncio
 
 from services.node.outside import SYSTEM
-from services.queue.node import dates
 from tests.services.queue.hosting import Queues, queues
 
 #: 2026-12-20T20:00:00Z
@@ -55,11 +54,8 @@ async def test_a_moment_that_has_passed_is_now(served: Queues) -> None:
 
 @pytest.mark.parametrize("path", ["push", "enq", "enq_batch", "ack"])
 @pytest.mark.parametrize(("age_s", "is_warned"), [(-1, False), (60, False), (61, True), (365 * 86_400, True)])
-async def test_an_old_date_gets_a_warning(
-    served: Queues, monkeypatch: pytest.MonkeyPatch, path: str, age_s: int, is_warned: bool
-) -> None:
+async def test_an_old_date_gets_a_warning(served: Queues, path: str, age_s: int, is_warned: bool) -> None:
     """A wrong year is a common mistake. The message is sent anyway."""
-    monkeypatch.setattr(dates, "CONFIRM_S_MAX", 0)
     served.upgrade()
     await served.ok("enq", {"value": 0})
     step = await served.ok("deq")
@@ -71,8 +67,7 @@ async def test_an_old_date_gets_a_warning(
 
     warning = f"The date {AT_EIGHT} is in the past, so the message is not delayed."
     assert answer.get("warning") == (warning if is_warned else None)
-    # This host has no leader that confirms a recent date.
-    assert (await served.ok("deq"))["ok"] is is_warned
+    assert (await served.ok("deq"))["ok"] is (age_s >= 0)
 
 
 async def test_a_repeated_request_gets_the_warning_again(served: Queues) -> None:
