@@ -77,6 +77,13 @@ class _Request(Struct, eq=False):
     losses: int = 0
 
 
+def _correct(request: _Request, late: LateReplies) -> None:
+    request.outcomes = [
+        late.corrected(outcome, [name for name, _ in replaced if name in versions])
+        for outcome, versions, replaced in zip(request.outcomes, request.versions, request.replaced, strict=True)
+    ]
+
+
 class Batches:
     """See the module. There is one for all clients of a node."""
 
@@ -293,11 +300,15 @@ class Batches:
                 for request in batch:
                     request.has_read = True
                 return None
+        sent_ms = self._node.now_ms()
         answer = await sender.send(versions, draft)
         if answer["ok"]:
             index: int = answer["version"]
             # Before version 8 of the log the answer has no time. The commit was not applied before its draft.
-            self._correct_late_replies(draft, batch, index, answer.get("time_ms", draft.now_ms))
+            late = LateReplies(self._node, draft.changes, index, answer.get("time_ms", draft.now_ms))
+            if await late.find_expired(self._node.now_ms() - sent_ms):
+                for request in batch:
+                    _correct(request, late)
             return index
         if answer["reason"] == "quota" and len(read) > 1:
             # Only some of the commands may be the cause.
@@ -307,16 +318,6 @@ class Batches:
         for request in batch:
             request.losses += 1
         return None
-
-    def _correct_late_replies(self, draft: Draft, batch: list[_Request], index: int, applied_ms: int) -> None:
-        elapsed_ms = self._node.cluster_time_ms() - applied_ms
-        late = LateReplies(draft.changes, index, elapsed_ms, self._coherence.machine.line)
-        for request in batch if late.expired else ():
-            commands = zip(request.outcomes, request.versions, request.replaced, strict=True)
-            request.outcomes = [
-                late.corrected(outcome, [name for name, _ in replaced if name in versions])
-                for outcome, versions, replaced in commands
-            ]
 
     def _is_current(self, request: _Request) -> bool:
         """Whether the outcomes of commands that change nothing can be answered now, without an entry. Only the log

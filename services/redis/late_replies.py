@@ -4,46 +4,60 @@ A node that is cut off or frozen learns late that its commit was applied. By the
 may have expired, and another client may hold it. `OK` would make both clients work as the holder.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
+from raft.errors import RaftError
+from raft.node import RaftNode
 from services.cache.replicated.commands import Change
-from services.cache.replicated.line import Line
 from services.redis.replies import OK, RedisError
 
 #: A quicker reply is not late, however short the key's time to live is. Networks delay replies, too.
 LATE_MS = 250
 
-_EXPIRED = RedisError("ERR the command was carried out, but its key expired and was written again before this reply")
+_EXPIRED = RedisError("ERR the command was carried out, but its key expired before this reply")
 
 
 class LateReplies:
-    """The keys of one commit whose time to live is over.
+    """The keys of one commit that have expired before the replies to its commands.
 
     Args:
         index: log index of the commit.
-        elapsed_ms: cluster time since the commit was applied.
-        find: returns the present line of a key, or None if the key does not exist.
+        applied_ms: cluster time at which the commit was applied.
     """
 
-    def __init__(
-        self, changes: Mapping[str, Change], index: int, elapsed_ms: int, find: Callable[[str], Line | None]
-    ) -> None:
+    def __init__(self, node: RaftNode, changes: Mapping[str, Change], index: int, applied_ms: int) -> None:
+        self._node = node
         self._changes = changes
-        self._is_late = elapsed_ms >= LATE_MS
-        #: For each expired key, whether another command has written it since.
-        self.expired = {
-            key: (line := find(key)) is not None and line.version != index
-            for key, _, ttl_ms, _, _ in changes.values()
-            if ttl_ms is not None and 0 < ttl_ms <= elapsed_ms
-        }
+        self._index = index
+        self._applied_ms = applied_ms
+        self._is_late = False
+        #: For each expired key, whether another command may have written it since.
+        self._expired: dict[str, bool] = {}
+
+    async def find_expired(self, waited_ms: int) -> bool:
+        """Returns whether any key has expired. `waited_ms` is the time since the commit was sent, by this node's
+        own clock."""
+        self._is_late = waited_ms >= LATE_MS
+        keys = self._keys_expired_after(waited_ms)
+        if keys and self._is_late:
+            # A node that was frozen reads old messages first. Its cluster time and its replica are then old, too.
+            try:
+                await self._node.read_index()
+            except RaftError:
+                self._expired = dict.fromkeys(keys, True)
+                return True
+        find = self._node.machine.inner.line
+        for key in self._keys_expired_after(self._node.cluster_time_ms() - self._applied_ms):
+            self._expired[key] = (line := find(key)) is not None and line.version != self._index
+        return bool(self._expired)
 
     def corrected(self, outcome: Any, keys: Iterable[str]) -> Any:
         """The reply to a command that has both read and written these keys, as commands on locks do."""
         for key in keys:
-            if key not in self.expired:
+            if key not in self._expired:
                 continue
-            is_replaced = self.expired[key]
+            is_replaced = self._expired[key]
             is_pinned = self._changes[key][4]
             if outcome == OK and is_pinned and (is_replaced or self._is_late):
                 # Lock libraries try again after nil.
@@ -52,3 +66,6 @@ class LateReplies:
                 # A script may have had other effects, so clients must not repeat it by themselves.
                 return _EXPIRED
         return outcome
+
+    def _keys_expired_after(self, elapsed_ms: int) -> list[str]:
+        return [key for key, _, ttl_ms, _, _ in self._changes.values() if ttl_ms and 0 < ttl_ms <= elapsed_ms]

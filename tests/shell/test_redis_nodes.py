@@ -42,18 +42,21 @@ def test_a_key_that_a_listing_omits_is_not_returned_by_another_node(world, listi
     assert world.run(list_then_get()).startswith("LOADING")
 
 
-def test_a_listing_needs_no_log_entry_if_no_key_was_removed_lately(world):
+def test_listings_need_one_log_entry_after_a_removal_and_none_otherwise(world):
     leader = world.leader("cache")
     log = leader.here.nodes["cache"].core.log
 
     async def count_entries():
         client = await connect(leader)
-        await client("SET", "k", "v")
-        before = log.last_index
-        assert await client("KEYS", "*") == [b"k"]
-        return log.last_index - before
+        counts = []
+        for command in (("MSET", "k", 1, "gone", 1), ("DEL", "gone"), ("PING",)):
+            await client(*command)
+            before = log.last_index
+            assert await client("KEYS", "k") == [b"k"]
+            counts.append(log.last_index - before)
+        return counts
 
-    assert world.run(count_entries()) == 0
+    assert world.run(count_entries()) == [0, 1, 0]
 
 
 def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
@@ -74,3 +77,35 @@ def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
     world.until(lambda: not node.runs, 10, "the node has stopped")
 
     assert left == [[]] and client is not None
+
+
+REDLOCK = "if redis.call('get', KEYS[1]) then return 0 end redis.call('set', KEYS[1], 'A', 'PX', 1000) return 1"
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        (("SET", "k", "A", "NX", "PX", 1000), None),
+        (("EVAL", REDLOCK, 1, "k"), "ERR the command was carried out, but its key expired before this reply"),
+    ],
+    ids=["SET", "EVAL"],
+)
+def test_a_node_that_was_frozen_does_not_report_a_lock_that_another_client_holds(world, command, reply):
+    """After the freeze, the node reads a backlog of old messages. Its commit is in the first of them."""
+    leader = world.leader("cache")
+    follower = next(node for node in world.nodes.values() if node is not leader)
+    machine = leader.here.nodes["cache"].machine.inner
+
+    async def compete():
+        first, second = await connect(follower), await connect(leader)
+        first.writer.write(said(*command))
+        while machine.line("k") is None:  # noqa: ASYNC110 - virtual time, and the moment matters
+            await asyncio.sleep(0.00002)
+        follower.freeze()
+        while await second("SET", "k", "B", "NX", "PX", 60_000) is None:
+            await second("SET", "other", "x" * 20_000)
+            await asyncio.sleep(0.02)
+        follower.thaw()
+        return await first.heard()
+
+    assert world.run(compete()) == reply

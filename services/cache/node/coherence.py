@@ -46,6 +46,8 @@ class Coherence:
         self._removed: OrderedDict[str, int] = OrderedDict()
         #: What went before is not known here one by one: it counts as removed at that time.
         self._all_removed_ms = node.now_ms()
+        #: How often this node has removed keys, and how many of these removals all nodes are known to have applied.
+        self.removals, self.settled_removals = 1, 0
         count = metrics.cache_transitions_total
         #: `(from, to)` -> counter, bound once.
         self._counters = {(a, b): count.labels(a, b) for a in STATES for b in STATES if a != b}
@@ -106,6 +108,8 @@ class Coherence:
 
     def has_recent_removals(self) -> bool:
         """Whether another node may still serve a key that this node has removed."""
+        if self.settled_removals == self.removals:
+            return False
         latest_ms = max(self._all_removed_ms, next(reversed(self._removed.values()), self._all_removed_ms))
         return latest_ms > self._node.now_ms() - self._node.removal_unknown_ms()
 
@@ -125,6 +129,7 @@ class Coherence:
                 self._remember_removed(key)
 
     def _remember_removed(self, key: str) -> None:
+        self.removals += 1
         self._removed[key] = self._node.now_ms()
         self._removed.move_to_end(key)
         if len(self._removed) > REMOVED_MAX:
@@ -133,6 +138,7 @@ class Coherence:
 
     def on_restored(self) -> None:
         """A snapshot replaced the machine: what was removed on the way is not known one by one."""
+        self.removals += 1
         self._all_removed_ms = self._node.now_ms()
 
     def _lines_by_state(self) -> list[tuple[tuple[str], int]]:

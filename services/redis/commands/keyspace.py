@@ -60,7 +60,9 @@ async def _existing(session: Session, names: list[str]) -> list[str]:
     existing = [name for name, line in zip(names, lines, strict=True) if _lives(line, now_ms)]
     if node.machine.version < Barrier.SINCE or (existing == names and not coherence.has_recent_removals()):
         return existing
+    removals = coherence.removals
     now_ms = (await replicate_read(call, Barrier()))["time_ms"]
+    coherence.settled_removals = max(coherence.settled_removals, removals)
     # A key may have got a new expiry in the meantime.
     machine = coherence.machine
     return [name for name, line in zip(names, lines, strict=True) if _lives(line, now_ms) or machine.line(name)]

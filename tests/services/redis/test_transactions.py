@@ -51,18 +51,22 @@ async def test_a_watched_key_that_was_created_and_removed_stops_the_transaction(
     assert redis.cluster.hosts["node1"].parts[Watches]._by_missing_key == {}
 
 
-@pytest.mark.parametrize(("buckets", "key", "reply"), [(removals.BUCKETS, "a", None), (1, "b", ["OK"])])
+@pytest.mark.parametrize(
+    ("keys", "reply", "commits"), [("a", None, 1), ("abcdef", None, 1), ("b", ["OK"], 1), ("bcdef", ["OK"], 2)]
+)
 async def test_a_watched_key_is_checked_up_to_the_entry_of_the_transaction(
-    redis, client, monkeypatch, buckets, key, reply
+    redis, client, monkeypatch, keys, reply, commits
 ):
-    """The node has not seen these entries when it runs `EXEC`. Another key of the same bucket stops nothing."""
-    monkeypatch.setattr(removals, "BUCKETS", buckets)
+    """The node has not seen these entries when it runs `EXEC`. Other keys matter only if they overflow the table."""
+    monkeypatch.setattr(removals, "GENERATION_KEYS_MAX", 2)
     log = redis.cluster.log
     await client("WATCH", "a")
     node = redis.cluster.replica("node1")
-    node.before_append = lambda: (log.apply(Put(key, b"1", "node2")), log.apply(Delete(key)))
+    node.before_append = lambda: [(log.apply(Put(key, b"1", "node2")), log.apply(Delete(key))) for key in keys]
+    before = log.index
 
     assert (await client.together(*TRANSACTION))[-1] == reply
+    assert log.index - before == 2 * len(keys) + commits
 
 
 async def test_a_snapshot_stops_transactions_that_watch_a_missing_key(redis, client):
