@@ -363,6 +363,12 @@ def test_what_is_meant_as_json_and_is_none_is_refused(run, key, tmp_path, value,
     assert value == value_of(value, is_text=True)
 
 
+@pytest.mark.parametrize("value", ["[1e999]", '{"limit": -1e999}', f"[{'9' * 5000}]"], ids=["list", "map", "int"])
+def test_json_with_a_number_out_of_range_is_refused_for_that_reason(value):
+    with pytest.raises(click.BadParameter, match="has a number that is out of range"):
+        value_of(value)
+
+
 @pytest.mark.parametrize(
     ("text", "is_taken"), [("", False), ("<html>", False), ("1\n2", True), ('{"a": {{ a }}}', True)]
 )

@@ -114,6 +114,9 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
         if not wrong:
             return text
         name = "Standard input" if given == "-" else given[1:] if given.startswith("@") else "The value"
+        if isinstance(error, msgspec.ValidationError):
+            told = f"{name} has a number that is out of range. Put the number in double quotes, or use --text."
+            raise click.BadParameter(told) from None
         told = f"{name} looks like JSON and is none ({wrong}); if it is text, say --text."
         raise click.BadParameter(told) from None
     except RecursionError:
