@@ -16,6 +16,7 @@ from tests.library.test_lock_command import (
     AT_A_TERMINAL,
     IMPATIENT,
     ended,
+    force_release,
     is_gone,
     line,
     run,
@@ -36,6 +37,19 @@ echo $(ps -o ppid= -p $PPID) $PPID $$ $child $orphan
 wait
 """
 
+#: Reports its first signal, and shuts down until its input ends. Then it prints the signals that came meanwhile.
+GRACEFUL = """
+import signal, sys
+watched = {signal.SIGINT, signal.SIGTERM}
+signal.pthread_sigmask(signal.SIG_BLOCK, watched)
+print("ready", flush=True)
+print(signal.sigwait(watched).name, flush=True)
+sys.stdin.readline()
+print("finished", sorted(signal.sigpending()), flush=True)
+"""
+#: Starts a program in a PID namespace, as its first process.
+IN_A_NAMESPACE = ("unshare", "-Urpf", "--kill-child", "--mount-proc")
+
 
 class Family(NamedTuple):
     process: subprocess.Popen[str]
@@ -51,6 +65,16 @@ class Family(NamedTuple):
 @pytest.fixture
 def environ(node: str) -> dict[str, str]:
     return {"PATH": os.environ["PATH"], "MUFAKAT_NODES": node}
+
+
+def type_in(process: subprocess.Popen[str], keys: str) -> None:
+    process.stdin.write(keys)
+    process.stdin.flush()
+
+
+def assert_stays_held(environ: dict[str, str], key: str) -> None:
+    """Another process waits two seconds for the lock in vain. That is longer than the ttl and the grace time."""
+    assert 124 == run("--wait", "2", key, "--", "true", env=environ)[0]
 
 
 @contextmanager
@@ -88,13 +112,65 @@ def test_the_kernel_ends_the_command_if_lock_run_and_the_guard_are_killed(enviro
         wait_until(lambda: is_gone(command))
 
 
-def test_children_that_survive_a_signal_are_ended_before_the_lock_is_released(environ, key):
+@pytest.mark.parametrize(("end", "code"), [("lost", 123), ("killed", -9)])
+def test_children_that_survive_a_signal_are_killed_when_the_lock_ends(node, environ, end, code):
     """The SIGTERM of `timeout` ends a shell script, but not a step of it that ignores the signal."""
-    with family(key, env=environ) as started:
+    with family("--ttl", "2", f"survivors-{end}", env=environ) as started:
         started.process.terminate()
+        wait_until(lambda: is_gone(started.workers[0]))
+        if end == "lost":
+            force_release(node, "survivors-lost")
+        else:
+            started.process.kill()
 
-        assert 143 == started.process.wait(30)
-        assert started.has_ended()
+        assert code == started.process.wait(30)
+        wait_until(started.has_ended)
+
+
+@pytest.mark.parametrize("wrapper", ["", "setsid -w"], ids=["same-group", "own-session"])
+def test_a_job_behind_a_shell_gets_one_sigterm_and_keeps_the_lock_for_its_shutdown(environ, key, wrapper):
+    words = ("sh", "-c", f'{wrapper} "$@"; true', "sh", sys.executable, "-c", GRACEFUL)
+    with running("--ttl", "1.5", key, "--", *words, env=environ, program=IMPATIENT) as process:
+        line(process)
+        process.terminate()
+        assert "SIGTERM" == line(process)
+        assert_stays_held(environ, key)
+
+        assert (143, "finished []\n", "") == ended(process)
+
+
+def test_ctrl_c_is_the_only_signal_for_a_job_that_outlives_its_shell(environ, key):
+    script = 'exec 3<&0; env --default-signal=INT "$@" <&3 & wait'
+    words = ("sh", "-c", script, "sh", sys.executable, "-c", GRACEFUL)
+    with running("--ttl", "1.5", key, "--", *words, env=environ, program=AT_A_TERMINAL) as process:
+        line(process)
+        type_in(process, "\x03")
+        assert line(process).endswith("SIGINT")
+        assert_stays_held(environ, key)
+        type_in(process, "\n")
+
+        assert ["", "finished []"] == [line(process), line(process)]
+
+
+def test_a_second_ctrl_c_ends_background_processes_that_ignore_it(environ, key):
+    script = "(echo ready; exec sleep 60) & wait"
+    with running(key, "--", "sh", "-c", script, env=environ, program=AT_A_TERMINAL) as process:
+        line(process)
+        type_in(process, "\x03")
+        assert_stays_held(environ, key)
+        type_in(process, "\x03")
+
+        assert 130 == process.wait(30)
+
+
+def test_ctrl_z_does_not_stop_a_job_that_no_shell_can_resume(environ, key):
+    """`lock run` leads the session, as with `ssh -t`."""
+    with running(key, "--", "sh", "-c", "echo $$; read word", env=environ, program=AT_A_TERMINAL) as process:
+        command = int(line(process))
+        type_in(process, "\x1atea\n")
+
+        wait_until(lambda: is_gone(command))
+        assert 0 == process.wait(30)
 
 
 def test_the_command_ends_with_the_lock_while_lock_run_is_stopped(environ, key):
@@ -113,22 +189,44 @@ def test_the_guard_learns_of_renewals(environ, key):
     assert (0, "", "") == run("--ttl", "1.5", key, "--", "sleep", "2", env=environ)
 
 
-def test_a_command_that_exits_by_itself_may_leave_a_daemon(environ, key):
-    code, out, _ = run(key, "--", "sh", "-c", "sleep 60 >/dev/null 2>&1 & echo $!", env=environ)
+@pytest.mark.parametrize("exit_code", [0, 130])
+def test_a_command_that_exits_by_itself_may_leave_a_daemon(environ, key, exit_code):
+    code, out, _ = run(key, "--", "sh", "-c", f"sleep 60 >/dev/null 2>&1 & echo $!; exit {exit_code}", env=environ)
 
-    assert (0, False) == (code, is_gone(int(out)))
+    assert (exit_code, False) == (code, is_gone(int(out)))
     os.kill(int(out), signal.SIGKILL)
 
 
-def test_a_command_reads_from_the_terminal(environ, key):
-    """Only the foreground process group may, and the guard is not in it."""
+@pytest.mark.parametrize("wrapper", [(), IN_A_NAMESPACE], ids=["plain", "pid-namespace"])
+def test_a_command_reads_from_the_terminal(environ, key, wrapper):
+    """Only the foreground process group may, and the guard is not in it. In the namespace, that group has no id."""
+    if wrapper and subprocess.run(["env", *wrapper, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("this user cannot create a PID namespace")
+    program = (*AT_A_TERMINAL[:3], *wrapper, *AT_A_TERMINAL[3:])
     script = 'echo ready; read word; echo "got $word"'
-    with running(key, "--", "sh", "-c", script, env=environ, program=AT_A_TERMINAL) as process:
+    with running(key, "--", "sh", "-c", script, env=environ, program=program) as process:
         line(process)
-        process.stdin.write("tea\n")
-        process.stdin.flush()
+        type_in(process, "tea\n")
 
+        assert 0 == process.wait(30)
         assert ["tea", "got tea"] == [line(process), line(process)]
+
+
+def test_the_command_inherits_no_signal_settings_and_no_files_of_the_guard(environ, key):
+    words = ("sh", "-c", "ls /proc/$$/fd; exec grep -E 'Sig(Blk|Ign)' /proc/self/status")
+
+    assert subprocess.check_output(words, text=True) == run(key, "--", *words, env=environ)[1]
+
+
+@pytest.mark.parametrize("pid", [-1, 0, 1])
+def test_init_and_the_kernel_are_never_signalled_or_taken_as_ancestors(monkeypatch, pid):
+    other = os.getpid() + 1
+    signalled = []
+    monkeypatch.setattr(guard, "_processes_by_proc", lambda: [(0, 0, 0), (1, 0, 1), (other, 1, 1)])
+    monkeypatch.setattr(os, "kill", lambda *arguments: signalled.append(arguments))
+
+    assert set() == guard.descendants({pid}, group=pid)
+    assert (set(), []) == (guard._signal_all({pid}, signal.SIGKILL), signalled)
 
 
 def test_descendants_are_also_found_without_proc(monkeypatch):

@@ -9,10 +9,11 @@ of `lock run` does not reach it. It reacts to these events:
 |---|---|
 | the socket closes, because `lock run` was killed | SIGKILL |
 | the lock's time is over | SIGTERM, and SIGKILL after the grace time |
-| the command exits after a signal, and descendants remain | the same |
+| a signal ends the command | SIGTERM, unless the signal has reached them; the guard waits while the lock is held |
 
-Each line on the socket is a word and a number. The guard receives `held SECONDS` and `signal NUMBER`. It sends
-`started PID` and `expired 0`. Its exit code is that of the command.
+Each line on the socket is a word and a number. The guard receives `held SECONDS`, `signal NUMBER` for the command,
+and `remaining NUMBER` for processes that outlive the command. It sends `started PID` and `expired 0`. Its exit
+code is that of the command.
 
 This file runs as a script without `site`, so it imports only the standard library.
 """
@@ -25,7 +26,7 @@ import sys
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from functools import partial
+from typing import NoReturn
 
 #: Signals that `lock run` passes on to the command. A terminal sends all but SIGTERM by itself.
 HANDED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
@@ -33,6 +34,10 @@ HANDED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 #: Interval at which the process table is read while processes are ending.
 POLL_SECONDS = 0.02
+#: The same for a wait without a time limit. On Linux, SIGCHLD ends that wait earlier.
+SLOW_POLL_SECONDS = 0.5
+#: Id of the init process. It and the kernel (0) are ancestors of all processes, and never belong to a command.
+INIT_PID = 1
 
 #: Options of prctl(2).
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
@@ -84,8 +89,10 @@ def descendants(known: Collection[int] = (), *, group: int = 0, spared: Collecti
     children: dict[int, list[int]] = {}
     pending = []
     for pid, parent, its_group in _processes_by_proc() if sys.platform == "linux" else _processes_by_ps():
+        if pid <= INIT_PID:
+            continue
         children.setdefault(parent, []).append(pid)
-        if parent == os.getpid() or pid in known or (group and its_group == group):
+        if parent == os.getpid() or pid in known or (group > INIT_PID and its_group == group):
             pending.append(pid)
     found: set[int] = set()
     while pending:
@@ -100,7 +107,7 @@ def _signal_all(pids: Collection[int], number: int) -> set[int]:
     """Returns the processes that got the signal. Those of another user do not get it."""
     reached = set()
     # Parents usually have lower ids. A shell must not start its next step because its current step was killed first.
-    for pid in sorted(pids):
+    for pid in sorted(pid for pid in pids if pid > INIT_PID):
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
             reached.add(pid)
@@ -113,72 +120,138 @@ def kill_descendants(known: Collection[int] = (), *, group: int = 0, spared: Col
         time.sleep(POLL_SECONDS)
 
 
+def _is_in_group(pid: int, group: int) -> bool:
+    try:
+        return os.getpgid(pid) == group
+    except OSError:
+        return False
+
+
+def _execute(words: Sequence[str], permission: int) -> NoReturn:
+    """Replaces a child of the guard with the command, when a byte arrives on the pipe `permission`."""
+    code = NOT_EXECUTABLE
+    try:
+        # If the guard is killed together with `lock run`, the kernel kills at least the command itself.
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        # Python ignores these two, and the command would inherit that.
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):
+            signal.signal(number, signal.SIG_DFL)
+        if os.read(permission, 1):
+            os.execvp(words[0], list(words))
+    except (OSError, ValueError) as error:
+        code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        # A terminal may stop a background process that writes.
+        signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+        print(f"{words[0]}: {getattr(error, 'strerror', error)}", file=sys.stderr, flush=True)
+    finally:
+        os._exit(code)
+
+
 class Guard:
     """Runs one command.
 
     Args:
         channel: file descriptor of the socket to `lock run`.
-        group: the process group that the command joins; 0: it leads a new one.
+        parent: id of `lock run`.
+        leads_a_group: the command gets a new process group. Otherwise it inherits the first group of the guard.
         held_s: remaining time of the lock.
         grace_s: time between SIGTERM and SIGKILL.
     """
 
-    def __init__(self, channel: int, group: int, held_s: float, grace_s: float) -> None:
+    def __init__(self, channel: int, parent: int, leads_a_group: bool, held_s: float, grace_s: float) -> None:
         self._channel = channel
-        self._group = group
+        self._parent = parent
+        self._leads_a_group = leads_a_group
         self._held_until_s = time.monotonic() + held_s
         self._grace_s = grace_s
-        self._parent = os.getppid()
         #: The beginning of a line whose end has not arrived.
         self._unread = b""
         self._is_parent_gone = self._was_signalled = False
-        self._pid = 0
-        #: Exit code of the command; None while it runs.
+        #: Process id and process group of the command.
+        self._pid = self._group = 0
+        #: Exit code of the command, or the negative number of the signal that ended it; None while it runs.
         self._code: int | None = None
         #: Becomes readable when a signal arrives.
-        self._wakeup, writer = os.pipe()
-        os.set_blocking(writer, False)
-        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+        self._wakeup, self._wakeup_writer = os.pipe()
 
     def run(self, words: Sequence[str]) -> int:
         """Returns the exit code of the command, or 128 plus the number of the signal that ended it."""
         adopt_orphans()
-        signal.signal(signal.SIGCHLD, lambda *_: None)
-        for number in HANDED_ON:
-            # The command inherits an ignored signal, as nohup(1) intends.
-            if signal.getsignal(number) is not signal.SIG_IGN:
-                signal.signal(number, self._signal_parent)
-        try:
-            # If the guard is killed together with `lock run`, the kernel kills at least the command itself.
-            die_with_guard = partial(_prctl, _PR_SET_PDEATHSIG, signal.SIGKILL)
-            command = subprocess.Popen(words, process_group=self._group, preexec_fn=die_with_guard)
-        except OSError as error:
-            # The guard is a background process, which a terminal may stop when it writes.
-            signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-            print(f"{words[0]}: {error.strerror}", file=sys.stderr)
-            return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        self._pid = command.pid
-        self._report("started", command.pid)
-        command.returncode = self._supervise()
-        return command.returncode
-
-    def _supervise(self) -> int:
-        while self._code is None and not self._is_parent_gone:
+        self._start(words)
+        while self._code is None and self._is_held():
             self._wait(self._held_until_s - time.monotonic())
-            if self._code is None and time.monotonic() >= self._held_until_s:
-                self._report("expired", 0)
-                break
-        # A command that exits by itself may leave processes on purpose: it may have started a daemon.
-        if self._code is None or 128 < self._code <= 128 + signal.NSIG or self._was_signalled or self._is_parent_gone:
+        if self._code is None or self._is_parent_gone:
             self._end_all()
+        # A command that exits by itself may leave processes on purpose: it may have started a daemon.
+        elif self._code < 0 or (self._code and self._was_signalled):
+            self._wait_for_remaining(-self._code)
         while self._code is None:
             # The process table may not show the command, as in a chroot with an empty /proc.
             _signal_all({self._pid}, signal.SIGKILL)
             self._wait(POLL_SECONDS)
-        return self._code
+        return self._code if self._code >= 0 else 128 - self._code
+
+    def _start(self, words: Sequence[str]) -> None:
+        # `lock run` has blocked SIGINT, so that Ctrl-C causes no traceback while Python starts.
+        if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+        os.set_inheritable(self._channel, False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        permission, writer = os.pipe()
+        self._pid = os.fork()
+        if not self._pid:
+            os.close(writer)
+            _execute(words, permission)
+        self._group = self._pid if self._leads_a_group else os.getpgrp()
+        if self._leads_a_group:
+            with suppress(ProcessLookupError):
+                os.setpgid(self._pid, self._pid)
+        else:
+            # A new group is not enough. With a parent in another group of the same session, Ctrl-Z would stop the
+            # command even if there is no shell that can resume it.
+            os.setsid()
+        os.set_blocking(self._wakeup_writer, False)
+        signal.set_wakeup_fd(self._wakeup_writer, warn_on_full_buffer=False)
+        # The child may have been killed before its SIGCHLD could reach the pipe.
+        signal.raise_signal(signal.SIGCHLD)
+        for number in HANDED_ON:
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                signal.signal(number, self._signal_parent)
+        self._report("started", self._pid)
+        # The command may run only now: until here, SIGKILL for the group of `lock run` could kill the guard, too.
+        os.write(writer, b"!")
+        os.close(writer)
+        os.close(permission)
+
+    def _is_held(self) -> bool:
+        """Whether `lock run` exists and has the lock. Reports to it if the lock's time is over."""
+        if time.monotonic() >= self._held_until_s:
+            self._report("expired", 0)
+            return False
+        return not self._is_parent_gone
+
+    def _wait_for_remaining(self, ended_by: int) -> None:
+        """Waits for the processes that outlive the command. Ends them if the lock ends first."""
+        # A second signal makes many programs abort their shutdown. A terminal sends its signals to the whole group.
+        is_from_terminal = ended_by in HANDED_ON and ended_by != signal.SIGTERM
+        is_group_signalled = self._was_signalled if self._leads_a_group else is_from_terminal
+        left = descendants(group=self._own_group)
+        signalled = {pid for pid in left if is_group_signalled and _is_in_group(pid, self._group)}
+        _signal_all(left - signalled, signal.SIGTERM)
+        while left and self._is_held():
+            self._wait(min(self._held_until_s - time.monotonic(), SLOW_POLL_SECONDS))
+            left = descendants(left, group=self._own_group)
+        if left:
+            self._end_all()
+
+    @property
+    def _own_group(self) -> int:
+        """The group that contains only processes of the command; 0 if there is none."""
+        return self._group if self._leads_a_group else 0
 
     def _end_all(self) -> None:
-        group = 0 if self._group else self._pid
+        group = self._own_group
         left = descendants(group=group)
         if not self._is_parent_gone:
             left = _signal_all(left, signal.SIGTERM)
@@ -200,8 +273,7 @@ class Guard:
             # Adopted processes are reaped here, too.
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] == self._pid and self._code is None:
-                    code = os.waitstatus_to_exitcode(ended[1])
-                    self._code = code if code >= 0 else 128 - code
+                    self._code = os.waitstatus_to_exitcode(ended[1])
 
     def _read(self) -> None:
         try:
@@ -213,10 +285,12 @@ class Guard:
         for word, number in map(bytes.split, lines):
             if word == b"held":
                 self._held_until_s = time.monotonic() + float(number)
-            elif self._code is None:
+            elif self._code is not None:
+                _signal_all(descendants(group=self._own_group), int(number))
+            elif word == b"signal":
                 self._was_signalled = True
                 with suppress(ProcessLookupError, PermissionError):
-                    (os.kill if self._group else os.killpg)(self._pid, int(number))
+                    (os.killpg if self._leads_a_group else os.kill)(self._pid, int(number))
 
     def _report(self, word: str, number: int) -> None:
         with suppress(ConnectionError):
@@ -230,5 +304,5 @@ class Guard:
 
 
 if __name__ == "__main__":
-    _channel, _group, _held_s, _grace_s, *_words = sys.argv[1:]
-    sys.exit(Guard(int(_channel), int(_group), float(_held_s), float(_grace_s)).run(_words))
+    _channel, _parent, _leads, _held_s, _grace_s, *_words = sys.argv[1:]
+    sys.exit(Guard(int(_channel), int(_parent), _leads == "True", float(_held_s), float(_grace_s)).run(_words))

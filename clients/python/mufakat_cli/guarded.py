@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import socket
 import sys
 from collections.abc import Sequence
@@ -42,6 +43,10 @@ class Guarded:
         """Sends a signal to the command, or to its group if it leads one."""
         self._send("signal", int(number))
 
+    def terminate_remaining(self) -> None:
+        """Sends SIGTERM to the processes that outlive the command. Does nothing while the command runs."""
+        self._send("remaining", int(signal.SIGTERM))
+
     async def run(self, held: Held) -> int:
         """Returns the exit code of the command. If this is cancelled, it ends the command first.
 
@@ -61,9 +66,9 @@ class Guarded:
                 raise
             finally:
                 reports = self._reports()
-                if process.returncode is not None and process.returncode < 0:
+                if process.returncode is not None and process.returncode < 0 and b"started" in reports:
                     # The guard itself was killed.
-                    pid = int(reports.get(b"started", 0))
+                    pid = int(reports[b"started"])
                     guard.kill_descendants({pid}, group=pid if self._leads_a_group else 0, spared=spared)
         if b"expired" in reports:
             raise lost_error(held.key)
@@ -71,15 +76,21 @@ class Guarded:
         return code if code >= 0 else 128 - code
 
     async def _start(self, held: Held) -> asyncio.subprocess.Process:
-        with closing(self._guard_end):
-            channel = self._guard_end.fileno()
-            settings = (channel, 0 if self._leads_a_group else os.getpgrp(), held.expires_in, self._grace_s)
+        channel = self._guard_end.fileno()
+        settings = (channel, os.getpid(), self._leads_a_group, held.expires_in, self._grace_s)
+        # The guard unblocks SIGINT when it can handle it.
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        try:
             return await asyncio.create_subprocess_exec(
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
                 env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
                 pass_fds=(channel,),
-                process_group=0,
+                # The command has to inherit this group: in a PID namespace, the group may have no id to join it by.
+                process_group=0 if self._leads_a_group else None,
             )
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+            self._guard_end.close()
 
     async def _refresh_until_exit(self, process: asyncio.subprocess.Process, held: Held) -> None:
         exiting = asyncio.create_task(process.wait())

@@ -109,6 +109,7 @@ class Locked:
         #: A command at a terminal is in this process's group: else it could not read from there, and Ctrl-Z would
         #: stop this process alone. Elsewhere it leads a group, so that signals reach whatever it started, too.
         self._leads_a_group = not _is_in_foreground()
+        self._was_signalled = False
 
     async def run(self, client: Client) -> int:
         """Wait for the lock, then for the command. The exit code."""
@@ -175,6 +176,10 @@ class Locked:
         # The terminal has sent it to the command, too, if the command existed.
         if not is_from_terminal or not guarded.has_started:
             guarded.send_signal(number)
+        elif self._was_signalled:
+            # The background processes of a shell script ignore Ctrl-C, and the guard waits for them.
+            guarded.terminate_remaining()
+        self._was_signalled = True
 
 
 def _tell(error: MufakatError, key: str) -> int:
