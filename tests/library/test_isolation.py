@@ -2,11 +2,14 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import aclosing, suppress
 from typing import Any
 
 import msgspec
+import pytest
 
 import mufakat
+import mufakat.sync
 from mufakat import _isolation
 from mufakat.messages import Consumer
 from tests.helpers import eventually
@@ -136,3 +139,116 @@ async def test_an_adapter_gets_a_suspect_without_the_rest_of_its_batch():
             assert 1 == len(node.of("queue.deq"))
             await suspect.ack()
             assert ["a", "b"] == [each.payload for each in await taking]
+
+
+async def test_an_adapter_takes_one_message_after_a_suspect_and_then_doubles_its_batches():
+    def answer(asked: Asked) -> dict[str, Any]:
+        names = ["suspect"] if len(node.of("queue.deq")) == 1 else map(str, range(asked.body["max"]))
+        return {"messages": [*map(delivery, names)]}
+
+    async with scripted(queue_deq=answer) as (client, node):
+        consumer = Consumer(client, "q", 30, 0)
+        for _ in range(5):
+            for message in await consumer.take_to_run(6, 0):
+                await message.ack()
+
+        assert [6, 1, 2, 4, 6] == node.told("queue.deq", "max")
+
+
+async def make_suspects(queue: mufakat.Queue, count: int) -> None:
+    """Sends messages with the payload 0 to an empty queue, and lets two deliveries of each expire."""
+    await queue.send_many([0] * count)
+    for _ in range(2):
+        await queue.client.ask("queue.deq", {"queue": queue.name, "max": count, "visibility": 0.1})
+        async with asyncio.timeout(10):
+            while (await queue.stats())["ready"] < count:  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
+
+
+@pytest.mark.cluster
+async def test_give_backs_grow_linearly_with_suspects_and_the_worker_regains_its_concurrency(mk, key, monkeypatch):
+    count, queue, done, returned = 20, mk.queue(key), [], []
+    await make_suspects(queue, count)
+    give_back, together = mufakat.Message.give_back, asyncio.Barrier(count)
+    monkeypatch.setattr(mufakat.Message, "give_back", lambda message: returned.append(1) or give_back(message))
+
+    @queue.worker(concurrency=count)
+    async def work(is_ordinary: int) -> None:
+        if is_ordinary:
+            await together.wait()
+        done.append(is_ordinary)
+
+    async with beside(mk.run()):
+        await eventually(lambda: len(done) == count)
+        assert len(returned) < 2 * count
+
+        await queue.send_many([1] * count)
+        await eventually(lambda: len(done) == 2 * count)
+
+
+@pytest.mark.parametrize("reply", ["reply", "suspect reply"])
+@pytest.mark.parametrize("outer", ["ordinary", "suspect"])
+async def test_a_handler_can_consume_another_queue(outer, reply):
+    async with scripted() as (client, node):
+
+        @client.queue("q").worker
+        async def work(_: str) -> None:
+            async with aclosing(client.queue("replies").consume()) as replies:
+                for _ in range(2):
+                    async with await anext(replies):
+                        pass
+
+        async with beside(client.run()):
+            await deliver(await node.wait_asked("queue.consume"), outer)
+            await deliver(await node.wait_asked("queue.consume", 2), reply, "last")
+
+            await node.wait_asked("queue.ack", 3)
+            assert [reply, "last", outer] == node.told("queue.ack", "msg_id")
+
+
+async def test_a_handler_that_a_suspect_waits_for_keeps_its_consumer():
+    async with scripted() as (client, node):
+
+        @client.queue("q").worker
+        async def work(name: str) -> None:
+            if name == "running":
+                async with aclosing(client.queue("replies").consume()) as replies:
+                    await (await anext(replies)).ack()
+
+        async with beside(client.run()):
+            await deliver(outer := await node.wait_asked("queue.consume"), "running")
+            inner = await node.wait_asked("queue.consume", 2)
+            await deliver(outer, "suspect")
+            await node.wait_asked("$cancel")
+
+            await deliver(inner, "reply")
+
+            await node.wait_asked("queue.ack", 3)
+            assert ["reply", "running", "suspect"] == node.told("queue.ack", "msg_id")
+
+
+@pytest.mark.parametrize("is_worker", [True, False], ids=["worker", "loop"])
+async def test_a_suspect_of_the_sync_client_can_consume_another_queue(is_worker):
+    def work(_: str) -> None:
+        next(client.queue("replies").consume()).ack()
+
+    def program() -> None:
+        with suppress(mufakat.Unavailable):
+            if is_worker:
+                client.queue("q").worker(work)
+                client.run()
+            for message in client.queue("q").consume():
+                with message:
+                    work(message.payload)
+
+    async with scripted() as (_, node):
+        client = mufakat.sync.connect(node.address)
+        async with beside(asyncio.to_thread(program)):
+            try:
+                await deliver(await node.wait_asked("queue.consume"), "suspect")
+                await deliver(await node.wait_asked("queue.consume", 2), "reply")
+
+                await node.wait_asked("queue.ack", 2)
+                assert ["reply", "suspect"] == node.told("queue.ack", "msg_id")
+            finally:
+                await asyncio.to_thread(client.close)

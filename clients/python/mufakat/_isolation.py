@@ -7,6 +7,9 @@ messages that the process held, not only of the one that caused it.
                       ──> running messages finish ──> the suspect runs ──> the consumers continue
 
 Both waits have a limit, because one message may wait for another one in the same process.
+
+A consumer is *nested* while the handler of a running message reads from it. It is exempt from all of this, because
+the handler cannot finish without it.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, ref
 
@@ -46,15 +50,21 @@ class Work(Protocol):
 class Member(Protocol):
     """A consumer."""
 
+    is_nested: bool
+
     @property
     def working(self) -> Iterable[Work]: ...
 
     def pause(self) -> None: ...
 
 
-def _is_running(message: Work) -> bool:
+#: The messages that the current task or thread has entered. Tasks and calls of the sync client inherit the value.
+_ENTERED: ContextVar[tuple[tuple[Isolation, ref[Work]], ...]] = ContextVar("mufakat_entered", default=())
+
+
+def _is_running(message: Work | None) -> bool:
     """A message outside a `with` does not count: the program may collect several before it acknowledges them."""
-    return message.is_entered and not message.has_ended and not message.lost
+    return message is not None and message.is_entered and not message.has_ended and not message.lost
 
 
 class Isolation:
@@ -82,6 +92,17 @@ class Isolation:
             return False
         # The program needs a moment to enter it.
         return _is_running(suspect) or age_s < POLL_SECONDS
+
+    def enter(self, message: Work) -> None:
+        """Marks the current task or thread as the handler of the message, until the message ends."""
+        message.is_entered = True
+        outer = [(isolation, each) for isolation, each in _ENTERED.get() if _is_running(each())]
+        _ENTERED.set((*outer, (self, ref(message))))
+
+    @property
+    def is_in_handler(self) -> bool:
+        """Whether the caller is part of the handler of a running message of this client."""
+        return any(isolation is self and _is_running(each()) for isolation, each in _ENTERED.get())
 
     async def receive(self, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
         """Calls `receiving` once no suspect runs. Returns None if a suspect of another consumer interrupted it."""
@@ -113,7 +134,8 @@ class Isolation:
             for wait in waits:
                 wait.reschedule(0)
             for member in tuple(self.members):
-                member.pause()
+                if not member.is_nested:
+                    member.pause()
             with suppress(TimeoutError, MufakatError):
                 async with asyncio.timeout(LIMIT_SECONDS * suspect.delivery):
                     await self._wait_idle(suspect)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -25,6 +26,7 @@ import msgspec
 from mufakat._arguments import seconds, several, text
 from mufakat._calls import Calls
 from mufakat._connection import Connection, Holder
+from mufakat._isolation import Isolation
 from mufakat._link import deliveries_in
 from mufakat._subscription import Subscription
 from mufakat._tasks import Body, is_stopped_by
@@ -123,9 +125,13 @@ class Message(Generic[Payload]):
         """Put it among the dead letters: nobody can do it. `reason` is for who looks at them."""
         return await self._end("queue.reject", _because(reason))
 
+    def on_entered(self) -> None:
+        """Called at the start of a `with`, by the task or thread that runs its body."""
+        self._consumer.isolation.enter(self)
+
     async def __aenter__(self) -> Message[Payload]:
         self._body = Body()
-        self.is_entered = True
+        self.on_entered()
         if self._lost:
             self._body.stop()
         return self
@@ -210,7 +216,7 @@ class Consumer(Holder):
         self.client = client
         #: A client has others in the next event loop, and in a process that was forked.
         self.calls: Calls = client.calls
-        self._isolation = client.isolation
+        self.isolation: Isolation = client.isolation
         self._queue = queue
         self._visibility = visibility
         self._concurrency = concurrency
@@ -222,16 +228,23 @@ class Consumer(Holder):
         self.working: WeakSet[Message[Any]] = WeakSet()
         #: Both.
         self._count = 0
+        #: The most messages to request at once. It is 1 after a pause and grows with each ordinary message.
+        #: Otherwise each of many suspects would fetch all the others and give them back.
+        self._window = sys.maxsize
+        #: Credit that the subscription has not got yet because of the window.
+        self._withheld = 0
+        #: The handler of another message asked for the latest message.
+        self.is_nested: bool = False
         self._has_hinted = self._is_closed = False
         #: The program waits for the next one, and takes it as it comes.
         self._is_awaited = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         body = {"queue": queue, "visibility": visibility, "consumer": client.name}
-        self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._room, self.on_late)
+        self._subscription = Subscription(self.calls, "queue.consume", lambda: body, self._credit, self.on_late)
         client.holders[self] = None
         if self.is_subscribed:
-            self._isolation.members[self] = None
+            self.isolation.members[self] = None
 
     async def next(self, kind: Any) -> Message[Any]:
         """The next message whose payload is of this kind. One of another kind goes to the dead letters."""
@@ -245,13 +258,18 @@ class Consumer(Holder):
 
     async def _next(self, kind: Any) -> Message[Any]:
         while True:
-            message = self._waiting.popleft() if self._waiting else await self._isolation.receive(self._wait)
+            self.is_nested = self.isolation.is_in_handler
+            receive = self._wait if self.is_nested else partial(self.isolation.receive, self._wait)
+            message = self._waiting.popleft() if self._waiting else await receive()
             if message is None or message.lost:
                 continue
             misfit = _misfit(message, kind)
             if misfit is not None:
                 await message.reject(reason=misfit)
-            elif self._isolation.is_active:
+            elif self.is_nested and self.isolation.is_in_handler:
+                # The second check is needed because the handler may have ended during the wait.
+                return self._begin(message)
+            elif self.isolation.is_active:
                 self._return(message)
                 self.pause()
             elif not self._begin(message).is_suspect or await self._isolate(message):
@@ -259,8 +277,9 @@ class Consumer(Holder):
 
     async def _isolate(self, suspect: Message[Any]) -> bool:
         """Waits until the suspect can run alone. Returns False if it was lost meanwhile."""
+        self.is_nested = False
         try:
-            await self._isolation.prepare(suspect, partial(suspect.extend, self._visibility))
+            await self.isolation.prepare(suspect, partial(suspect.extend, self._visibility))
         except BaseException:
             self._return(suspect)
             raise
@@ -293,10 +312,10 @@ class Consumer(Holder):
     async def take_to_run(self, count: int, wait: float) -> list[Message[Any]]:
         """Like `take`, for a framework that runs each message by itself. A suspect is returned alone, and this waits
         beyond `wait` while one runs."""
-        self._isolation.members[self] = None
-        messages = await self._isolation.receive(partial(self.take, Any, count, wait)) or []
+        self.isolation.members[self] = None
+        messages = await self.isolation.receive(lambda: self.take(Any, min(count, self._window), wait)) or []
         suspects = [message for message in messages if message.is_suspect]
-        kept = [] if self._isolation.is_active else suspects[:1] or messages
+        kept = [] if self.isolation.is_active else suspects[:1] or messages
         if kept is not messages:
             for message in messages:
                 if message not in kept:
@@ -328,6 +347,7 @@ class Consumer(Holder):
 
     def pause(self) -> None:
         """Give back what the program has not begun, and take no more until it asks for the next message."""
+        self._window = 1
         self._waiting.extend(map(self._came, self._subscription.close()))
         while self._waiting:
             self._return(self._waiting.popleft())
@@ -363,11 +383,11 @@ class Consumer(Holder):
         return Message[Any](self, event["data"], event["data"]["payload"])
 
     def _return(self, message: Message[Any]) -> None:
-        self._isolation.returning.add(self.client.background.start(message.give_back(), "mufakat returns a message"))
+        self.isolation.returning.add(self.client.background.start(message.give_back(), "mufakat returns a message"))
 
     def _hint(self) -> None:
         is_entered = any(message.is_entered for message in self.working if not message.has_ended)
-        if self._room() or is_entered or self._isolation.is_active:
+        if self._room() or is_entered or self.isolation.is_active:
             return
         self._has_hinted = True
         logger.warning(
@@ -380,8 +400,18 @@ class Consumer(Holder):
     def _room(self) -> int:
         return max(self._concurrency - self._count, 0)
 
+    def _credit(self) -> int:
+        """Returns the first credit of a new subscription, and withholds the rest."""
+        room = self._room()
+        self._withheld = max(room - self._window, 0)
+        return room - self._withheld
+
     def _begin(self, message: Message[Any]) -> Message[Any]:
         self.working.add(message)
+        self._window += 1
+        if self._withheld and (self.is_nested or not message.is_suspect):
+            self._withheld -= 1
+            self._subscription.allow(1)
         if self._timer is None:
             self._extend_later()
         return message

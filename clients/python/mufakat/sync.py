@@ -217,7 +217,7 @@ class Message(Generic[Payload]):
         self._portal.run(self._message.extend(visibility))
 
     def __enter__(self) -> Message[Payload]:
-        self._message.is_entered = True
+        self._message.on_entered()
         return self
 
     def __exit__(
