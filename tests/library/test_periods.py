@@ -108,9 +108,8 @@ def test_frequent_calls_run_the_job_once_a_day_without_drift_and_without_output(
     assert {**first_night, "03-03 00:00": "ran", "03-04 00:00": "ran"} == outcomes
 
 
-@pytest.mark.parametrize("first", ["03-02 00:05", "03-02 08:00"], ids=["delayed", "after_a_boot"])
-def test_a_skip_is_explained_if_the_first_call_may_have_been_late(call, first):
-    assert ["ran", "warned"] == [call(first), call("03-02 23:50")]
+def test_a_skip_is_explained_if_the_first_call_may_have_been_late(call):
+    assert ["ran", "warned"] == [call("03-02 08:00"), call("03-02 23:50")]
 
 
 def test_period_start_decides_that_case(call):
@@ -162,6 +161,14 @@ def test_acquire_follows_the_same_rule(invoke, key):
 
     assert (3, True) == (late.exit_code, "counts for 2027-03-01" in late.output)
     assert 0 == invoke("03-02 23:50", "acquire", key, "--period", "day").exit_code
+
+
+def test_acquire_counts_an_early_call_for_the_next_date(invoke, key):
+    for moment in ("03-02 00:05", "03-02 23:50"):
+        token = invoke(moment, "acquire", key, "--period", "day").output.strip()
+        invoke(moment, "release", key, token, "--done")
+
+    assert "done for 2027-03-03" in invoke("03-03 00:05", "acquire", key, "--period", "day").output
 
 
 def test_the_longest_key_has_a_record_too(invoke):

@@ -387,6 +387,8 @@ async def _acquire(
     from mufakat import MufakatError
 
     until_s = time.monotonic() + wait
+    if period is not None:
+        await period.choose(client, asked["key"])
     while True:
         body = {**asked, "wait": wait} | ({} if period is None else {"period": period.name})
         answer = await client.ask("lock.acquire", body, wait=wait)

@@ -4,11 +4,15 @@ The cluster stores only the name of the last period that was done, such as a dat
 of a period: one timer may fire at 23:50 on one machine and at 00:05 on another. So the time of the first attempt in
 each period is recorded, too, and a call within a margin of that attempt belongs to the same period.
 
+The timer may also fire at 00:05 and then at 23:50 of the same date. The second call is *early*: it counts for the
+next period, because the first attempt was about one period ago and no call came in between.
+
 The names of periods are plain dates, so earlier releases of the command and programs with `period=` share them. The
 record is stored as the done period of a second lock, whose name is derived from the key.
 """
 
 import re
+from calendar import monthrange
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
@@ -30,15 +34,15 @@ class Unit(NamedTuple):
     format: str
     #: Calls that are at most this far apart come from the same timer.
     margin: timedelta
-    #: Half of its length.
-    half: timedelta
+    #: None for a month, whose length varies.
+    length: timedelta | None
 
 
 UNITS = {
-    "hour": Unit("%Y-%m-%dT%HZ", timedelta(minutes=15), timedelta(minutes=30)),
-    "day": Unit("%Y-%m-%d", timedelta(hours=2), timedelta(hours=12)),
-    "week": Unit("%G-W%V", timedelta(hours=2), timedelta(days=3.5)),
-    "month": Unit("%Y-%m", timedelta(hours=2), timedelta(days=15)),
+    "hour": Unit("%Y-%m-%dT%HZ", timedelta(minutes=15), timedelta(hours=1)),
+    "day": Unit("%Y-%m-%d", timedelta(hours=2), timedelta(days=1)),
+    "week": Unit("%G-W%V", timedelta(hours=2), timedelta(weeks=1)),
+    "month": Unit("%Y-%m", timedelta(hours=2), None),
 }
 #: A longer key is replaced by its hash in the name of the second lock, which must fit the limit of names.
 KEY_BYTES_MAX = 200
@@ -46,6 +50,7 @@ KEY_BYTES_MAX = 200
 RECORD_SECONDS = 2.0
 
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%S%z"
+_EARLY = " early"
 _POLLED = " polled"
 
 
@@ -53,7 +58,9 @@ class Attempt(NamedTuple):
     """The first attempt in a period."""
 
     at: datetime
-    #: Another call came in the middle of the period, so the job is not started by just one timer.
+    #: It came before the start of its period.
+    is_early: bool = False
+    #: Another call for the period came after the margin, so the job is not started by just one timer.
     is_polled: bool = False
 
 
@@ -82,11 +89,15 @@ def period_of(given: str | None, start: str | None) -> "Period | None":
     return Period(given)
 
 
+def _wall(unit: str, moment: datetime) -> datetime:
+    """Returns the time on the clock that the periods follow."""
+    # Hours use UTC, because one local hour occurs twice in autumn.
+    return moment.astimezone(UTC if unit == "hour" else None).replace(tzinfo=None)
+
+
 def _name(unit: str, moment: datetime, offset: timedelta = timedelta(0)) -> str:
-    # Hours use UTC, because one local hour occurs twice in autumn. The offset is subtracted from the local time,
-    # so a period starts at the same local time in summer and in winter.
-    wall = moment.astimezone(UTC if unit == "hour" else None).replace(tzinfo=None)
-    return (wall - offset).strftime(UNITS[unit].format)
+    # The offset is subtracted from the local time, so a period starts at the same local time in summer and in winter.
+    return (_wall(unit, moment) - offset).strftime(UNITS[unit].format)
 
 
 def _name_with_start(unit: str, moment: datetime, start: str) -> str:
@@ -105,6 +116,9 @@ class Period:
 
     def __init__(self, name: str) -> None:
         self.name = name
+
+    async def choose(self, client: "Client", key: str) -> None:
+        """Call this before the lock is requested. It may change `name`."""
 
     async def confirm(self, client: "Client", key: str) -> bool:
         """Call this while the lock is held for `name`, before the work starts.
@@ -130,20 +144,24 @@ class ClockPeriod(Period):
         self._own = self.name
         #: The name of the next period if that starts within the margin, otherwise the own name.
         self._soon = _name(unit, called + self._margin)
+        wall = _wall(unit, called)
+        self._length = UNITS[unit].length or timedelta(days=monthrange(wall.year, wall.month)[1])
+
+    async def choose(self, client: "Client", key: str) -> None:
+        # An early call would not reach `confirm`, because the cluster refuses the lock for its own period.
+        if self._soon != self._own:
+            self.name = self._decide(await _done_period(client, key), await _read(client, key))
 
     async def confirm(self, client: "Client", key: str) -> bool:
         done, first = await _done_period(client, key), await _read(client, key)
-        chosen = self._own
-        if done in (self._own, self._soon):
-            # The cluster knows one period only. A run for an earlier one would let the later one run again.
-            chosen = done
-        elif first is not None and abs(self._called - first.at) <= self._margin:
-            chosen = _name(self._unit, first.at)
+        chosen = self._decide(done, first)
         if chosen != self.name:
             self.name = chosen
             return False
-        if chosen == self._own and (first is None or _name(self._unit, first.at) != chosen):
-            await _write(client, key, Attempt(self._called))
+        if first is None or self._period_of(first) != chosen:
+            await _write(client, key, Attempt(self._called, is_early=chosen != self._own))
+        else:
+            await self._note_poll(client, key, first)
         return True
 
     async def explain_skip(self, client: "Client", key: str) -> str | None:
@@ -152,17 +170,37 @@ class ClockPeriod(Period):
         if self.name != self._own:
             return f"`{key}` is skipped: this call counts for {self.name}, which was done a short time ago. {advice}"
         first = await _read(client, key)
-        if first is None or first.is_polled or _name(self._unit, first.at) != self.name:
+        if first is None or first.is_polled or self._period_of(first) != self.name:
             return None
         if self._soon == self._own:
-            if self._called - first.at > self._margin:
-                await _write(client, key, Attempt(first.at, is_polled=True))
-        elif self._called - first.at > UNITS[self._unit].half:
+            await self._note_poll(client, key, first)
+        elif self._called - first.at > self._length / 2:
             return (
                 f"`{key}` is skipped: {self.name} is done. Its first call, at {first.at.astimezone():%F %H:%M}, may "
                 f"have been a late call of the {self._unit} before. {advice}"
             )
         return None
+
+    def _decide(self, done: str, first: Attempt | None) -> str:
+        """Returns the name of the period that this call counts for."""
+        if done == self._soon:
+            # The cluster knows one period only. A run for an earlier one would let the later one run again.
+            return done
+        if first is None:
+            return self._own
+        if abs(self._called - first.at) <= self._margin:
+            period = self._period_of(first)
+            return done if done == self._own and period != self._soon else period
+        age = _wall(self._unit, self._called) - _wall(self._unit, first.at)
+        is_next_firing = not first.is_polled and age >= self._length - self._margin
+        return self._soon if is_next_firing and done == self._own == self._period_of(first) else self._own
+
+    def _period_of(self, attempt: Attempt) -> str:
+        return _name(self._unit, attempt.at + self._margin * attempt.is_early)
+
+    async def _note_poll(self, client: "Client", key: str, first: Attempt) -> None:
+        if not first.is_polled and self._called - first.at > self._margin:
+            await _write(client, key, first._replace(is_polled=True))
 
 
 def _record_key(key: str) -> str:
@@ -181,7 +219,7 @@ async def _read(client: "Client", key: str) -> Attempt | None:
     # A node with a low limit for names refuses the key.
     with suppress(Refused, ValueError):
         text = await _done_period(client, _record_key(key))
-        return Attempt(datetime.strptime(text.removesuffix(_POLLED), _TIME_FORMAT), text.endswith(_POLLED))
+        return Attempt(datetime.strptime(text.partition(" ")[0], _TIME_FORMAT), _EARLY in text, _POLLED in text)
     return None
 
 
@@ -189,7 +227,7 @@ async def _write(client: "Client", key: str, attempt: Attempt) -> None:
     """Records an attempt. A failure is only reported, because the job matters more than the record."""
     from mufakat import MufakatError
 
-    text = attempt.at.strftime(_TIME_FORMAT) + _POLLED * attempt.is_polled
+    text = attempt.at.strftime(_TIME_FORMAT) + _EARLY * attempt.is_early + _POLLED * attempt.is_polled
     hold = {"key": _record_key(key), "client_id": f"{client.name}-{token_hex(3)}"}
     body = {**hold, "period": text, "ttl": RECORD_SECONDS, "wait": RECORD_SECONDS}
     try:
