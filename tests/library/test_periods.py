@@ -77,6 +77,12 @@ def test_a_late_call_of_the_same_timer_does_not_take_the_next_period(call, unit,
     assert ["ran", "warned", "ran"] == [call(moment, unit) for moment in moments]
 
 
+def test_an_early_call_of_the_same_timer_runs_the_job_for_the_next_date(call):
+    moments = ["03-02 00:05", "03-02 23:50", "03-03 00:10", "03-03 23:40"]
+
+    assert ["ran", "ran", "skipped", "ran"] == [*map(call, moments)]
+
+
 def test_a_late_call_repeats_a_failed_job_for_the_period_of_that_job(call):
     assert "failed" == call("03-01 23:50", job="false")
 

@@ -130,6 +130,9 @@ class Locked:
             async with client:
                 # A lock is asked for until its wait is over, be that an hour. A wrong address is to be told sooner.
                 await client.ask("lock.status", {"key": lock.keys[0]}, changes=False)
+                if self._period is not None:
+                    await self._period.choose(client, lock.key)
+                    lock = self._lock_with(self._wait)
                 try:
                     return await self._run_locked(client, lock)
                 except AlreadyDone as done:
