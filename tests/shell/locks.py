@@ -75,6 +75,15 @@ class LockClient(Client):
         super().__init__(run, name)
         self.held: dict[str, Hold] = {}
         self._lives = 0
+        #: Key and owner of each request that ended without the machine's answer.
+        self._interrupted: set[tuple[str, str]] = set()
+
+    async def ask(self, path: str, body: dict[str, Any], **options: Any) -> dict[str, Any]:
+        try:
+            return await super().ask(path, body, **options)
+        except (NotDone, Unknown):
+            self._interrupted.add((body.get("key", ""), body.get("client_id", "")))
+            raise
 
     @property
     def owner(self) -> str:
@@ -282,7 +291,10 @@ class LockClient(Client):
         if told["reason"] == "deadlock":
             self.world.count("deadlock told")
             self._check_cycle(told)
-            if not self.held:
+            # A node that is cut off cannot withdraw a wait that was granted. That hold can be part of a real cycle.
+            cycle = told["cycle"]
+            may_hold = len(cycle) > 1 and (cycle[-1]["waits_for_key"], self.owner) in self._interrupted
+            if not self.held and not may_hold:
                 self.run.fail(f"{self.owner} was told of a deadlock over {key}, and holds nothing: {told}")
         for holder in told.get("holders", ()):
             owner = holder["owner"]
