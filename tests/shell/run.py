@@ -236,7 +236,8 @@ class Run:
             locks = LockProbe(self)
             self._until_told(locks, locks.all_take_locks, "every node takes locks", LOCKS_CLEAR_S)
         if "queue" in self.plan.groups:
-            self._until_told(self.schedules, self.schedules.is_kept, "each due time had its message")
+            within_s = CLEAR_S + self.schedules.clock_spread_s()
+            self._until_told(self.schedules, self.schedules.is_kept, "each due time had its message", within_s)
             self._until_told(self.moves, self.moves.are_over, "all moves are over")
             drain = QueueClient(self, "drain")
             self._until_told(drain, lambda: queues_are_empty(drain), "all queues are empty")

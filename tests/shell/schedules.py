@@ -69,6 +69,11 @@ class ScheduleClient(Client):
             self.run.fail(f"the schedule `{NAME}` is gone")
         return dict(*rows)
 
+    def clock_spread_s(self) -> float:
+        """How far the wall clocks differ. A schedule that was created by the latest one starts that much later."""
+        latest_us = max(node.here.outside.wall_us() for node in self.world.nodes.values() if node.here)
+        return latest_us / 1_000_000 - self._now_s()
+
     def _now_s(self) -> float:
         """What the clock shows that is furthest behind."""
         return min(node.here.outside.wall_us() for node in self.world.nodes.values() if node.here) / 1_000_000
