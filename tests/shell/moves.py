@@ -49,8 +49,6 @@ class MoveClient(Client):
 
     async def are_over(self) -> bool:
         """Whether each move has come to its end; then nothing is lost, and nothing is there twice."""
-        # The client goes on sending while the queues are listed.
-        confirmed = self.sent
         try:
             moves = await self._moves()
             found = [payload for queue in QUEUES for payload in await self._payloads(queue)]
@@ -64,11 +62,10 @@ class MoveClient(Client):
             if not known.issuperset(newest):
                 self.run.fail(f"the move {newest} from `{queue}` is not known: {moves}")
         counts = Counter(found)
-        expected = Counter(range(self.sent + 1))
-        for payload in range(confirmed, self.sent + 1):
-            # These were sent during the listing, which may or may not show them.
-            counts.setdefault(payload, 1)
-        if wrong := {each: counts[each] for each in expected | counts if counts[each] != expected[each]}:
+        # The last one may be there without its client having been told.
+        counts.pop(self.sent, None)
+        if counts != Counter(range(self.sent)):
+            wrong = {each: counts[each] for each in {*range(self.sent), *counts} if counts[each] != 1}
             self.run.fail(f"messages that were moved are there so often: {wrong}; {moves}")
         if any(each["moved"] for each in moves):
             self.world.count("queue: moved, each once")

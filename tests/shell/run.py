@@ -178,6 +178,8 @@ class Run:
             self.clients.append(client)
             client.start()
         if "queue" in plan.groups:
+            # They are among the clients, so that their last requests have ended before they are judged.
+            self.clients += (self.schedules, self.moves)
             self.schedules.start()
             self.moves.start()
         self.set_links()
