@@ -291,6 +291,19 @@ class Connection(DirectHandler):
         if request is not None and not request.content.is_eof() and request.content.exception() is None:
             self._give_up_body(request, error)
 
+    async def shutdown(self, timeout: float | None = 15.0) -> None:
+        """Wait for the present request, then close.
+
+        aiohttp's own wait cancels its future on a timeout. A request that ends at that moment then fails with
+        `InvalidStateError`, so this method waits without cancelling.
+        """
+        self._force_close = True
+        if self._request_in_progress:
+            self._handler_waiter = self._loop.create_future()
+            await asyncio.wait((self._handler_waiter,), timeout=timeout)
+            self._handler_waiter, self._request_in_progress = None, False
+        await super().shutdown(timeout)
+
     def _under_way(self) -> tuple[object, int] | None:
         """What must make progress (a request whose body comes, or an answer that the client takes), and a number that
         rises with that progress."""

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -11,7 +12,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
-from common.listener import counted_address
+from common.listener import Connection, counted_address
 from common.web import json_response
 from tests.helpers import eventually, serving
 
@@ -412,3 +413,20 @@ async def test_without_spare_connections_what_is_too_much_is_closed() -> None:
 def test_whose_connections_are_counted_together(peername: Any, counted: str) -> None:
     """Goal: who has an address of IPv6 has 2^64 of them."""
     assert counted_address(peername) == counted
+
+
+async def test_a_request_that_ends_at_the_timeout_of_a_shutdown_logs_no_error(monkeypatch) -> None:
+    served, logged = Served(), []
+    monkeypatch.setattr(Connection, "log_exception", lambda *_, exc_info: logged.append(exc_info))
+    async with serving(served.app) as client, raw(client) as sender:
+        sender.send(b"GET /wait HTTP/1.1", HEAD.strip())
+        await eventually(lambda: served.waiting)
+        loop = asyncio.get_running_loop()
+        # The loop is blocked past both timers, so the request ends in the same turn as the timeout.
+        loop.call_later(0.01, time.sleep, 0.1)
+        loop.call_later(0.04, served.go_on.set)
+
+        await client.server.runner.server.shutdown(0.05)
+
+        assert (await sender.answer())[2] == {"ok": True}
+        assert logged == []
