@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Set
 from typing import Any
 
-from raft.errors import OutcomeUnknown, RaftError
+from raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from services.cache import GROUP
 from services.cache.replicated.commands import Commit
 from services.cache.writing import write
@@ -57,9 +57,12 @@ class Sender:
                 return await write(self._call, command)
             except OutcomeUnknown as error:
                 unknown = error
-            except RaftError:
+            except RaftError as error:
                 # This time it was not done. An earlier time, it may have been.
                 if unknown is None:
                     raise
+                if isinstance(error, NoQuorum):
+                    # This node is cut off, so no election will help. Its clients should go to another node.
+                    break
         assert unknown is not None, "it was sent"
         raise unknown

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from raft.errors import NoLeader
+import pytest
+
+from raft.errors import NoLeader, NoQuorum
 from services.cache.replicated.commands import KEYS_MAX, Commit, Put
 from services.redis.batches import Batches
 from services.replicated.limits import SetLimits
@@ -56,6 +58,17 @@ async def test_a_commit_whose_answer_is_lost_counts_once(redis, client):
 
     assert await client("INCR", "a") == 1
     assert await client("GET", "a") == b"1"
+
+
+async def test_a_node_that_is_cut_off_closes_the_connection_without_further_tries(redis, client):
+    """Each try takes seconds. An election is worth the wait, but a node without a majority is not."""
+    node = redis.cluster.replica("node1")
+    node.troubles = [node.lose, NoLeader("none"), NoQuorum("cut off")]
+
+    with pytest.raises(EOFError):
+        await client("INCR", "a")
+
+    assert node.troubles == []
 
 
 async def test_a_commit_that_was_not_done_is_refused(redis, client):
