@@ -35,7 +35,7 @@ from tests.shell.last_waits import BEGUN_S, begin_waits, check_waits
 from tests.shell.lines import Lines
 from tests.shell.locks import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.shell.moves import MoveClient
-from tests.shell.nemesis import Nemesis
+from tests.shell.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.shell.operator import Operator
 from tests.shell.plan import Plan, draw_plan
 from tests.shell.queue_record import Record as QueueRecord
@@ -227,7 +227,10 @@ class Run:
         self.world.tell("all is healed")
         self.world.heal()
         self._until(lambda: not self.operator.is_busy, MEMBERS_S, "all nodes are members")
-        self._until(self.world.all_serve, SERVE_S, "all nodes serve again")
+        # A node that is still stopping has to end and start again first. `Nemesis.check_stop` limits its time.
+        replicas = [each for node in self.world.nodes.values() if node.here for each in node.here.nodes.values()]
+        stop_s = STOP_US_MAX / 1_000_000 + max(RESTART_S) if any(each.closed for each in replicas) else 0
+        self._until(self.world.all_serve, SERVE_S + stop_s, "all nodes serve again")
 
     def _clear(self) -> None:
         """What nobody holds any more goes by itself."""
