@@ -108,7 +108,7 @@ class QueueContents:
             self.moved[queue] = None
         if message.due_ms or message.expires_ms:
             self._set_deadlines(message_id, message)
-            if context.version < REQUEUE_SINCE and not message.deadline_ms:
+            if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
                 # `34a1b20` drops a moved message with `ENDLESS_MS` in the next entry. All replicas must do the same.
                 self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
