@@ -156,7 +156,8 @@ class Run:
 
     def _check_left_over(self, node: Node, process: Process) -> None:
         """A node that ended in good order has no task and no socket left."""
-        tasks = sorted(task.get_name() for task in process.tasks)
+        # A process that froze as it ended has not run the callbacks that remove its finished tasks.
+        tasks = sorted(task.get_name() for task in process.tasks if not task.done())
         if tasks:
             self.fail(f"{node.name} stopped, and these tasks were left: {', '.join(tasks)}")
         if node.host.listening:
