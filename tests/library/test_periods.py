@@ -9,7 +9,8 @@ from click.testing import CliRunner, Result
 
 import mufakat
 import mufakat.sync
-from mufakat_cli import lock, periods, running
+from mufakat_cli import periods, running
+from mufakat_cli.commands import DATA
 
 pytestmark = pytest.mark.cluster
 
@@ -35,7 +36,7 @@ def invoke(node: str, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Result]:
 
     def invoke(moment: str, *words: str) -> Result:
         monkeypatch.setattr(periods, "now", lambda: local(moment))
-        return CliRunner().invoke(lock.command, words, env={"MUFAKAT_NODES": node}, catch_exceptions=False)
+        return CliRunner().invoke(DATA, ["lock", *words], env={"MUFAKAT_NODES": node}, catch_exceptions=False)
 
     return invoke
 
