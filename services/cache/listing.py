@@ -43,7 +43,7 @@ def _rows(here: Host, machine: CacheMachine, keys: Iterable[str]) -> list[Row]:
     """Those of the lines that are there. The machine knows the time of its last entry alone."""
     now_ms = here.nodes[GROUP].cluster_time_ms()
     found = filter(None, map(machine.line, keys))
-    return [_row(here, line, now_ms) for line in found if line.expires_at is None or line.expires_at > now_ms]
+    return [_row(here, line, now_ms) for line in found if line.is_live(now_ms)]
 
 
 def _row(here: Host, found: Line, now_ms: int) -> Row:

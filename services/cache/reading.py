@@ -70,7 +70,7 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     elif await _absent(call, coherence, [key]):
         result = dict(_ABSENT)
     else:
-        result = _filled(coherence, key, await replicate_read(call, Fill(key, here.node_id)))
+        result = _filled(coherence, key, await _replicate_read(call, Fill(key, here.node_id)))
     _count_reads(here, [result])
     if "lease" in result:
         # If the client has gone, it does not get the lease, and another must.
@@ -135,11 +135,30 @@ async def _ask_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[st
     missing = [key for key in keys if key not in results]
     for first in range(0, len(missing), KEYS_MAX):
         command = FillMany(tuple(missing[first : first + KEYS_MAX]), call.host.node_id)
-        results |= (await replicate_read(call, command))["items"]
+        results |= (await _replicate_read(call, command))["items"]
     return results
 
 
-async def replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
+async def existing_keys(call: Call, keys: list[str]) -> list[str]:
+    """Filters one page of a listing. Returns only when no node serves a key that the result omits.
+
+    Another node may not have applied a removal yet, and its estimate of the cluster time may be earlier.
+    """
+    node = call.node()
+    coherence: Coherence = call.host.parts[Coherence]
+    lines, now_ms = [coherence.machine.line(key) for key in keys], node.cluster_time_ms()
+    existing = [line.key for line in lines if line is not None and line.is_live(now_ms)]
+    if node.machine.version < Barrier.SINCE or (existing == keys and not coherence.has_recent_removals()):
+        return existing
+    removals = coherence.removals
+    now_ms = (await _replicate_read(call, Barrier()))["time_ms"]
+    coherence.settle_removals(removals)
+    # A key may have got a new expiry in the meantime.
+    find_line = coherence.machine.line
+    return [key for key, line in zip(keys, lines, strict=True) if (line and line.is_live(now_ms)) or find_line(key)]
+
+
+async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
     """The answer to a command that only reads. If the leader dies meanwhile, it is safe to send it again."""
     for _ in range(FILLED_AGAIN_MAX):
         with suppress(OutcomeUnknown):

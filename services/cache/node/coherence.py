@@ -46,8 +46,10 @@ class Coherence:
         self._removed: OrderedDict[str, int] = OrderedDict()
         #: What went before is not known here one by one: it counts as removed at that time.
         self._all_removed_ms = node.now_ms()
-        #: How often this node has removed keys, and how many of these removals all nodes are known to have applied.
-        self.removals, self.settled_removals = 1, 0
+        #: How often this node has removed keys. Its start counts as one removal.
+        self.removals = 1
+        #: How many of these removals all nodes are known to have applied.
+        self._settled_removals = 0
         count = metrics.cache_transitions_total
         #: `(from, to)` -> counter, bound once.
         self._counters = {(a, b): count.labels(a, b) for a in STATES for b in STATES if a != b}
@@ -108,10 +110,14 @@ class Coherence:
 
     def has_recent_removals(self) -> bool:
         """Whether another node may still serve a key that this node has removed."""
-        if self.settled_removals == self.removals:
+        if self._settled_removals == self.removals:
             return False
         latest_ms = max(self._all_removed_ms, next(reversed(self._removed.values()), self._all_removed_ms))
         return latest_ms > self._node.now_ms() - self._node.removal_unknown_ms()
+
+    def settle_removals(self, removals: int) -> None:
+        """Records that a `Barrier` was answered. `removals` is the value of `self.removals` when it was sent."""
+        self._settled_removals = max(self._settled_removals, removals)
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
         """An entry that changed these lines was applied on this node."""

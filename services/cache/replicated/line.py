@@ -41,6 +41,10 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     #: What it can be invalidated by.
     tags: tuple[str, ...] = ()
 
+    def is_live(self, time_ms: int) -> bool:
+        """Whether the line has not expired at this cluster time. Hot paths compare `expires_at` to save the call."""
+        return self.expires_at is None or self.expires_at > time_ms
+
     @property
     def counted_bytes(self) -> int:
         """What the line counts for against the bytes that the store may hold."""

@@ -12,9 +12,8 @@ from random import Random
 from typing import Any
 
 from services.cache.node.coherence import Coherence
-from services.cache.reading import replicate_read
-from services.cache.replicated.commands import KEYS_MAX, Barrier
-from services.cache.replicated.line import Line
+from services.cache.reading import existing_keys
+from services.cache.replicated.commands import KEYS_MAX
 from services.redis.drafts import Draft
 from services.redis.numbers import integer, one_of, options
 from services.redis.patterns import beginning_of, glob
@@ -49,29 +48,6 @@ class Cursors:
         return cursor
 
 
-async def _existing(session: Session, names: list[str]) -> list[str]:
-    """The keys of a page that exist. Returns only when no node serves a key that the page omits.
-
-    Another node may not have applied a removal yet, and its estimate of the cluster time may be earlier.
-    """
-    call, node = session.call, session.call.node()
-    coherence: Coherence = call.host.parts[Coherence]
-    lines, now_ms = [coherence.machine.line(name) for name in names], node.cluster_time_ms()
-    existing = [name for name, line in zip(names, lines, strict=True) if _lives(line, now_ms)]
-    if node.machine.version < Barrier.SINCE or (existing == names and not coherence.has_recent_removals()):
-        return existing
-    removals = coherence.removals
-    now_ms = (await replicate_read(call, Barrier()))["time_ms"]
-    coherence.settled_removals = max(coherence.settled_removals, removals)
-    # A key may have got a new expiry in the meantime.
-    machine = coherence.machine
-    return [name for name, line in zip(names, lines, strict=True) if _lives(line, now_ms) or machine.line(name)]
-
-
-def _lives(line: Line | None, now_ms: int) -> bool:
-    return line is not None and (line.expires_at is None or line.expires_at > now_ms)
-
-
 async def _pages(session: Session, prefix: str = "") -> AsyncIterator[list[str]]:
     """All keys with this prefix, page by page."""
     await session.call.linearizable()
@@ -79,7 +55,7 @@ async def _pages(session: Session, prefix: str = "") -> AsyncIterator[list[str]]
     after = ""
     while True:
         page = coherence.machine.page(prefix, after, KEYS_MAX)
-        yield await _existing(session, page)
+        yield await existing_keys(session.call, page)
         if len(page) < KEYS_MAX:
             return
         after = page[-1]
@@ -112,7 +88,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
     machine = await session.call.linearizable()
     names = machine.page(beginning_of(pattern).decode("utf-8", "ignore"), cursors.take(cursor), count + 1)
     following = cursors.keep(names[count - 1]) if len(names) > count else 0
-    there = await _existing(session, names[:count])
+    there = await existing_keys(session.call, names[:count])
     if given.get("TYPE", b"string").lower() != b"string":
         there = []
     fitting = glob(pattern).fullmatch
@@ -125,7 +101,7 @@ async def randomkey(session: Session, arguments: Arguments) -> Any:
     random = session.call.host.outside.random
     # From a random place in the order on, then from its beginning.
     for after in (chr(random.randrange(0x20, 0x7F)), ""):
-        there = await _existing(session, machine.page("", after, KEYS_MAX))
+        there = await existing_keys(session.call, machine.page("", after, KEYS_MAX))
         if there:
             return random.choice(there).encode()
     return None
