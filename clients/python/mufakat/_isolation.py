@@ -106,6 +106,7 @@ class Isolation:
 
     async def receive(self, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
         """Calls `receiving` once no suspect runs. Returns None if a suspect of another consumer interrupted it."""
+        # No event can replace the poll: the isolation also ends by time, or when the program drops the suspect.
         while self.is_active:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
         wait = asyncio.timeout(None)

@@ -117,6 +117,7 @@ def _signal_all(pids: Collection[int], number: int) -> set[int]:
 def kill_descendants(known: Collection[int] = (), *, group: int = 0, spared: Collection[int] = ()) -> None:
     """Kills the `descendants`, also those that start meanwhile, and returns when they have ended."""
     while known := _signal_all(descendants(known, group=group, spared=spared), signal.SIGKILL):
+        # waitpid() works only for children, so the process table is polled.
         time.sleep(POLL_SECONDS)
 
 

@@ -71,35 +71,43 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
     if kind < 0.975:
         return commands.Redrive(any_queue, ids=rng.choice(((), (message_id, 0, message_id, message_id + 1))))
     if kind < 0.98:
-        messages_max, bytes_max = rng.choice((None, 0, 2, 50)), rng.choice((None, 900, 1 << 20))
-        dead_letter_queue = rng.choice((None, "", *QUEUES))
-        return commands.Configure(
-            FAILED,
-            max_messages=messages_max,
-            max_bytes=bytes_max,
-            max_deliveries=2,
-            dead_letter_queue=dead_letter_queue,
-        )
+        return random_dead_letter_settings(rng)
     if kind < 0.99:
-        return commands.Configure(
-            queue,
-            visibility_ms=rng.choice((None, None, 800)),
-            max_deliveries=rng.choice((None, 0, 2, 20)),
-            paused=rng.choice((None, False, False, True)),
-            message_ttl_ms=rng.choice((None, 0, 900, 6000)),
-            max_dead=rng.choice((None, 0, 2, 50)),
-            max_dead_bytes=rng.choice((None, 700, 1 << 20)),
-            dead_ttl_ms=rng.choice((None, 0, 4000)),
-            retry_ms=rng.choice((None, 0, 0, 100)),
-            retry_factor=rng.choice((None, 1, 3)),
-            retry_ms_max=rng.choice((None, 800)),
-            dedup_window_ms=rng.choice((None, 1000, 5000)),
-            dead_letter_queue=rng.choice((None, "", FAILED, FAILED, *QUEUES)),
-        )
+        return random_settings(rng, queue)
     if kind < 0.997:
         states = rng.choice(((0, 1, 3), (0,), (1,), (2,), (3,)))
         return commands.Purge(any_queue, states)
     return commands.Delete(any_queue, rng.random() < 0.5)
+
+
+def random_dead_letter_settings(rng: random.Random) -> commands.Configure:
+    messages_max, bytes_max = rng.choice((None, 0, 2, 50)), rng.choice((None, 900, 1 << 20))
+    dead_letter_queue = rng.choice((None, "", *QUEUES))
+    return commands.Configure(
+        FAILED,
+        max_messages=messages_max,
+        max_bytes=bytes_max,
+        max_deliveries=2,
+        dead_letter_queue=dead_letter_queue,
+    )
+
+
+def random_settings(rng: random.Random, queue: str) -> commands.Configure:
+    return commands.Configure(
+        queue,
+        visibility_ms=rng.choice((None, None, 800)),
+        max_deliveries=rng.choice((None, 0, 2, 20)),
+        paused=rng.choice((None, False, False, True)),
+        message_ttl_ms=rng.choice((None, 0, 900, 6000)),
+        max_dead=rng.choice((None, 0, 2, 50)),
+        max_dead_bytes=rng.choice((None, 700, 1 << 20)),
+        dead_ttl_ms=rng.choice((None, 0, 4000)),
+        retry_ms=rng.choice((None, 0, 0, 100)),
+        retry_factor=rng.choice((None, 1, 3)),
+        retry_ms_max=rng.choice((None, 800)),
+        dedup_window_ms=rng.choice((None, 1000, 5000)),
+        dead_letter_queue=rng.choice((None, "", FAILED, FAILED, *QUEUES)),
+    )
 
 
 def random_message(rng: random.Random) -> tuple[bytes, int, int, int]:
