@@ -109,3 +109,23 @@ def test_a_node_that_was_frozen_does_not_report_a_lock_that_another_client_holds
         return await first.heard()
 
     assert world.run(compete()) == reply
+
+
+def test_a_node_that_lost_its_answer_does_not_report_a_lock_that_another_client_holds(world):
+    """The node is cut off after its commit was applied. It learns the result after the lock has expired."""
+    leader = world.leader("cache")
+    follower = next(node for node in world.nodes.values() if node is not leader)
+    machine = leader.here.nodes["cache"].machine.inner
+
+    async def compete():
+        first, second = await connect(follower), await connect(leader)
+        first.writer.write(said("SET", "k", "A", "NX", "PX", 1000))
+        while machine.line("k") is None:  # noqa: ASYNC110 - virtual time, and the moment matters
+            await asyncio.sleep(0.00002)
+        world.isolate(follower.name)
+        while await second("SET", "k", "B", "NX", "PX", 60_000) is None:  # noqa: ASYNC110 - as lock libraries do
+            await asyncio.sleep(0.02)
+        world.mend()
+        return await first.heard(), await second("GET", "k")
+
+    assert world.run(compete()) == (None, b"B")

@@ -5,6 +5,7 @@ import pytest
 
 from services.cache import reading
 from services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.cache.tools import MISS, NODES
 
 
@@ -100,6 +101,18 @@ async def test_a_ttl_ends_a_value_at_every_node(cluster):
     cluster.log.time_ms += 1
     for node in NODES:
         assert not (await cluster.post("/cache/get", {"key": "k"}, node))["hit"]
+
+
+async def test_the_retry_of_a_conditional_write_succeeds_after_its_ttl(cluster):
+    """`version_mismatch` means "not done". A compare-and-set loop would apply its change a second time."""
+    cluster.log.apply(RaiseVersion(KNOWN))
+    create, headers = {"key": "count", "val": 1, "ttl": 1, "if_version": 0}, {"Idempotency-Key": "k"}
+    first = await cluster.post("/cache/put", create, headers=headers)
+    await cluster.post("/cache/put", {"key": "count", "val": 2, "ttl": 60, "if_version": first["version"]}, "node2")
+    cluster.log.advance(1500)
+
+    assert await cluster.post("/cache/put", create, "node3", headers=headers) == {**first, "replayed": True}
+    assert (await cluster.post("/cache/get", {"key": "count"}))["val"] == 2
 
 
 async def test_mput_and_mget_take_one_entry_each(cluster):
