@@ -157,12 +157,14 @@ async def test_an_adapter_takes_one_message_after_a_suspect_and_then_doubles_its
 
 async def make_suspects(queue: mufakat.Queue, count: int) -> None:
     """Sends messages with the payload 0 to an empty queue, and lets two deliveries of each expire."""
+
+    async def are_ready() -> bool:
+        return (await queue.stats())["ready"] >= count
+
     await queue.send_many([0] * count)
     for _ in range(2):
         await queue.client.ask("queue.deq", {"queue": queue.name, "max": count, "visibility": 0.1})
-        async with asyncio.timeout(10):
-            while (await queue.stats())["ready"] < count:  # noqa: ASYNC110
-                await asyncio.sleep(0.02)
+        await eventually(are_ready, within_s=10)
 
 
 @pytest.mark.cluster

@@ -89,6 +89,11 @@ def line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline().strip()
 
 
+def type_in(process: subprocess.Popen[str], keys: str) -> None:
+    process.stdin.write(keys)
+    process.stdin.flush()
+
+
 def status(node: str, key: str) -> dict[str, Any]:
     return dict(ask(int(node.rpartition(":")[2]), f"/lock/status?key={key}")[1])
 
@@ -178,8 +183,7 @@ def test_ctrl_c_reaches_a_command_once(environ):
     """A terminal sends it to both. Many programs give up their work in order when they are told twice."""
     with running("h", "--", sys.executable, "-c", INTERRUPTED, env=environ, program=AT_A_TERMINAL) as process:
         assert "ready" == line(process)
-        process.stdin.write("\x03")
-        process.stdin.flush()
+        type_in(process, "\x03")
 
         assert line(process).endswith("hands on SIGTERM")
 
@@ -224,8 +228,7 @@ def test_the_next_one_does_what_was_not_done(node, environ, ends):
         wait_until(lambda: status(node, key)["held"])
         with running("--once", "day", key, "--", "echo", "works", env=environ) as second:
             wait_until(lambda: status(node, key)["waiters"])
-            first.stdin.write("go\n")
-            first.stdin.flush()
+            type_in(first, "go\n")
 
             assert (0, "works\n", "") == ended(second)
 

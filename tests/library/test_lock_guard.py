@@ -22,6 +22,7 @@ from tests.library.test_lock_command import (
     run,
     running,
     status,
+    type_in,
 )
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper")]
@@ -65,11 +66,6 @@ class Family(NamedTuple):
 @pytest.fixture
 def environ(node: str) -> dict[str, str]:
     return {"PATH": os.environ["PATH"], "MUFAKAT_NODES": node}
-
-
-def type_in(process: subprocess.Popen[str], keys: str) -> None:
-    process.stdin.write(keys)
-    process.stdin.flush()
 
 
 def assert_stays_held(environ: dict[str, str], key: str) -> None:

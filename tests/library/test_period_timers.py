@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from mufakat_cli.periods import UNITS, ClockPeriod
-from tests.library.test_periods import berlin, local  # noqa: F401
+from tests.library.test_periods import berlin, local  # noqa: F401 - pytest finds the autouse fixture `berlin`
 
 DAY, HOUR, MINUTE = timedelta(days=1), timedelta(hours=1), timedelta(minutes=1)
 #: A Monday and the first day of a month. Its local time has no zone, so that adding days keeps the time of day.

@@ -79,6 +79,13 @@ def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
     assert left == [[]] and client is not None
 
 
+async def wait_applied(leader, key):
+    """Returns when the leader has written the key, and before its answer can reach a follower."""
+    machine = leader.here.nodes["cache"].machine.inner
+    while machine.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
+        await asyncio.sleep(0.00002)
+
+
 REDLOCK = "if redis.call('get', KEYS[1]) then return 0 end redis.call('set', KEYS[1], 'A', 'PX', 1000) return 1"
 
 
@@ -94,13 +101,11 @@ def test_a_node_that_was_frozen_does_not_report_a_lock_that_another_client_holds
     """After the freeze, the node reads a backlog of old messages. Its commit is in the first of them."""
     leader = world.leader("cache")
     follower = next(node for node in world.nodes.values() if node is not leader)
-    machine = leader.here.nodes["cache"].machine.inner
 
     async def compete():
         first, second = await connect(follower), await connect(leader)
         first.writer.write(said(*command))
-        while machine.line("k") is None:  # noqa: ASYNC110 - virtual time, and the moment matters
-            await asyncio.sleep(0.00002)
+        await wait_applied(leader, "k")
         follower.freeze()
         while await second("SET", "k", "B", "NX", "PX", 60_000) is None:
             await second("SET", "other", "x" * 20_000)
@@ -115,13 +120,11 @@ def test_a_node_that_lost_its_answer_does_not_report_a_lock_that_another_client_
     """The node is cut off after its commit was applied. It learns the result after the lock has expired."""
     leader = world.leader("cache")
     follower = next(node for node in world.nodes.values() if node is not leader)
-    machine = leader.here.nodes["cache"].machine.inner
 
     async def compete():
         first, second = await connect(follower), await connect(leader)
         first.writer.write(said("SET", "k", "A", "NX", "PX", 1000))
-        while machine.line("k") is None:  # noqa: ASYNC110 - virtual time, and the moment matters
-            await asyncio.sleep(0.00002)
+        await wait_applied(leader, "k")
         world.isolate(follower.name)
         while await second("SET", "k", "B", "NX", "PX", 60_000) is None:  # noqa: ASYNC110 - as lock libraries do
             await asyncio.sleep(0.02)
