@@ -1,4 +1,4 @@
-"""common/listener.py: what a client may hold on to, and what it is told, whoever in the node refuses it."""
+"""Tests the connection limits and timeouts of common/listener.py, and the format of its error responses."""
 
 import asyncio
 import json

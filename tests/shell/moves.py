@@ -1,7 +1,6 @@
-"""Messages that every run of queues moves from one queue to the other and back, through all that happens. In the end
-each is in one of them, once.
+"""Moves messages between two queues during faults, and checks that each message finally exists exactly once.
 
-The judge believes nothing of what is counted about the moves: it knows what it put in, and sees what is there.
+The check does not trust the counters of the moves. It compares the sent messages with the contents of the queues.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""What a program does with the messages that it has.
+"""Delivered messages, and the consumer that receives and extends them.
 
-    ready ──told to a consumer──> waits here ──the program takes it──> worked on ──its body ends──> acknowledged
-      ^──────the consumer ends, uncounted──┘                               │
-      ^──────its body fails, after a while; this process vanishes──────────┘
+    ready ──delivered──> buffered here ──the program takes it──> in work ──the `with` body ends──> acknowledged
+      ^──the consumer closes (not counted)──┘                       │
+      ^──the body fails (after a delay), or this process dies───────┘
 
-The rule of the file: a message stays here until this program ends it or goes, whatever becomes of the node that told
-it. It is extended all the time, through any node, so work may take as long as it likes.
+The process keeps a message until the program settles it (ack, nack or reject), even if the delivering node fails. The
+consumer extends its visibility through any node, so the work has no time limit.
 """
 
 from __future__ import annotations
@@ -34,20 +34,20 @@ from mufakat._values import as_type
 from mufakat.backoff import Backoff
 from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 
-#: A message is extended after so much of its visibility.
+#: Fraction of the visibility timeout after which a message is extended.
 EXTENDED_SHARE = 1 / 3
-#: So many are extended together: who has thousands shows at once that it lives.
+#: Maximum number of concurrent extensions. It is high, so that thousands of messages are extended in time.
 EXTENDED_MAX = 500
-#: A program that waits for a message so long, and ends none of those that it has, is told what it waits for.
+#: A warning is logged if a program waits this long for a message while its unsettled messages use up its credit.
 FORGOTTEN_SECONDS = 10.0
-#: How long the end of a body waits for the cluster to know what became of its message. It is told after that, too.
+#: How long the end of a `with` waits for its ack or nack. The request then continues in the background.
 END_SECONDS = 2.0
-#: When a message comes back whose body failed.
+#: Delay before a message is redelivered after its handler failed.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: Nodes of an earlier release refuse these. Without them, a delivery counts that nobody has begun, and others get the
-#: message of a process that died after its visibility.
+#: Older nodes refuse these fields. Without them, an unprocessed delivery counts as an attempt, and the messages of a
+#: dead process return only after their visibility timeout.
 LATER_FIELDS = frozenset({"unseen", "consumed", "reason"})
-#: Letters of a reason that the cluster keeps.
+#: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
 
 Payload = TypeVar("Payload")
@@ -57,21 +57,21 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """A message that is to be put in. `Queue.draft` makes one."""
+    """A message that has not been sent yet. `Queue.draft` creates one."""
 
     body: Mapping[str, Any]
 
 
 class Message(Generic[Payload]):
-    """A message that this process works on. In an `async with` it is acknowledged when the body ends, and comes back
-    later where the body fails; the error goes on to whoever called.
+    """A delivered message. `async with` acknowledges it when the body succeeds. If the body raises, the message is
+    redelivered later and the error propagates.
 
     Attributes:
-        id: of the message, the same each time it is delivered.
-        payload: what was sent.
-        delivery: how often it was delivered, this time included.
+        id: the message id, which is the same in each delivery.
+        payload: the value that was sent.
+        delivery: the number of deliveries, including this one.
         queue: the name of its queue.
-        headers: what was sent beside the payload, by name.
+        headers: the headers that were sent with the payload.
     """
 
     def __init__(self, consumer: Consumer, told: Mapping[str, Any], payload: Payload) -> None:
@@ -87,7 +87,7 @@ class Message(Generic[Payload]):
         self._has_ended = False
         self._lost = False
         self._body: Body | None = None
-        #: The program works on it in a `with`, which ends it.
+        #: The program handles the message in a `with`, which will settle it.
         self.is_entered: bool = False
 
     def __repr__(self) -> str:
@@ -95,34 +95,33 @@ class Message(Generic[Payload]):
 
     @property
     def has_ended(self) -> bool:
-        """Whether the program has said what became of it."""
+        """Whether the program has settled the message by ack, nack or reject."""
         return self._has_ended
 
     @property
     def lost(self) -> bool:
-        """Whether somebody else may have it, since it came back to the queue while it was worked on here; or it was
-        cancelled."""
+        """Whether the message was cancelled or returned to the queue, so that another consumer may have it."""
         return self._lost
 
     async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """It is done. False where it had come back meanwhile: somebody does it again.
+        """Acknowledge the message. Returns False if it had already returned to the queue and will be redelivered.
 
         Args:
-            then: what is to be done next. It is put in by the same step: both happen, or neither.
+            then: follow-up messages. They are sent atomically with the acknowledgement.
         """
         drafts = [draft.body for draft in several(then, "then")]
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
     async def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
-        """Give it back, to be delivered again after so many seconds. `reason` is for who looks at the queue."""
+        """Return the message for redelivery after `delay` seconds. `reason` is stored for operators."""
         return await self._end("queue.nack", {"delay": seconds(delay, "delay"), **_because(reason)})
 
     async def give_back(self) -> bool:
-        """Give it back at once, where nobody has begun it: this delivery does not count."""
+        """Return an unprocessed message immediately. This delivery does not count as an attempt."""
         return await self._end("queue.nack", {"unseen": True})
 
     async def reject(self, *, reason: str | None = None) -> bool:
-        """Put it among the dead letters: nobody can do it. `reason` is for who looks at them."""
+        """Move the message to the dead letters. `reason` is stored with it."""
         return await self._end("queue.reject", _because(reason))
 
     def on_entered(self) -> None:
@@ -143,12 +142,12 @@ class Message(Generic[Payload]):
         is_stopped = self._body.end(error)
         if not self._has_ended and not self._lost:
             await self.end_by(error)
-        # Where somebody else works on it by now, there is nothing left to say.
+        # Suppress the cancellation that stopped the body of a lost message.
         return is_stopped
 
     async def end_by(self, error: BaseException | None) -> None:
-        """Say what became of it, where its body ended so."""
-        # Where this process does not want to go on, others may at once.
+        """Settle the message according to the error that ended its handler; None means success."""
+        # A shutdown is not a failure, so other consumers may get the message without a delay.
         is_failure = isinstance(error, Exception | asyncio.CancelledError) and not is_stopped_by(error)
         delay = RETRY.delay(self.delivery) if is_failure else 0.0
         end = self.ack() if error is None else self.nack(delay, reason=reason_of(error) if is_failure else None)
@@ -164,7 +163,7 @@ class Message(Generic[Payload]):
         self._has_ended = True
         if self._lost:
             return False
-        # What is to be done next may be refused, and then this message is here still.
+        # The cluster may refuse the follow-up messages. This message then remains unsettled.
         may_stay = "then" in more
         if not may_stay:
             self._consumer.on_ended()
@@ -173,7 +172,7 @@ class Message(Generic[Payload]):
         try:
             answer = await _say(client.calls.ask, operation, body)
         except (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown):
-            # What the program has said holds: others would do it again.
+            # Retry in the background. Otherwise another consumer would repeat the work.
             saying = _say(client.calls.ask_until_answered, operation, body)
             client.background.start(saying, f"mufakat says again what became of {self!r}")
             if may_stay:
@@ -190,7 +189,7 @@ class Message(Generic[Payload]):
         return bool(answer["ok"])
 
     async def extend(self, visibility: float) -> None:
-        """Keep it for so many seconds more. Consumers do this by themselves."""
+        """Hide the message for another `visibility` seconds. Consumers call this automatically."""
         body = {"msg_id": self.id, "receipt": self._receipt, "visibility": seconds(visibility, "visibility")}
         if self._consumer.is_subscribed:
             body["consumed"] = True
@@ -199,34 +198,34 @@ class Message(Generic[Payload]):
             self.on_lost()
 
     def on_lost(self, *, is_closed: bool = False) -> None:
-        """Stop working on it: it was cancelled, or has come back to the queue, or will, as the client was closed."""
+        """Stop the handler, because the message was cancelled or requeued, or because the client was closed."""
         if not self._has_ended and not self._lost:
             self._lost = True
-            # The program may name it for as long as it waits for the next one.
+            # Free its credit now: the program may keep a reference while it waits for the next message.
             self._consumer.on_ended()
-            # Who closes the client in the body itself is not stopped in the middle of that.
+            # A handler that closes the client itself must not be cancelled during that call.
             if self._body is not None and not (is_closed and self._body.is_here):
                 self._body.stop()
 
 
 class Consumer(Holder):
-    """One subscription to a queue, and the messages that came by it."""
+    """One subscription to a queue, and the messages that it has delivered."""
 
     def __init__(self, client: Connection, queue: str, visibility: float, concurrency: int) -> None:
         self.client = client
-        #: A client has others in the next event loop, and in a process that was forked.
+        #: Kept here because the client replaces its `calls` in a new event loop and after a fork.
         self.calls: Calls = client.calls
         self.isolation: Isolation = client.isolation
         self._queue = queue
         self._visibility = visibility
         self._concurrency = concurrency
-        #: Its messages are told to it, and not taken one by one.
+        #: The node pushes messages. Otherwise each `take` sends a request.
         self.is_subscribed: bool = concurrency > 0
-        #: Those that came and that the program has not begun.
+        #: Received messages that the program has not taken yet.
         self._waiting: deque[Message[Any]] = deque()
-        #: Those that the program has and has not ended.
+        #: Messages that the program has taken.
         self.working: WeakSet[Message[Any]] = WeakSet()
-        #: Both.
+        #: Number of unsettled messages in `_waiting` and `working`.
         self._count = 0
         #: The most messages to request at once. It is 1 after a pause and grows with each ordinary message.
         #: Otherwise each of many suspects would fetch all the others and give them back.
@@ -236,7 +235,7 @@ class Consumer(Holder):
         #: The handler of another message asked for the latest message.
         self.is_nested: bool = False
         self._has_hinted = self._is_closed = False
-        #: The program waits for the next one, and takes it as it comes.
+        #: The program is waiting for the next message, so that message needs no buffer.
         self._is_awaited = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -247,7 +246,7 @@ class Consumer(Holder):
             self.isolation.members[self] = None
 
     async def next(self, kind: Any) -> Message[Any]:
-        """The next message whose payload is of this kind. One of another kind goes to the dead letters."""
+        """Returns the next message with a payload of type `kind`. Other messages become dead letters."""
         if self._count < self._concurrency or self._has_hinted:
             return await self._next(kind)
         hint = self._loop.call_later(FORGOTTEN_SECONDS, self._hint)
@@ -293,10 +292,10 @@ class Consumer(Holder):
             self._is_awaited = False
 
     async def take(self, kind: Any, count: int, wait: float) -> list[Message[Any]]:
-        """Up to so many messages whose payload is of this kind. Others go to the dead letters."""
+        """Returns up to `count` messages with a payload of type `kind`. Other messages become dead letters."""
         until_s = self._loop.time() + wait
         while True:
-            # Rounding may make it longer than what was asked for, which may be the longest that a node takes.
+            # Rounding could exceed `wait`, which may already be the maximum that a node accepts.
             messages = await self._take(count, min(wait, max(until_s - self._loop.time(), 0.0)))
             fitting = []
             for message in messages:
@@ -304,7 +303,7 @@ class Consumer(Holder):
                 if misfit is None:
                     fitting.append(message)
                 else:
-                    # Nobody waits for it: who is cancelled here would lose the others.
+                    # Reject in the background: a cancellation during an await would lose the other messages.
                     self.client.background.start(message.reject(reason=misfit), f"mufakat rejects {message!r}")
             if fitting or not messages:
                 return [*map(self._begin, fitting)]
@@ -327,7 +326,7 @@ class Consumer(Holder):
         return kept
 
     async def _take(self, count: int, wait: float) -> list[Message[Any]]:
-        """Up to so many messages, by a request of its own."""
+        """Fetches up to `count` messages with one request."""
 
         def undo(answer: Mapping[str, Any] | None) -> None:
             for told in deliveries_in(answer or {}):
@@ -335,18 +334,18 @@ class Consumer(Holder):
 
         body = {"queue": self._queue, "visibility": self._visibility, "consumer": self.client.name}
         body |= {"wait": wait, "max": count}
-        # Without a key: a node that knows that the caller has gone gives back what it would have answered.
+        # No idempotency key is needed: the node requeues the messages if the caller has disconnected.
         answer = await self.client.calls.ask("queue.deq", body, changes=False, wait=wait, undo=undo)
         return [self._came({"data": told}) for told in deliveries_in(answer)]
 
     def close(self) -> None:
-        """Take no more, and give back what the program has not begun. The rest is extended until it has ended."""
+        """Unsubscribe and return the buffered messages. Messages in work are extended until they are settled."""
         self._is_closed = True
         self.pause()
         self._rest()
 
     def pause(self) -> None:
-        """Give back what the program has not begun, and take no more until it asks for the next message."""
+        """Return the buffered messages, and receive no more until the program asks for the next one."""
         self._window = 1
         self._waiting.extend(map(self._came, self._subscription.close()))
         while self._waiting:
@@ -358,7 +357,7 @@ class Consumer(Holder):
         self._rest()
 
     def on_forgotten(self) -> None:
-        """The program has lost a message out of sight: it comes back once its visibility is over."""
+        """An unsettled message was garbage-collected. The queue redelivers it after its visibility timeout."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self.on_ended)
 
@@ -370,8 +369,8 @@ class Consumer(Holder):
 
     def on_lost(self) -> None:
         if not self.calls.nodes.is_closed:
-            # Its node may take this program for gone as long as it hears nothing of what it has. What came in this
-            # very turn is taken first.
+            # The connection is lost, so the node may requeue the messages unless they are extended. `call_soon` lets
+            # the program first take the messages that arrived in this turn of the event loop.
             self._loop.call_soon(self._extend_all)
             return
         # The client was closed, and can extend nothing any more.
@@ -420,7 +419,7 @@ class Consumer(Holder):
         self._timer = self._loop.call_later(self._visibility * EXTENDED_SHARE, self._extend_all)
 
     def _extend_all(self) -> None:
-        """Keep everything that came for longer: what the program works on, and what lies here until it does."""
+        """Extend the visibility of all buffered messages and all messages in work."""
         self._end_timer()
         if self.calls.nodes.is_closed:
             return
@@ -430,16 +429,16 @@ class Consumer(Holder):
         if kept:
             self.client.background.start(self._extend(kept), f"mufakat extends messages of {self._queue!r}")
         if kept or (self._takes_more and not self._is_awaited):
-            # Something may come while the program does something else.
+            # More messages may arrive while the program is busy.
             self._extend_later()
 
     @property
     def _takes_more(self) -> bool:
-        """Whether messages may come that nobody asks for one by one."""
+        """Whether the node may still push messages."""
         return self.is_subscribed and not self._is_closed
 
     def _rest(self) -> None:
-        """Where nothing is here and nothing comes, the timer alone would keep this, for hours if need be."""
+        """Cancel the timer of a finished consumer. The timer would keep it in memory, perhaps for hours."""
         if not self._count and not self._takes_more:
             self._end_timer()
 
@@ -459,8 +458,8 @@ class Consumer(Holder):
 
 
 def reason_of(error: BaseException) -> str:
-    """What the cluster is told of an error that ended the work."""
-    # A file's name may have bytes that are no text.
+    """Returns the failure reason to store for an exception."""
+    # A file name in the error may contain surrogates, which are not valid UTF-8.
     return f"{type(error).__name__}: {error}".encode("utf-8", "replace").decode()
 
 
@@ -469,7 +468,7 @@ def _because(reason: str | None) -> dict[str, str]:
 
 
 def _misfit(message: Message[Any], kind: Any) -> str | None:
-    """Why the payload is not of this kind; None where it is, and has become it."""
+    """Converts the payload to `kind`. Returns None on success, otherwise the reason for rejecting the message."""
     try:
         message.payload = as_type(message.payload, kind)
         return None
@@ -481,7 +480,7 @@ def _misfit(message: Message[Any], kind: Any) -> str | None:
 async def _say(
     ask: Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]], operation: str, body: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Ask this, of a node of an earlier release in the words that it knows."""
+    """Sends a request. If an older node refuses it, sends it again without `LATER_FIELDS`."""
     try:
         return await ask(operation, body)
     except Refused as error:

@@ -196,8 +196,8 @@ class Message(Generic[Payload]):
         return self._message.lost
 
     def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """It is done. False where it had come back meanwhile: somebody does it again. `then` is what is to be done
-        next, put in by the same step."""
+        """Acknowledge the message. Returns False if it had already returned to the queue and will be redelivered.
+        The messages in `then` are sent atomically with the acknowledgement."""
         return self._portal.run(self._message.ack(then=then))
 
     def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:

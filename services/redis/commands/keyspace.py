@@ -1,7 +1,7 @@
-"""All keys: to list them, to count them, to delete them.
+"""Redis commands that list, count or delete all keys.
 
-The rule of this file: a turn of the loop looks at one page of keys. Keys are listed by their order, so who is there
-from the beginning of a listing to its end is told.
+One turn of the event loop handles one page of keys. Keys are listed in sorted order, so a listing returns every key
+that exists for its whole duration.
 """
 
 import asyncio
@@ -21,17 +21,17 @@ from services.redis.replies import OK, RedisError
 from services.redis.session import Session
 from services.redis.table import Arguments, connection
 
-#: Keys that `KEYS` answers.
+#: Maximum number of keys that `KEYS` returns.
 KEYS_ANSWERED_MAX = 100_000
-#: Keys that one `SCAN` looks at.
+#: Maximum number of keys that one `SCAN` examines.
 SCANNED_MAX = 10_000
-#: Listings under way at this node. Who goes on with one that is forgotten, or was begun at another node, begins anew:
-#: a key may be told twice, and none is left out.
+#: Maximum number of open `SCAN` cursors at this node. An unknown cursor, such as one from another node, restarts the
+#: scan. A key may then be returned twice, but no key is omitted.
 CURSORS_MAX = 10_000
 
 
 class Cursors:
-    """Where listings go on, by the number that their clients were told. Each has one at a time."""
+    """Maps each `SCAN` cursor to the last key that it has covered. A cursor can be used once."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -99,7 +99,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
 async def randomkey(session: Session, arguments: Arguments) -> Any:
     machine = await session.call.linearizable()
     random = session.call.host.outside.random
-    # From a random place in the order on, then from its beginning.
+    # Start at a random position. If no key follows it, start at the first key.
     for after in (chr(random.randrange(0x20, 0x7F)), ""):
         there = await existing_keys(session.call, machine.page("", after, KEYS_MAX))
         if there:
@@ -121,7 +121,7 @@ def _remove(names: list[str], draft: Draft) -> None:
 @connection("flushdb", -1, right="client", is_queued=False)
 @connection("flushall", -1, right="client", is_queued=False)
 async def flush(session: Session, arguments: Arguments) -> Any:
-    """Delete every key that there was at the beginning, a page at a time."""
+    """Delete all keys that existed when the command started, one page at a time."""
     one_of(options(arguments[1:], flags="SYNC ASYNC"), "SYNC", "ASYNC")
     async for page in _pages(session):
         if page:
