@@ -13,6 +13,8 @@ BIN := $(VENV)/bin
 RUN := $(VENV)/.installed-run
 DEV := $(VENV)/.installed-dev
 BENCH := $(VENV)/.installed-bench
+# Type checkers and editors ignore `__path__`, so they find the packages through these links. Python does not use them.
+LINKS := mufakat_server/common mufakat_server/raft mufakat_server/services
 
 # Of others' packages we install the files whose hashes are in the lock files, and build none: a build would fetch tools
 # that nobody has locked. What builds our own package is locked, so that this step needs no network.
@@ -92,10 +94,10 @@ test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespa
 test-docker: $(DEV)  ## run the tests that need a Docker engine; starts one where it can (as root on Debian)
 	@docker/with-engine.sh tests/docker/run.sh
 
-lint: $(DEV)  ## check the style and the types
+lint: $(DEV) | $(LINKS)  ## check the style and the types
 	$(BIN)/ruff check .
-	$(BIN)/mypy raft common services docker/monitoring clients/python/mufakat clients/python/mufakat_cli clients/python/examples/jobs \
-		bench
+	$(BIN)/mypy mufakat_server docker/monitoring clients/python/mufakat clients/python/mufakat_cli \
+		clients/python/examples/jobs bench
 
 docs: $(DEV)  ## make the site of the docs in build/site, and what of the pages comes from the code
 	@$(BIN)/python -m docs.tables --write
@@ -127,10 +129,10 @@ sim-selftest: $(DEV)  ## plant known bugs and count the seeds until each is caug
 	@$(BIN)/python -m tests.sim --selftest
 
 sim-shell: $(DEV)  ## run whole nodes in a simulated world: SEEDS=n SEED=first
-	@$(BIN)/python -m tests.shell --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
+	@$(BIN)/python -m tests.simulation --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
 
 sim-shell-selftest: $(DEV)  ## plant bugs of what surrounds the core and count the seeds until each is caught
-	@$(BIN)/python -m tests.shell --selftest
+	@$(BIN)/python -m tests.simulation --selftest
 
 fuzz-stream: $(DEV)  ## send a node anything over the stream: FRAMES=n SEED=n
 	@$(BIN)/python -m tests.services.stream.frames --frames $(or $(FRAMES),20000) $(if $(SEED),--seed $(SEED))
@@ -244,7 +246,10 @@ lock: $(DEV)  ## make the lock files follow pyproject.toml: UPGRADE=all or a pac
 		--output-file requirements/bench.txt $(if $(UPGRADE),--upgrade)
 
 clean:  ## delete what was installed; the data of a cluster stays
-	rm -rf $(VENV) *.egg-info
+	rm -rf $(VENV) $(LINKS) *.egg-info
+
+$(LINKS):
+	@ln -s ../$(@F) $@
 
 $(BIN)/python:
 	@test -n "$(PYTHON)" || { echo "No python3 was found. Install Python 3.11 or newer, or say PYTHON=/path/to/it."; exit 1; }

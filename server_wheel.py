@@ -1,17 +1,15 @@
-"""Builds the wheel of the server; pip, pipx and uv call this (PEP 517).
+"""Builds the wheel of the server; pip, pipx and uv call this backend (PEP 517).
 
-An application may have packages that are called `common`, `raft` or `services`. So what is installed has ours in a
-package of their own, and their imports say so:
+The backend copies the source files, unchanged, into the layout of an installation:
 
     mufakat_server/common, raft, services
-    mufakat_server/shared/      what programs import: the library, and the simulated world by its earlier name
-    mufakat_server.pth          puts `shared` at the end of Python's path, where it hides nothing
+    mufakat_server/shared/      the client library, and the public module `services.world.world`
+    mufakat_server.pth          appends `shared` to Python's path, so that it cannot hide an application's packages
 
-All else is as setuptools does it. An editable installation uses the folders as they are here.
+setuptools does the rest. An editable installation uses the folders of the clone.
 """
 
 import os
-import re
 from collections.abc import Iterator
 from contextlib import chdir, contextmanager
 from pathlib import Path
@@ -23,20 +21,17 @@ from typing import Any
 from setuptools import build_meta
 from setuptools.build_meta import build_editable, build_sdist, prepare_metadata_for_build_editable
 
-# There is no `prepare_metadata_for_build_wheel`: whoever wants to know what a wheel says builds it, and has it then.
+# Without `prepare_metadata_for_build_wheel`, an installer builds the wheel once and reads the metadata from it.
 __all__ = ["build_editable", "build_sdist", "build_wheel", "prepare_metadata_for_build_editable"]
 
 PACKAGE = "mufakat_server"
 OURS = ("common", "raft", "services")
 LIBRARY = Path("clients/python")
-#: `setup.py` asks it for the version.
+#: `setup.py` reads the version from this module.
 VERSION = LIBRARY / "mufakat_cli/version.py"
-FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE")
-#: Programs import the simulated world from there. Without an `__init__.py` it leaves room for others' `services`.
-EARLIER = Path("services/world/world.py")
-
-#: An import from one of our packages, or an entry point there. (`import common.x` stands nowhere.)
-_NAME = re.compile(rf'^(\s*from |[\w-]+ = ")(?=({"|".join(OURS)})[. ])', re.MULTILINE)
+FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE", f"{PACKAGE}/__init__.py")
+#: Installed without `__init__.py` files, as a namespace package, so that an application's own `services` wins.
+WORLD = Path("services/world/world.py")
 
 
 def build_wheel(directory: str, settings: Any = None, metadata: str | None = None) -> str:
@@ -48,7 +43,7 @@ def build_wheel(directory: str, settings: Any = None, metadata: str | None = Non
 
 @contextmanager
 def _arranged() -> Iterator[None]:
-    """Work in a copy of the project, which is arranged as it is installed."""
+    """Change into a temporary copy of the project that has the layout of an installation."""
     version = run_path(str(VERSION))
     os.environ[version["VARIABLE"]] = version["built_version"]()
     with TemporaryDirectory(prefix="mufakat-") as folder:
@@ -64,10 +59,7 @@ def _arrange(folder: Path) -> None:
         copytree(name, package / name, ignore=ignore_patterns("__pycache__"))
     for name in ("mufakat", "mufakat_cli"):
         copytree(LIBRARY / name, shared / name, ignore=ignore_patterns("__pycache__"))
-    (package / "__init__.py").touch()
-    for path, base in ((EARLIER, shared), (VERSION, folder), *((Path(name), folder) for name in FILES)):
+    for path, base in ((WORLD, shared), (VERSION, folder), *((Path(name), folder) for name in FILES)):
         (base / path).parent.mkdir(parents=True, exist_ok=True)
         copy(path, base / path)
     (folder / f"{PACKAGE}.pth").write_text(f"{PACKAGE}/shared\n")
-    for path in (folder / "pyproject.toml", *package.rglob("*.py")):
-        path.write_text(_NAME.sub(rf"\1{PACKAGE}.", path.read_text("utf-8")), "utf-8")

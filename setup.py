@@ -1,4 +1,4 @@
-"""The version, which follows the commit, and what a wheel has beside packages. All else is in pyproject.toml."""
+"""Sets the version from the commit, and adds the `.pth` file to the wheel. The rest is in pyproject.toml."""
 
 from pathlib import Path
 from runpy import run_path
@@ -8,7 +8,7 @@ from setuptools.command.build_py import build_py
 
 
 class BuildPackages(build_py):
-    """Builds a `.pth` file, too, where `server_wheel.py` has made one."""
+    """Also copies the `.pth` file, if `server_wheel.py` has created one."""
 
     def run(self) -> None:
         super().run()

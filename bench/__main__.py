@@ -19,7 +19,7 @@ from bench.scenarios import SCENARIOS, Case, Scenario
 from bench.systems.floor import Floor
 from bench.systems.mufakat import GROUPS, Mufakat, led_by_the_first
 from bench.users import Address, Refused
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 SECONDS = 2.0
 _NUMBERS = ("per second", "p50 ms", "p99 ms", "processor us", "failed")

@@ -2,7 +2,7 @@
 
     python -m bench.calls [COMMIT]                     (`make bench-calls BASE=commit`)
 
-Three nodes run in the simulated world (`services.testing`), so the figures are the same in each run, on each machine.
+Three nodes run in the simulated world (`services.simulation`), so the figures are the same in each run, on each machine.
 Functions of ours and of packages count, such as aiohttp's, where a node's process runs them. Those of Python's own
 library do not, as the simulation calls them, too. With another commit, such as the one before, its nodes are counted
 as well. tests/test_calls.py holds the figures against `CEILINGS`.
@@ -21,12 +21,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from services.cache.replicated.commands import Put
-from services.lock.replicated.commands import Acquire
-from services.replicated.envelope import Command
-from services.replicated.proposing import propose
-from services.testing.loop import Process
-from services.testing.world import CLIENT_PORT, World, mufakat_world
+from bench.checkout import HERE, code_path, commit_beside, programs
+from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.replicated.envelope import Command, propose
+from mufakat_server.services.simulation.loop import Process
+from mufakat_server.services.simulation.world import CLIENT_PORT, World, mufakat_world
 
 #: How often each is counted: heartbeats and timers fall into some of the samples, and the median leaves them out.
 SAMPLES = 25
@@ -89,8 +89,8 @@ class Calls:
     def _on_event(self, frame: Any, event: str, _argument: Any) -> None:
         if event != "call" or self._world.loop.process.name not in self._world.nodes:
             return
-        module = frame.f_globals.get("__name__", "")
-        if module.partition(".")[0] not in _NOT_COUNTED and not module.startswith("services.testing"):
+        module = frame.f_globals.get("__name__", "").removeprefix("mufakat_server.")
+        if module.partition(".")[0] not in _NOT_COUNTED and not module.startswith("services.simulation"):
             self.total += 1
 
 
@@ -178,12 +178,9 @@ def count_all() -> dict[str, float]:
 
 
 def count_in(checkout: Path) -> dict[str, float]:
-    """The same, of that checkout and in a process of its own."""
-    from bench.checkout import code_path, programs
-
+    """Counts the calls of a checkout in a new process, with that checkout's own copy of this module."""
     done = subprocess.run(
-        # Without this file's own folder on the path, where `http.py` would stand for Python's.
-        [str(programs(checkout) / "python"), "-P", str(Path(__file__).resolve()), "--inside"],
+        [str(programs(checkout) / "python"), "-m", "bench.calls", "--inside"],
         cwd=checkout, env={**os.environ, "PYTHONPATH": code_path(checkout)}, check=True, stdout=subprocess.PIPE,
         text=True,
     )  # fmt: skip
@@ -195,9 +192,6 @@ def main(arguments: list[str]) -> int:
     if arguments == ["--inside"]:
         print(json.dumps(count_all()))
         return 0
-    # Not above: inside another checkout there is another `bench`.
-    from bench.checkout import HERE, commit_beside
-
     ours = count_in(HERE)
     others = {}
     if arguments:

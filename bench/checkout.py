@@ -36,7 +36,9 @@ def commit_beside(commit: str, python: str = "") -> Iterator[Path]:
         subprocess.run(remove, check=True)
     subprocess.run((*git, "add", "--quiet", "--detach", str(_BASE), commit), check=True)
     try:
-        if python or (_BASE / _PACKAGES).read_bytes() != (HERE / _PACKAGES).read_bytes():
+        # Our `mufakat` script imports `mufakat_server`. In a commit without that package, it would run our code.
+        has_other_layout = not (_BASE / "mufakat_server").is_dir()
+        if python or has_other_layout or (_BASE / _PACKAGES).read_bytes() != (HERE / _PACKAGES).read_bytes():
             chosen = (f"PYTHON={python}",) if python else ()
             subprocess.run(("make", "-C", str(_BASE), *chosen, ".venv/.installed-run"), check=True)
         yield _BASE

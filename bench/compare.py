@@ -25,7 +25,7 @@ from bench.results import Point
 from bench.scenarios import Case
 from bench.systems.mufakat import GROUPS, Mufakat, led_by_the_first
 from bench.users import Address, Refused
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 USERS = (1, 64)
 #: What nobody would look into.

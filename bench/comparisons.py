@@ -6,16 +6,7 @@ To compare something else, add a row to a `Peer`, or a `Peer`.
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from bench.systems import (
-    LOCK_ACQUIRE,
-    LOCK_CYCLE,
-    QUEUE_BATCH,
-    QUEUE_CYCLE,
-    QUEUE_PUT,
-    READ,
-    WRITE,
-    System,
-)
+from bench.systems import LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE, System
 from bench.systems.etcd import Etcd
 from bench.systems.floor import Floor
 from bench.systems.moto import Moto

@@ -19,7 +19,7 @@ from itertools import count
 from bench.http import post
 from bench.systems.mufakat import Mufakat, led_by_the_first
 from bench.users import Address
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 #: Wanted: the median of a small request beside large ones is at most so many times that of one alone.
 RATIO_MAX = 5.0

@@ -23,7 +23,7 @@ from bench.scenarios import Case
 from bench.systems.mufakat import GROUPS, Mufakat, led_by_the_first
 from bench.systems.programs import Missing
 from bench.users import Address, Refused
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 OURS = Mufakat()
 NODES = 3

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 from typing import NoReturn
 
-from common.descriptors import raise_limit
+from mufakat_server.common.descriptors import raise_limit
 
 
 def run_program(main: Callable[[], int]) -> NoReturn:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, fields, replace
 from difflib import SequenceMatcher, get_close_matches
 from typing import Any
 
-from common.parsers import (
+from mufakat_server.common.parsers import (
     CACHE_POLICIES,
     GROUPS,
     LOG_FORMATS,
@@ -30,9 +30,9 @@ from common.parsers import (
     parse_tokens,
     read,
 )
-from common.parsers import Setting as Setting
-from common.parsers import SettingsError as SettingsError
-from common.parsers import setting as _setting
+from mufakat_server.common.parsers import Setting as Setting
+from mufakat_server.common.parsers import SettingsError as SettingsError
+from mufakat_server.common.parsers import setting as _setting
 
 VARIABLE_PREFIX = "MUFAKAT_"
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from common.runtime import settle
-from common.threads import SYSTEM_THREADS, Threads
+from mufakat_server.common.runtime import settle
+from mufakat_server.common.threads import SYSTEM_THREADS, Threads
 
 #: Pause between two looks, in seconds.
 LOOK_SECONDS = 5.0

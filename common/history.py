@@ -8,7 +8,7 @@ because the node stood still, is a gap: None in every column.
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
-from common.metric_families import SECONDS_BOUNDS
+from mufakat_server.common.metric_families import SECONDS_BOUNDS
 
 INTERVAL_SECONDS = 5
 #: Intervals that are remembered: a quarter of an hour.

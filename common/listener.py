@@ -23,12 +23,12 @@ from aiohttp.http import HttpVersion11
 from aiohttp.web_protocol import RequestHandler
 from multidict import istr
 
-from common.api_error import ApiError, bad_request, internal_error
-from common.direct import DirectHandler, Find
-from common.keepalive import probe_when_quiet
-from common.logs import SparseLog, get_logger
-from common.unreadable import sentence_for
-from common.web import error_response
+from mufakat_server.common.api_error import ApiError, bad_request, internal_error
+from mufakat_server.common.http_fast_path import DirectHandler, Find
+from mufakat_server.common.keepalive import probe_when_quiet
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.parse_errors import sentence_for
+from mufakat_server.common.web import error_response
 
 #: How often the listener looks at all connections, in seconds; more often if a timeout is shorter.
 LOOK_SECONDS = 1.0
@@ -83,7 +83,7 @@ Progress = tuple[object, int, float]
 
 class ListenerRunner(web.AppRunner):
     """Serves `app` by a `Listener`. It calls `count_refused` with a word for each refusal of the listener itself.
-    `find` finds who answers a request ahead of `app` (`common.direct`)."""
+    `find` finds who answers a request ahead of `app` (`common.http_fast_path`)."""
 
     def __init__(
         self, app: web.Application, limits: Limits, *, count_refused: Callable[[str], None] = lambda _: None,

@@ -14,7 +14,7 @@ from typing import Any, TextIO
 
 import structlog
 
-from common.log_file import LogFile, LogStream
+from mufakat_server.common.log_file import LogFile, LogStream
 
 #: Of lines that others can cause, one of each kind is logged in this time.
 SPARSE_SECONDS = 10.0

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import Metric
 
-from common.metric_families import CounterFamily, Family, GaugeFamily, HistogramFamily, Row
+from mufakat_server.common.metric_families import CounterFamily, Family, GaugeFamily, HistogramFamily, Row
 
 RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 

@@ -11,10 +11,10 @@ from typing import Any
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Middleware
 
-from common.api_error import ApiError, bad_request, internal_error
-from common.logs import SparseLog, get_logger
-from common.metrics import Metrics
-from common.web import error_response, json_response
+from mufakat_server.common.api_error import ApiError, bad_request, internal_error
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.web import error_response, json_response
 
 #: Status that is counted if the client went away before its answer (as nginx does).
 CLIENT_CLOSED_REQUEST = 499

@@ -3,16 +3,18 @@
 Names are compared byte by byte, so two that look alike are two locks, and two jobs run at once. A name that nobody
 means is refused for a new lock or queue; what some mean is told of in the log. Keys of the cache are made of data, so
 they may end as they like. What is there already can always be named.
+
+Some fields have a short and a long name (`key` or `name`, `client_id` or `owner`). Every operation accepts both.
 """
 
 import re
 import unicodedata
-from typing import Annotated
+from typing import Annotated, Any, Literal
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 
-from common.api_error import bad_request
-from common.logs import SparseLog, get_logger
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.logs import SparseLog, get_logger
 
 #: Longest name in bytes of UTF-8, unless the caller says another length.
 NAME_BYTES_MAX = 256
@@ -27,6 +29,12 @@ Name = Annotated[str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^{
 NewName = Annotated[
     str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^\s{_UNSEEN}]([^{_UNSEEN}]*[^\s{_UNSEEN}])?$"})
 ]
+
+#: Short word -> long word. A struct that has both has one field in truth, and exactly one of them has to be given.
+ALIASES = {"key": "name", "client_id": "owner", "val": "value"}
+
+Mode = Literal["X", "S", "exclusive", "shared"]
+_EXCLUSIVE_MODES = frozenset({"X", "exclusive"})
 
 log = SparseLog(get_logger("common.names"))
 
@@ -62,3 +70,30 @@ def check_spelling(name: str, field: str) -> None:
     if not name.isascii() and not (name.isprintable() and unicodedata.is_normalized("NFC", name)):
         # Where all programs write it so, it does no harm.
         log.warning("name looks like another one; write it in NFC, without what cannot be seen", name=ascii(name))
+
+
+def is_exclusive(mode: Mode) -> bool:
+    return mode in _EXCLUSIVE_MODES
+
+
+def are_one(kind: type[Struct], word: str) -> bool:
+    """Whether `word` and its alias are the same field of `kind`."""
+    fields = kind.__struct_fields__
+    return word in ALIASES and word in fields and ALIASES[word] in fields
+
+
+def name_of(body: Any, word: str, bytes_max: int, *, is_new: bool) -> str:
+    """The name that stands under `word` or its alias in `body`; `is_new` as in `check_name`.
+
+    Raises:
+        ApiError: 400, neither or both are there, or it cannot be a name.
+    """
+    alias = ALIASES[word]
+    short_value, long_value = getattr(body, word), getattr(body, alias)
+    if short_value is None:
+        if long_value is None:
+            raise bad_request(f"The field `{word}` is missing; add it, or `{alias}`, which means the same.")
+        return check_name(long_value, alias, bytes_max, is_new=is_new)
+    if long_value is not None:
+        raise bad_request(f"The fields `{word}` and `{alias}` mean the same; give one of them.")
+    return check_name(short_value, word, bytes_max, is_new=is_new)

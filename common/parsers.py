@@ -14,7 +14,7 @@ GROUPS = ("lock", "queue", "cache")
 ROLES = ("reader", "client", "admin")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("auto", "json", "text")
-#: Which of a node's held lines goes first (`services.cache.node.held`).
+#: Which of a node's held lines goes first (`services.cache.local.held`).
 CACHE_POLICIES = ("lru", "w-tinylfu")
 
 #: Shortest token of a client, in characters.

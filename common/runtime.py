@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine
 from time import perf_counter
 from typing import Any, TypeVar
 
-from common.logs import SparseLog, get_logger
+from mufakat_server.common.logs import SparseLog, get_logger
 
 #: How often the lateness of the event loop is measured, in seconds.
 LAG_INTERVAL_SECONDS = 0.25

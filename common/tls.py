@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from common.logs import get_logger
+from mufakat_server.common.logs import get_logger
 
 #: How often the files are looked at.
 LOOK_SECONDS = 5.0

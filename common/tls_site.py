@@ -17,10 +17,10 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
-from common.listener import Listener, ListenerRunner, counted_address
-from common.logs import SparseLog, get_logger
-from common.parsers import join_address
-from common.tls import Tls
+from mufakat_server.common.listener import Listener, ListenerRunner, counted_address
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.parsers import join_address
+from mufakat_server.common.tls import Tls
 
 #: From connecting to the end of the handshake.
 HANDSHAKE_SECONDS_MAX = 5.0

@@ -17,10 +17,10 @@ from aiohttp.web_protocol import RequestHandler
 from msgspec.inspect import CollectionType, Metadata, type_info
 from multidict import istr
 
-from common.api_error import ApiError, bad_request
-from common.json import LEVELS_MAX, check_levels, encode
-from common.turns import SHORT_BODY_BYTES_MAX, Turns
-from common.unreadable import refusal_of
+from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.common.json import LEVELS_MAX, check_levels, encode
+from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX, Turns
+from mufakat_server.common.parse_errors import refusal_of
 
 #: Most parameters of one query.
 QUERY_PARAMETERS_MAX = 32

@@ -29,15 +29,15 @@ from msgspec.inspect import (
     type_info,
 )
 
-from common.config import SETTINGS
-from services.cache.replicated.directory import STATES, TRANSITIONS
-from services.cache.replicated.directory import Event as OfLine
-from services.catalogue import OPERATIONS, SERVICES
-from services.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
-from services.operations.answers import NotDone, NotKept
-from services.operations.operation import GET, Kind, Operation, Text, usual_right
-from services.operations.refusals import READ, REFUSALS
-from services.operations.vocabulary import are_one
+from mufakat_server.common.config import SETTINGS
+from mufakat_server.common.names import are_one
+from mufakat_server.services.api.answers import NotDone, NotKept
+from mufakat_server.services.api.errors import READ, REFUSALS
+from mufakat_server.services.api.operation import GET, Kind, Operation, Text, usual_right
+from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIONS
+from mufakat_server.services.cache.replicated.directory import Event as OfLine
+from mufakat_server.services.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
+from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 
 FOLDER = Path(__file__).resolve().parent
 #: Those that have such tables.

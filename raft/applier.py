@@ -9,8 +9,8 @@ from collections.abc import Callable, Container
 from math import inf
 from typing import Any
 
-from raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
-from raft.state_machine import ApplyContext, StateMachine
+from mufakat_server.raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
+from mufakat_server.raft.state_machine import ApplyContext, StateMachine
 
 #: An entry that takes longer is to be noticed. Four times as much may cost the node its leadership.
 SLOW_SECONDS = 0.05

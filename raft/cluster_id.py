@@ -14,8 +14,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from common.logs import SparseLog, get_logger
-from common.parsers import CLUSTER_ID_LENGTH_MAX, parse_cluster_id
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX, parse_cluster_id
 
 #: Pause before an id is written again that could not be written.
 KEEP_SECONDS = 1.0

@@ -20,11 +20,11 @@ from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from common.runtime import settle
-from common.threads import SYSTEM_THREADS, Queue, Threads
-from raft.core.ready import Persist
-from raft.core.types import Index, SnapshotMeta
-from raft.storage import DiskFull, Storage
+from mufakat_server.common.runtime import settle
+from mufakat_server.common.threads import SYSTEM_THREADS, Queue, Threads
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Index, SnapshotMeta
+from mufakat_server.raft.storage import DiskFull, Storage
 
 Result = TypeVar("Result")
 

@@ -13,14 +13,14 @@ Clients are served later still, after the node's first linearizable read (`raft.
 from random import Random
 from typing import TYPE_CHECKING
 
-from raft.core.raft import RaftCore
-from raft.core.types import NOBODY, Configuration, Index
-from raft.errors import StillLoading
-from raft.status import CATCHING_UP, NodeConfig
-from raft.storage import Recovered
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.types import NOBODY, Configuration, Index
+from mufakat_server.raft.errors import StillLoading
+from mufakat_server.raft.status import CATCHING_UP, NodeConfig
+from mufakat_server.raft.storage import Recovered
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 
 def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random: Random) -> RaftCore:

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from common.logs import get_logger
-from raft.core import answering
-from raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
-from raft.core.membership import changed, described
-from raft.core.types import NOBODY, Configuration, Index, NodeId, Role, Term
-from raft.errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
-from raft.peer_messages import Transport
+from mufakat_server.common.logs import get_logger
+from mufakat_server.raft.core import answering
+from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
+from mufakat_server.raft.core.membership import changed, described
+from mufakat_server.raft.core.types import NOBODY, Configuration, Index, NodeId, Role, Term
+from mufakat_server.raft.errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
+from mufakat_server.raft.peer_messages import Transport
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 #: How long a change may take, the handover of a leader that is to be removed included.
 CHANGE_SECONDS_MAX = 8.0

@@ -1,7 +1,7 @@
 """RaftNode: one replica of one group, driven by asyncio.
 
 Everything that happens (messages, completions of the disk, proposals, reads, time) is put into an inbox, and one
-callback, `_run`, takes a turn (`raft.replica`) for all of it. It never awaits. What arrives while the disk works is
+callback, `_run`, takes a turn (`raft.driver`) for all of it. It never awaits. What arrives while the disk works is
 the next batch; there is no timer, task, lock or fsync per entry.
 
 A node answers a proposal when it has itself applied the entry, whoever leads, so a client that wrote through a
@@ -15,38 +15,38 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from common.chance import SYSTEM_RANDOM
-from common.runtime import settle
-from raft.alarm import WAKE_MS, Alarm
-from raft.core import leases
-from raft.core.messages import (
+from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.common.runtime import settle
+from mufakat_server.raft.alarm import WAKE_MS, Alarm
+from mufakat_server.raft.core import leases
+from mufakat_server.raft.core.messages import (
     AppendEntriesReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
     RequestVoteReply,
 )
-from raft.core.ready import Persist
-from raft.core.types import Configuration, Index, NodeId, Role, Term
-from raft.disk import DiskQueue
-from raft.elections import ElectionRecords
-from raft.errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
-from raft.gate import SMALL_BYTES_MAX, LargeCommands
-from raft.inquiries import Inquiries
-from raft.life import ANY_LIFE, UNKNOWN_LIFE
-from raft.loading import Loading, recovered_core
-from raft.membership import Membership, hand_over
-from raft.peer_messages import PeerMessage, Transport
-from raft.proposals import Proposal
-from raft.remarks import Remarks
-from raft.replica import Replica
-from raft.snapshotter import Snapshotter
-from raft.startup_read import StartupRead
-from raft.state_machine import StateMachine
-from raft.status import NodeConfig, NodeStatus, why_no_leader
-from raft.storage import Recovered, Storage
-from raft.transport.limits import COMMAND_BYTES_MAX, check_limits
-from raft.versions import Versions
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, Index, NodeId, Role, Term
+from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.driver import Replica
+from mufakat_server.raft.election_history import ElectionRecords
+from mufakat_server.raft.errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
+from mufakat_server.raft.flow_control import SMALL_BYTES_MAX, LargeCommands
+from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE
+from mufakat_server.raft.leader_queries import Inquiries
+from mufakat_server.raft.loading import Loading, recovered_core
+from mufakat_server.raft.membership import Membership, hand_over
+from mufakat_server.raft.peer_messages import PeerMessage, Transport
+from mufakat_server.raft.proposals import Proposal
+from mufakat_server.raft.snapshotter import Snapshotter
+from mufakat_server.raft.startup_read import StartupRead
+from mufakat_server.raft.state_log import Remarks
+from mufakat_server.raft.state_machine import StateMachine
+from mufakat_server.raft.status import NodeConfig, NodeStatus, why_no_leader
+from mufakat_server.raft.storage import Recovered, Storage
+from mufakat_server.raft.transport.limits import COMMAND_BYTES_MAX, check_limits
+from mufakat_server.raft.versions import Versions
 
 #: What listeners hear, with the error that everybody is told from now on, when this node takes no more requests.
 CLOSED_TOPIC = "raft.closed"
@@ -113,7 +113,7 @@ class RaftNode(Replica):
         self.incarnation = incarnation
         #: Once it is known it never changes; see `life`. Where log and file differ, the log is right.
         self._life = self.core.log.snapshot.configuration.life or life
-        #: Why this node takes no part, where the group has said so or has not said anything yet (raft.admission).
+        #: Why this node takes no part, where the group has said so or has not said anything yet (raft.joining).
         self.hindrance = ""
         #: Told of every configuration that is used from now on.
         self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
@@ -157,7 +157,7 @@ class RaftNode(Replica):
         has_turn: bool = False,
     ) -> Coroutine[Any, Any, Any]:
         """To be awaited: replicate `command` and return its answer once this node has applied it. It is on its way
-        before what is proposed after this call; only large commands are passed by others (`raft.gate`).
+        before what is proposed after this call; only large commands are passed by others (`raft.flow_control`).
 
         Args:
             parting: it withdraws something for a client that has gone. A node that is stopping still takes it.
@@ -256,7 +256,7 @@ class RaftNode(Replica):
 
     @property
     def life(self) -> str:
-        """Which life of the group this node's data is of, as far as that is committed (`raft.life`)."""
+        """Which life of the group this node's data is of, as far as that is committed (`raft.group_identity`)."""
         if not self._life:
             log = self.core.log
             self._life = self.core.configurations.at(log.commit_index).life
@@ -447,7 +447,7 @@ class RaftNode(Replica):
                 due_ms = min(due_ms, now_ms + max(1, machine_due_ms - self.core.cluster_time_ms(now_ms)))
         self._alarm.set(due_ms, now_ms)
 
-    # What a turn needs (raft.replica)
+    # What a turn needs (raft.driver)
 
     def feed_completions(self, now_ms: int) -> None:
         durable, self._durable = self._durable, []

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from raft.core.types import NodeId
+from mufakat_server.raft.core.types import NodeId
 
 
 def _ignore(*_: object) -> None:

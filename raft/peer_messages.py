@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
 
-from raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
-from raft.core.types import Index, NodeId, Term
+from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
+from mufakat_server.raft.core.types import Index, NodeId, Term
 
 if TYPE_CHECKING:
-    from raft.membership import MemberChange, MemberChangeReply
+    from mufakat_server.raft.membership import MemberChange, MemberChangeReply
 
 #: Commands and bytes that one `Forward` carries at most; the first command always fits. On a slow line a large one
 #: holds up all of its commands, and what other groups have to say.

@@ -22,13 +22,13 @@ from typing import Any
 
 from msgspec import Struct
 
-from common.chance import SYSTEM_RANDOM
-from raft.applier import Answer
-from raft.core.errors import NotLeading, ProposalRefused, TransferInProgress
-from raft.core.raft import RaftCore
-from raft.core.types import NOBODY, Index, NodeId, Role, Term
-from raft.errors import OutcomeUnknown, Overloaded, RaftError
-from raft.peer_messages import (
+from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.raft.applier import Answer
+from mufakat_server.raft.core.errors import NotLeading, ProposalRefused, TransferInProgress
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.types import NOBODY, Index, NodeId, Role, Term
+from mufakat_server.raft.errors import OutcomeUnknown, Overloaded, RaftError
+from mufakat_server.raft.peer_messages import (
     FORWARD_BYTES_MAX,
     FORWARD_COMMANDS_MAX,
     REFUSED_NOT_LEADING,

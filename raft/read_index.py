@@ -12,11 +12,11 @@ from asyncio import Future
 from collections.abc import Callable
 from random import Random
 
-from common.chance import SYSTEM_RANDOM
-from raft.core.raft import RaftCore
-from raft.core.ready import ReadState
-from raft.core.types import NOBODY, Index
-from raft.errors import NoLeader, RaftError
+from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.types import NOBODY, Index
+from mufakat_server.raft.errors import NoLeader, RaftError
 
 #: An unanswered question is asked again after this time.
 ASK_AGAIN_MS = 150

@@ -18,15 +18,15 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from common.logs import get_logger
-from raft.core import snapshotting
-from raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
-from raft.core.types import NodeId
-from raft.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
-from raft.storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
+from mufakat_server.common.logs import get_logger
+from mufakat_server.raft.core import snapshotting
+from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
+from mufakat_server.raft.core.types import NodeId
+from mufakat_server.raft.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
+from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 #: Bytes of a snapshot file in one message.
 CHUNK_BYTES = 256 << 10

@@ -19,19 +19,19 @@ from enum import Enum, auto
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from common.logs import get_logger
-from common.threads import Queue
-from raft.core import catching_up, snapshotting
-from raft.core.messages import InstallSnapshot
-from raft.core.types import Index, SnapshotMeta
-from raft.disk import DiskClosed
-from raft.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
-from raft.slices import PAUSE_SECONDS, in_slices
-from raft.snapshot_transfer import SnapshotReceiving, SnapshotSending
-from raft.storage import Storage, StorageError
+from mufakat_server.common.logs import get_logger
+from mufakat_server.common.threads import Queue
+from mufakat_server.raft.core import catching_up, snapshotting
+from mufakat_server.raft.core.messages import InstallSnapshot
+from mufakat_server.raft.core.types import Index, SnapshotMeta
+from mufakat_server.raft.disk import DiskClosed
+from mufakat_server.raft.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
+from mufakat_server.raft.snapshot_transfer import SnapshotReceiving, SnapshotSending
+from mufakat_server.raft.storage import Storage, StorageError
+from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 #: Chunks encoded and not written yet.
 ENCODED_MAX = 16

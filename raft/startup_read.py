@@ -8,10 +8,10 @@ import asyncio
 from sys import maxsize
 from typing import TYPE_CHECKING
 
-from raft.core.types import NOBODY
+from mufakat_server.raft.core.types import NOBODY
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 #: Announced once, when `RaftNode.is_current` becomes true.
 CURRENT_TOPIC = "raft.current"

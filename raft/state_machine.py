@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from raft.core.types import Index
+from mufakat_server.raft.core.types import Index
 
 #: The version of the log (`raft.versions`) that every node knows, also one that says nothing: that of a group which
 #: nobody ever raised.
@@ -44,7 +44,7 @@ class ApplyContext(Struct):
 
     def spend(self, things: int) -> None:
         """So many things were handled that no event tells of. A node's turn ends once it has done so much
-        (`raft.replica.TURN_WORK_MAX`); replicated state must not depend on it."""
+        (`raft.driver.TURN_WORK_MAX`); replicated state must not depend on it."""
         self.work += things
 
 

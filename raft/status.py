@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from raft.core import leases
-from raft.core.config import CoreConfig
-from raft.core.ready import CoreStatus
-from raft.core.types import NOBODY, Index, NodeId
-from raft.errors import NoLeader, NoQuorum, RaftError
-from raft.life import is_life
+from mufakat_server.raft.core import leases
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.ready import CoreStatus
+from mufakat_server.raft.core.types import NOBODY, Index, NodeId
+from mufakat_server.raft.errors import NoLeader, NoQuorum, RaftError
+from mufakat_server.raft.group_identity import is_life
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 #: A node that lacks more than this of the entries that it knows the leader to have committed is not ready to serve.
 READY_LAG_MAX = 1000

@@ -14,12 +14,12 @@ and so are whether a node knows enough, and the configuration that takes it in. 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from raft.core.types import Index, NodeId, Role, Term
-from raft.state_machine import FIRST_VERSION
+from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
+from mufakat_server.raft.core.types import Index, NodeId, Role, Term
+from mufakat_server.raft.state_machine import FIRST_VERSION
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 
 class Versions:

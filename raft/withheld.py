@@ -9,9 +9,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from raft.core import leases
-from raft.core.raft import RaftCore
-from raft.core.types import Index, NodeId, Role
+from mufakat_server.raft.core import leases
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.types import Index, NodeId, Role
 
 IsDone = Callable[[NodeId, Index], bool]
 

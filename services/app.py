@@ -20,51 +20,52 @@ from typing import Any
 
 from aiohttp import web
 
-from common.config import Settings, SettingsError, load_settings
-from common.descriptors import Shares
-from common.listener import ListenerRunner
-from common.logs import configure_logs, get_logger, reopen_log_file
-from common.metrics import Metrics
-from common.runtime import Tasks, freeze_garbage, measure_loop_lag, on_hangup, on_stop_signals
-from raft.admission import Admission, is_empty
-from raft.cluster_id import ClusterId
-from raft.core.config import CoreConfig
-from raft.disk import DiskQueue
-from raft.node import RaftNode
-from raft.status import NodeConfig
-from raft.storage import DataDirectoryGone, StorageError, UnknownFormat, open_storage
-from raft.storage.cluster import check_cluster, keep_cluster
-from raft.storage.incarnation import keep_life, kept_life, take_incarnation
-from raft.storage.recovery import garbage_at_rest
-from raft.transport.identity import Identity
-from raft.transport.namesake import look_for_namesake
-from raft.transport.peers import AdmissionClient, HttpTransport, Peers
-from raft.transport.routes import PeerListener
-from raft.transport.stream import SILENCE_MS
-from raft.transport.way import PeerTls
-from services.catalogue import OPERATIONS, SERVICES
-from services.http.application import STREAMS, application
-from services.http.listeners import CannotListen, client_runner, listen, peer_runner, share_descriptors
-from services.http.routes import HOST
-from services.node import scrape
-from services.node.about import is_alone
-from services.node.beginnings import beginning_of
-from services.node.damaged import DAMAGE_ERRORS, DamagedGroup, GroupNodes
-from services.node.data_watch import tell_recovered, watch_data
-from services.node.encryption import encryption, watch_certificates
-from services.node.ended import advice_for, describe
-from services.node.history import keep_history
-from services.node.host import Host
-from services.node.leaderless import let_waiters_go
-from services.node.limits import watch_limits
-from services.node.outside import SYSTEM, Outside
-from services.node.process_file import ProcessFile, take_process
-from services.node.slow_entries import time_entries
-from services.node.start_gate import StartGate
-from services.node.versions import attach_versions, begin_earliest, keep_raised, watch_versions
-from services.redis.port import serve_redis
-from services.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
-from services.version import VERSION
+from mufakat_server.common.config import Settings, SettingsError, load_settings
+from mufakat_server.common.descriptors import Shares
+from mufakat_server.common.listener import ListenerRunner
+from mufakat_server.common.logs import configure_logs, get_logger, reopen_log_file
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.runtime import Tasks, freeze_garbage, measure_loop_lag, on_hangup, on_stop_signals
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.joining import Admission, is_empty
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.status import NodeConfig
+from mufakat_server.raft.storage import DataDirectoryGone, StorageError, UnknownFormat, open_storage
+from mufakat_server.raft.storage.cluster import check_cluster, keep_cluster
+from mufakat_server.raft.storage.incarnation import keep_life, kept_life, take_incarnation
+from mufakat_server.raft.storage.recovery import garbage_at_rest
+from mufakat_server.raft.transport.duplicate_id import look_for_namesake
+from mufakat_server.raft.transport.endpoint import PeerTls
+from mufakat_server.raft.transport.identity import Identity
+from mufakat_server.raft.transport.peers import AdmissionClient, HttpTransport, Peers
+from mufakat_server.raft.transport.routes import PeerListener
+from mufakat_server.raft.transport.stream import SILENCE_MS
+from mufakat_server.services.api.replicas import GroupNodes
+from mufakat_server.services.http.listeners import client_runner, listen, peer_runner, share_descriptors
+from mufakat_server.services.http.routes import HOST
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup
+from mufakat_server.services.node.data_watch import tell_recovered, watch_data
+from mufakat_server.services.node.encryption import encryption, watch_certificates
+from mufakat_server.services.node.environment import SYSTEM, Outside
+from mufakat_server.services.node.exit_reasons import CannotListen, advice_for, describe
+from mufakat_server.services.node.leaderless import let_waiters_go
+from mufakat_server.services.node.slow_entries import time_entries
+from mufakat_server.services.node.start_gate import StartGate
+from mufakat_server.services.node.versions import attach_versions, begin_earliest, keep_raised, watch_versions
+from mufakat_server.services.operations import scrape
+from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
+from mufakat_server.services.operations.history import keep_history
+from mufakat_server.services.operations.limits import watch_limits
+from mufakat_server.services.operations.status import is_alone
+from mufakat_server.services.process_file import ProcessFile, take_process
+from mufakat_server.services.redis.port import serve_redis
+from mufakat_server.services.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
+from mufakat_server.services.version import VERSION
+from mufakat_server.services.version0.detection import beginning_of
+from mufakat_server.services.web_app import STREAMS, application
 
 #: Exit code where an address cannot be had: as the machine starts, it may be there a moment later (EX_TEMPFAIL).
 CANNOT_LISTEN_CODE = 75
@@ -123,7 +124,7 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
 
     Args:
         process_lock: the lock on the data directory that the starter took for this process
-        (`services.node.process_file`).
+        (`services.process_file`).
     """
     try:
         _configure_logs(settings, file=settings.log_file)

@@ -10,9 +10,9 @@ import pytest
 from aiohttp import web
 from hypothesis import HealthCheck, settings
 
-from common import middleware
-from services.catalogue import OPERATIONS
-from services.operations.refusals import ALWAYS
+from mufakat_server.common import middleware
+from mufakat_server.services.api.errors import ALWAYS
+from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.cluster.tools import WORKER_VARIABLE
 
 # By default hypothesis fails a test of which one example took 200 ms, or whose examples took a second to be made:

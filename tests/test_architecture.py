@@ -1,6 +1,6 @@
-"""The layers of the design, read from the imports; and the few rules of style that a machine can check.
+"""Checks the layers of the design and a few style rules.
 
-Everything is read with `ast`: nothing is imported, so a wrong import is found where it stands.
+The tests parse the source with `ast` and import nothing. Module names are written without `mufakat_server.`.
 """
 
 import ast
@@ -14,8 +14,27 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
+LIBRARY = ROOT / "clients" / "python"
 PACKAGES = ("raft", "common", "services")
 SERVICES = ("lock", "queue", "cache")
+
+#: The layers from top to bottom. A package imports only packages of the lines below its own.
+LAYERS = (
+    ("services.cli", "services.world"),
+    ("services.launcher", "services.simulation"),
+    ("services.app", "services.offline"),
+    ("services.web_app", "services.process_file"),
+    ("services.redis", "services.sqs"),
+    ("services.http",),
+    ("services.operations",),
+    ("services.version0",),
+    ("services.lock", "services.queue", "services.cache"),
+    ("services.api",),
+    ("services.node",),
+    ("services.replicated", "services.version"),
+    ("raft",),
+    ("common",),
+)
 
 FUNCTION_LINES_MAX = 70
 MODULE_LINES_MAX = 500
@@ -29,10 +48,10 @@ CORE_MAY_IMPORT = (
 #: What a replicated machine must not reach, however indirectly: clocks, chance, the environment, the network. Apply
 #: is a pure function of the log (known bug 77).
 IMPURE = ("aiohttp", "asyncio", "datetime", "os", "random", "secrets", "socket", "threading", "time", "uuid")
-#: What differs from run to run, and the one module that a node has it from (services/node/outside.py). A simulation
+#: What differs from run to run, and the one module that a node has it from (services/node/environment.py). A simulation
 #: gives a node its chance, its wall clock and its threads: what a module took by itself would not be under its seed.
 FROM_OUTSIDE = {
-    "common.chance": ("random", "secrets", "uuid", "os.urandom", "os.getrandom"),
+    "common.randomness": ("random", "secrets", "uuid", "os.urandom", "os.getrandom"),
     "common.clock": ("time.time", "time.time_ns", "datetime"),
     "common.threads": ("threading", "queue", "_thread"),
 }
@@ -40,23 +59,31 @@ FROM_OUTSIDE = {
 NO_SOURCE = {"random", "random.Random", "queue", "queue.Empty", "queue.Full"}
 #: What runs beside nodes or before them.
 NO_PART_OF_A_NODE = (
-    "services.cluster", "services.cli", "services.offline", "services.testing.python", "services.testing.cluster",
+    "services.launcher", "services.cli", "services.offline", "services.simulation.python",
+    "services.simulation.cluster",
 )  # fmt: skip
 
 
 @cache
-def modules() -> dict[str, Path]:
-    """Every module of ours by its dotted name."""
+def modules(packages: tuple[str, ...] = PACKAGES) -> dict[str, Path]:
+    """Returns the paths of the modules in these packages, by dotted name."""
     found = {}
-    for path in sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
-        parts = path.relative_to(ROOT).with_suffix("").parts
-        found[".".join(parts[:-1] if parts[-1] == "__init__" else parts)] = path
+    for package in packages:
+        base = LIBRARY if package.startswith("mufakat") else ROOT
+        for path in sorted((base / package).rglob("*.py")):
+            parts = path.relative_to(base).with_suffix("").parts
+            found[".".join(parts[:-1] if parts[-1] == "__init__" else parts)] = path
     return found
+
+
+def all_modules() -> dict[str, Path]:
+    """Returns the modules of the server and of the client library."""
+    return modules((*PACKAGES, "mufakat", "mufakat_cli"))
 
 
 @cache
 def tree(module: str) -> ast.Module:
-    return ast.parse(modules()[module].read_text("utf-8"))
+    return ast.parse(all_modules()[module].read_text("utf-8"))
 
 
 def nodes_of(node: ast.AST, *, types: bool) -> Iterator[ast.AST]:
@@ -82,7 +109,7 @@ def names_in(node: ast.AST, *, types: bool = True) -> frozenset[str]:
     for each in nodes:
         if isinstance(each, ast.Attribute) and (module := modules_by_name.get(ast.unparse(each.value))):
             found.add(f"{module}.{each.attr}")
-    return frozenset(found)
+    return frozenset(name.removeprefix("mufakat_server.") for name in found)
 
 
 @cache
@@ -93,7 +120,7 @@ def names(module: str, *, types: bool = True) -> frozenset[str]:
 
 def module_of(name: str) -> str:
     """The module of ours that a name is of; empty if it is none."""
-    while name and name not in modules():
+    while name and name not in all_modules():
         name = name.rpartition(".")[0]
     return name
 
@@ -141,23 +168,11 @@ def is_in(*packages: str) -> Callable[[str], bool]:
     return lambda name: within(name, *packages)
 
 
-def is_ours_but(*packages: str) -> Callable[[str], bool]:
-    return lambda name: is_ours(name) and not within(name, *packages)
-
-
 #: Who must not name what; and whether what they import counts, too.
 RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     "the core uses itself and a short list": (
         modules_in("raft.core"), lambda name: not within(name, "raft.core", *CORE_MAY_IMPORT), names
     ),
-    "consensus knows no service": (modules_in("raft"), is_ours_but("raft", "common"), names),
-    "common is a leaf": (modules_in("common"), is_ours_but("common"), names),
-    **{
-        f"{service} could do without {other}": (modules_in(f"services.{service}"), is_in(f"services.{other}"), names)
-        for service in SERVICES
-        for other in SERVICES
-        if other != service
-    },
     "a node could do without the front for Redis's clients": (
         modules_in(*PACKAGES, but=("services.redis", "services.app")), is_in("services.redis"), names
     ),
@@ -165,11 +180,14 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
         modules_in("services.redis"), is_in("services.lock", "services.queue"), names
     ),
     "operations know no HTTP, and could be asked in any way": (
-        modules_in("services", but=("services.http", "services.app", "services.sqs.call", "services.sqs.route")),
+        modules_in(
+            "services",
+            but=("services.http", "services.app", "services.web_app", "services.sqs.call", "services.sqs.route"),
+        ),
         is_in("aiohttp"),
         names_at_runtime,
     ),
-    "nor do they reach it": (modules_in("services.operations"), is_in("aiohttp"), reached),
+    "nor do they reach it": (modules_in("services.api", but=("services.api.other_nodes",)), is_in("aiohttp"), reached),
     "core and storage do not reach the web": (modules_in("raft.core", "raft.storage"), is_in("aiohttp"), reached),
     "machines are pure": (of_machines(), is_in(*IMPURE), reached),
     # Limits and errors are decided once.
@@ -196,7 +214,7 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
             "raft.disk": ("raft", "services.app"),
             "raft.transport": ("raft", "services.app"),
             **{
-                f"services.{service}.{part}": (f"services.{service}", "services.catalogue")
+                f"services.{service}.{part}": (f"services.{service}", "services.operations", "services.version0")
                 for service in SERVICES
                 for part in ("replicated.machine", "operations")
             },
@@ -222,11 +240,30 @@ def ring(graph: dict[str, set[str]]) -> list[str]:
     return []
 
 
-def test_no_modules_know_each_other_in_a_ring():
-    """What knows what has an order. Only types may be named both ways: a part names the whole that it is of."""
-    graph = {module: {*map(module_of, names_at_runtime(module))} - {module, ""} for module in modules()}
+def test_there_is_no_import_cycle():
+    """Imports inside functions and imports for type checkers count, too."""
+    graph = {module: {*map(module_of, names(module))} - {module, ""} for module in all_modules()}
 
     assert ring(graph) == []
+
+
+@pytest.mark.parametrize("package", [package for layer in LAYERS for package in layer])
+def test_a_package_imports_only_lower_layers(package):
+    depth = next(depth for depth, layer in enumerate(LAYERS) if package in layer)
+    allowed = [package, *(lower for layer in LAYERS[depth + 1 :] for lower in layer)]
+
+    assert modules_in(package)
+    assert offenders(modules_in(package), lambda name: is_ours(name) and not within(name, *allowed)) == {}
+
+
+def test_every_module_belongs_to_a_layer():
+    assert modules_in(*PACKAGES, but=tuple(package for layer in LAYERS for package in layer)) == ["services"]
+
+
+def test_the_client_library_does_not_import_the_server():
+    library = [module for module in all_modules() if module not in modules()]
+
+    assert offenders(library, is_ours) == {}
 
 
 @pytest.mark.parametrize("module", modules_in("raft.core"))
@@ -251,22 +288,24 @@ def test_no_generator_of_a_node_begins_by_itself():
     assert {module: lines for module in nodes if (lines := unseeded(tree(module)))} == {}
 
 
-def test_packages_of_ours_are_imported_from():
-    """Where they are installed they have another name: `server_wheel.py` writes it into `from common.x import y`."""
-    wrong = [
-        f"{module}: import {name.name}"
-        for module in modules()
-        for node in ast.walk(tree(module))
-        if isinstance(node, ast.Import)
-        for name in node.names
-        if is_ours(name.name)
-    ]
+#: An import of a server module without `mufakat_server.`. In a clone, it would load a second copy of the module.
+SHORT_IMPORT = re.compile(r"^\s*(from|import) (raft|common|services)\b[\w.]*( import |$)", re.MULTILINE)
+#: These files contain programs that use released names, or that have their own packages with these names.
+MAY_USE_SHORT_IMPORTS = ("tests/released/programs/", "tests/released/data/histories.py", "tests/test_installed.py")
 
-    assert wrong == []
+
+def test_server_modules_are_imported_by_their_full_name():
+    folders = (*PACKAGES, "bench", "clients", "docker", "docs", "tests")
+    paths = {path.relative_to(ROOT).as_posix(): path for folder in folders for path in (ROOT / folder).rglob("*.py")}
+
+    wrong = [name for name, path in paths.items() if SHORT_IMPORT.search(path.read_text("utf-8"))]
+
+    assert "tests/released/data/histories.py" in wrong
+    assert [name for name in wrong if not name.startswith(MAY_USE_SHORT_IMPORTS)] == []
 
 
 def test_commands_have_one_way_into_the_log():
-    """services/replicated/proposing.py: what not every member of the group knows is held up there. What raises the
+    """services/replicated/envelope.py: what not every member of the group knows is held up there. What raises the
     version that they know goes another way, which is raft's (services/node/versions.py)."""
     services = {module: list(ast.walk(tree(module))) for module in modules_in("services")}
 
@@ -277,8 +316,8 @@ def test_commands_have_one_way_into_the_log():
     }
     encoding = {module for module in services if any(name.endswith(".encode_command") for name in names(module))}
 
-    assert proposing == {"services.replicated.proposing"}
-    assert encoding == {"services.replicated.proposing", "services.node.versions"}
+    assert proposing == {"services.replicated.envelope"}
+    assert encoding == {"services.node.versions"}
 
 
 def test_third_parties_are_declared():

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.shell.planted import load_planted
 from tests.sim.planted import load_bugs
+from tests.simulation.planted import load_planted
 
 TESTS = Path(__file__).parent
 PAGE = (TESTS.parent / "docs" / "testing.md").read_text("utf-8")

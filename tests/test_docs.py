@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from common.config import Settings
-from common.json import LEVELS_MAX
-from common.metrics import Metrics
 from docs import tables
-from services.cache.node import changes, filling
-from services.http.stream import stream
-from services.node import maintenance
-from services.operations.refusals import REFUSALS
-from services.queue.node import waiting
-from services.redis import tracking
-from services.replicated import idempotency
+from mufakat_server.common.config import Settings
+from mufakat_server.common.json import LEVELS_MAX
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.api.errors import REFUSALS
+from mufakat_server.services.cache.local import changes, filling
+from mufakat_server.services.http.stream import stream
+from mufakat_server.services.operations import maintenance
+from mufakat_server.services.queue.local import waiting
+from mufakat_server.services.redis import tracking
+from mufakat_server.services.replicated import idempotency
 
 ROOT = Path(__file__).parent.parent
 REFERENCE = (ROOT / "docs" / "http-api.md").read_text()

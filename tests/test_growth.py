@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from bench.calls import SETTLED_SECONDS, Client, count
-from services.cache.replicated.commands import Put
-from services.lock.replicated.commands import Acquire
-from services.queue.replicated.commands import Enqueue
-from services.replicated.envelope import encode_command
-from services.testing.world import mufakat_world
+from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.simulation.world import mufakat_world
 
 #: How many locks, queues or keys there are besides.
 MANY = 2_000

@@ -1,7 +1,7 @@
 """What the pages for users show is so, as far as that needs no cluster: calls, statements, messages.
 
 (What they show of a shell is typed in tests/cluster/test_pages.py, and what they show of PowerShell in
-tests/shell/test_powershell_pages.py.)
+tests/simulation/test_powershell_pages.py.)
 """
 
 import ast

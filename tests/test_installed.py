@@ -21,12 +21,12 @@ import aiohttp
 import pytest
 from redis import Redis
 
+from mufakat_server.services.http import pages
+from mufakat_server.services.http.openapi.document import document
+from mufakat_server.services.launcher.topology import REDIS_PORT
+from mufakat_server.services.offline.restore import load_backup
+from mufakat_server.services.operations.catalogue import OPERATIONS
 from server_wheel import OURS, PACKAGE
-from services.catalogue import OPERATIONS
-from services.cluster.topology import REDIS_PORT
-from services.http import pages
-from services.http.openapi.document import document
-from services.offline.restore import load_backup
 from tests.cluster.tools import free_port_offset, wait_raised
 from tests.redis_clients.counting import check_django_redis, check_limits, make_limiter
 from tests.sqs_clients.work import client_of
@@ -122,7 +122,7 @@ def output(*command: str | Path, cwd: Path, **environ: str) -> str:
 def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """One that has what lies here, committed or not."""
     folder = tmp_path_factory.mktemp("repository") / "mufakat"
-    copytree(ROOT, folder, ignore=ignore_patterns(".*", "__pycache__", "build", "*.egg-info"))
+    copytree(ROOT, folder, symlinks=True, ignore=ignore_patterns(".*", "__pycache__", "build", "*.egg-info"))
     git = ("git", "-c", "user.name=tests", "-c", "user.email=tests@localhost")
     for arguments in (("init", "--quiet"), ("add", "."), ("commit", "--quiet", "--message", "As it is here")):
         output(*git, *arguments, cwd=folder)
@@ -282,13 +282,33 @@ def test_the_wheel_has_every_file_of_the_packages(wheels):
         assert set() == expected - set(wheel.namelist())
 
 
-def test_every_installed_module_can_be_imported(installed, application):
-    """The application's own `common`, `raft` and `services` are empty, so an import that was not renamed fails."""
-    paths = (path.relative_to(ROOT).with_suffix("") for name in OURS for path in (ROOT / name).rglob("*.py"))
-    modules = [".".join((PACKAGE, *path.parts)) for path in paths if not path.name.startswith("__")]
-    program = "import importlib, sys; print(len([importlib.import_module(name) for name in sys.argv[1:]]))"
+#: Imports the modules that its arguments name, and prints the names of all loaded modules of the server.
+LOADED = """
+import importlib, sys
 
-    assert f"{len(modules)}\n" == output(installed / "python", "-c", program, *modules, cwd=application)
+for name in sys.argv[1:]:
+    importlib.import_module(name)
+ours = ("mufakat_server", "common", "raft", "services")
+print(*sorted(module.__name__ for name, module in sys.modules.items() if name.partition(".")[0] in ours))
+"""
+
+
+def test_modules_have_the_same_names_in_a_wheel_an_editable_install_and_a_clone(installed, application):
+    """The application has its own empty `common`, `raft` and `services`. The server must not import them."""
+    paths = (path.relative_to(ROOT).with_suffix("") for name in OURS for path in (ROOT / name).rglob("*.py"))
+    names = (".".join((PACKAGE, *path.parts)) for path in paths if path.name != "__main__")
+    modules = sorted([PACKAGE, *(name.removesuffix(".__init__") for name in names)])
+
+    runs = ((installed / "python", application), (sys.executable, application), (sys.executable, ROOT))
+    for python, folder in runs:
+        assert modules == output(python, "-c", LOADED, *modules, cwd=folder).split()
+
+
+def test_the_wheel_has_the_source_of_the_clone_unchanged(wheels):
+    paths = [path.relative_to(ROOT).as_posix() for name in OURS for path in (ROOT / name).rglob("*.py")]
+
+    with ZipFile(wheels["server"]) as wheel:
+        assert [] == [path for path in paths if wheel.read(f"{PACKAGE}/{path}") != (ROOT / path).read_bytes()]
 
 
 def test_an_installed_node_serves_the_same_openapi_document_as_a_clone(running):

@@ -17,9 +17,9 @@ from packaging.requirements import Requirement
 
 from mufakat_cli import COMMANDS
 from mufakat_cli.version import RELEASE
-from services.cli.main import main
-from services.http import pages
-from services.version import VERSION
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.http import pages
+from mufakat_server.services.version import VERSION
 
 pytestmark = pytest.mark.long
 
@@ -122,7 +122,7 @@ def test_with_the_server_the_command_shows_the_commands_of_both():
 
 def test_the_commands_of_the_server_do_not_wait_for_the_library():
     """It imports aiohttp, which takes a moment that `mufakat up` has no use for."""
-    program = "import sys; from services.cli import main; print({'aiohttp', 'mufakat'} & set(sys.modules))"
+    program = "import sys; from mufakat_server.services.cli import main; print({'aiohttp', 'mufakat'} & set(sys.modules))"
 
     assert "set()\n" == output(sys.executable, "-c", program)
 
@@ -143,7 +143,7 @@ for name in sys.argv[1:]:
 
 def test_library_and_commands_can_be_imported_on_windows():
     """Nodes run in containers there, and whoever asks them, or simulates them, does not."""
-    ours = ("mufakat.sync", "services.cli.main", "services.testing.world")
+    ours = ("mufakat.sync", "mufakat_server.services.cli.main", "mufakat_server.services.simulation.world")
     modules = [*ours, *(f"mufakat_cli.{name}" for name in COMMANDS)]
 
     subprocess.run([sys.executable, "-c", LIKE_WINDOWS, *modules], check=True)

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import server_wheel
-from tests.shell.planted import load_planted
 from tests.sim.planted import load_bugs
+from tests.simulation.planted import load_planted
 
 ROOT = Path(__file__).parent.parent
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")

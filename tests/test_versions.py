@@ -15,14 +15,14 @@ from mufakat_cli.version import RELEASE
 
 ROOT = Path(__file__).parent.parent
 #: What says the version.
-SAYING = (".gitattributes", "clients", "services")
+SAYING = (".gitattributes", "clients", "mufakat_server", "services")
 #: What else both distributions are built from.
 SOURCES = ("LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "server_wheel.py", "setup.py", "common", "raft")
 SAYS = "clients/python/mufakat_cli/version.py"
 PYTHON = (sys.executable, "-I")
 WHEEL = ("-m", "pip", "wheel", "--quiet", "--no-index", "--no-deps", "--no-build-isolation", "--wheel-dir")
 SDIST = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
-RUNNING = "from services.version import VERSION; print(VERSION)"
+RUNNING = "from mufakat_server.services.version import VERSION; print(VERSION)"
 #: Seconds since 1970 at which the first commit is made.
 FIRST = 1_700_000_000
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from bench.http import get, post
 from bench.nodes import Nodes
 from bench.users import Address
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 CONNECTIONS = 16
 FIRST_PORT = 13_200

@@ -21,7 +21,7 @@ from bench.costs.rounds import CROWD, FRAME, Stream
 from bench.host import StolenTime
 from bench.systems.mufakat import Mufakat
 from bench.users import Address
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 #: What another client may wait at most.
 SECONDS_MAX = 0.1

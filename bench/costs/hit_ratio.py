@@ -14,15 +14,15 @@ from itertools import accumulate
 from random import Random
 from typing import Any
 
-from common.config import Settings
-from common.metrics import Metrics
-from common.parsers import CACHE_POLICIES
-from raft.state_machine import ApplyContext
-from services.cache.node.coherence import Coherence
-from services.cache.node.held import make_held_lines
-from services.cache.replicated.commands import Fill, Put
-from services.cache.replicated.machine import CacheMachine
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.common.config import Settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.parsers import CACHE_POLICIES
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.held import make_held_lines
+from mufakat_server.services.cache.replicated.commands import Fill, Put
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 KEYS = 10_000
 ROOM = KEYS // 10

@@ -15,14 +15,14 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from common.wire import pack, unpack
-from raft.state_machine import ApplyContext
-from services.cache.replicated.commands import Put
-from services.catalogue import SERVICES
-from services.lock.replicated.commands import Acquire
-from services.queue.replicated.commands import Enqueue
-from services.replicated.envelope import encode_command
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.common.wire import pack, unpack
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 OBJECTS = 200_000
 SIZE_BYTES = 100

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from bench.host import StolenTime
 from bench.systems.mufakat import Mufakat
 from bench.users import Address
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 #: Prints what it finds at the nodes of a cluster. The number: seconds for each of its loads.
 Part = Callable[[tuple[Address, ...], float], Awaitable[None]]

@@ -14,10 +14,10 @@ import time
 from pathlib import Path
 
 from bench.costs.replica import open_replica, wait_for, wait_leading
-from common.runtime import freeze_garbage, run
-from raft.storage.recovery import garbage_at_rest
-from services.queue.replicated.commands import Enqueue
-from services.replicated.envelope import encode_command
+from mufakat_server.common.runtime import freeze_garbage, run
+from mufakat_server.raft.storage.recovery import garbage_at_rest
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.replicated.envelope import encode_command
 
 ENTRIES = 200_000
 #: Proposals that are under way at one time while the log is written.

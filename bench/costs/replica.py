@@ -9,18 +9,18 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from common.clock import now_ms
-from raft.core.config import CoreConfig
-from raft.core.messages import Message
-from raft.core.types import Role
-from raft.disk import DiskQueue
-from raft.node import RaftNode
-from raft.status import NodeConfig
-from raft.storage import open_storage
-from services.queue.replicated.commands import EnqueueBatch
-from services.queue.replicated.machine import QueueMachine
-from services.replicated.envelope import encode_command
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.common.clock import now_ms
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.status import NodeConfig
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.services.queue.replicated.commands import EnqueueBatch
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 #: Messages in one entry, the most that a client may send at once.
 BATCH_MESSAGES = 1_000

@@ -2,7 +2,7 @@
 
     python -m bench.costs.rounds [--only close]             (`make bench-rounds`)
 
-Three nodes run in the simulated world (`services.testing`), each on an event loop of its own. A round runs all
+Three nodes run in the simulated world (`services.simulation`), each on an event loop of its own. A round runs all
 callbacks that are ready; requests and heartbeats that arrive meanwhile wait for its end. The figures are CPU time, so
 other programs on this machine hardly change them.
 """
@@ -19,9 +19,9 @@ from typing import Any
 
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-from raft import slices
-from services.testing.loop import Process
-from services.testing.world import World, mufakat_world
+from mufakat_server.raft import yielding as slices
+from mufakat_server.services.simulation.loop import Process
+from mufakat_server.services.simulation.world import World, mufakat_world
 
 #: Requests of one stream that wait.
 CROWD = 9_900

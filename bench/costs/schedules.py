@@ -21,15 +21,15 @@ from bench.nodes import Nodes
 from bench.program import run_program
 from bench.systems.mufakat import free_addresses, led_by_the_first
 from bench.users import Address
-from common.runtime import run
-from raft.core.types import Configuration, SnapshotMeta
-from raft.state_machine import ApplyContext
-from raft.storage.backup import BackupEncoder, BackupHead
-from services.offline.restore import load_backup, write_group
-from services.queue.replicated.machine import QueueMachine
-from services.queue.replicated.schedule_commands import Schedule
-from services.replicated.envelope import encode_command
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.common.runtime import run
+from mufakat_server.raft.core.types import Configuration, SnapshotMeta
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
+from mufakat_server.services.offline.restore import load_backup, write_group
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.schedules.commands import Schedule
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 SCHEDULES = 100_000
 #: Different cron expressions that they have.

@@ -9,11 +9,11 @@ one of an ended script.
 import time
 from contextlib import suppress
 
-import services.redis.commands  # noqa: F401  # puts the commands that scripts call into their table
-from services.cache.replicated.scripts import digest_of
-from services.redis.drafts import Draft
-from services.redis.replies import RedisError
-from services.redis.scripts.lua import Interpreter
+import mufakat_server.services.redis.commands  # noqa: F401  # puts the commands that scripts call into their table
+from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.scripts.lua import Interpreter
+from mufakat_server.services.redis.staging import Draft
 
 ROUNDS = 3
 NAME_BYTES_MAX = 256

@@ -24,10 +24,10 @@ from bench.costs.replica import (
     wait_for,
     wait_leading,
 )
-from common.runtime import freeze_garbage, run
-from raft.node import RaftNode
-from services.queue.replicated.commands import Enqueue
-from services.replicated.envelope import encode_command
+from mufakat_server.common.runtime import freeze_garbage, run
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.replicated.envelope import encode_command
 
 MESSAGES = 1_000_000
 PAYLOAD_BYTES = 100

@@ -23,7 +23,7 @@ from bench.costs.parts import measure_parts
 from bench.systems import LOCK_ACQUIRE, stream
 from bench.systems.mufakat import Mufakat, led_by_the_first
 from bench.users import Address, Load, Seen, run_load
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 #: Lock acquires under way on the stream beside which another client asks.
 BESIDE = (128, 10_000)

@@ -24,14 +24,14 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from bench.http import post
-from common.runtime import run
-from services.cluster.backend import Backend
-from services.cluster.home import Cluster, Home, Record, new_cluster
-from services.cluster.local import LocalBackend
-from services.cluster.processes import is_port_free
-from services.cluster.roster import roster
-from services.cluster.topology import SEPARATED, Node
-from services.cluster.waiting import wait_ready
+from mufakat_server.common.runtime import run
+from mufakat_server.services.launcher.backend import Backend
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.home import Cluster, Home, Record, new_cluster
+from mufakat_server.services.launcher.local import LocalBackend
+from mufakat_server.services.launcher.processes import is_port_free
+from mufakat_server.services.launcher.topology import SEPARATED, Node
+from mufakat_server.services.launcher.waiting import wait_ready
 
 CLIENTS = 16
 #: How long the load runs before each fault.

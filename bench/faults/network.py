@@ -23,8 +23,8 @@ from bench.nodes import Nodes
 from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import Mufakat
 from bench.users import Load, Seen, run_load
-from services.cluster.access import call
-from services.cluster.probe import ask_status
+from mufakat_server.services.launcher.access import call
+from mufakat_server.services.launcher.probe import ask_status
 
 #: Milliseconds that a packet and its answer take, and that a sync takes. First those without a slow network: once the
 #: cables are slow, they never are as fast as before.

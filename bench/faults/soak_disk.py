@@ -27,7 +27,7 @@ from typing import Any
 
 import aiohttp
 
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 SECONDS = 180.0
 DISK_BYTES = 64 << 20

@@ -19,8 +19,8 @@ from pathlib import Path
 from aiohttp import ClientSession
 
 from bench.nodes import Nodes
-from common.config import PEER_PORT_OFFSET
-from services.cluster.probe import ask_status
+from mufakat_server.common.config import PEER_PORT_OFFSET
+from mufakat_server.services.launcher.probe import ask_status
 
 HOST, PORT, LINE_PORT = "127.0.0.1", 9301, 9309
 VALUE_BYTES = 20_000

@@ -20,7 +20,7 @@ from aiohttp import web
 from bench import http
 from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE, Works
 from bench.users import Address, Work
-from common.runtime import run
+from mufakat_server.common.runtime import run
 
 PROCESSES = 2
 #: As long as a hit in the cache is answered.

@@ -19,8 +19,8 @@ from bench.nodes import Nodes
 from bench.systems import KEYS, LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE
 from bench.systems.programs import wait_until
 from bench.users import Address, Refused, Work
-from common.config import PEER_PORT_OFFSET
-from services.cluster.processes import is_port_free
+from mufakat_server.common.config import PEER_PORT_OFFSET
+from mufakat_server.services.launcher.processes import is_port_free
 
 #: Where the ports of a cluster may begin.
 _PORTS = (18_700, 20_700, 10)

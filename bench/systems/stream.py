@@ -14,7 +14,7 @@ from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from bench.systems.mufakat import PIECES, Piece, check
 from bench.users import Address, Load, Seen, User, Work, do_work
-from raft.gate import BESIDE_SECONDS
+from mufakat_server.raft.flow_control import BESIDE_SECONDS
 
 #: A node takes so much in one frame.
 _FRAME_BYTES_MAX = 1_000_000

@@ -10,13 +10,13 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from common.parsers import join_address
 from docker.monitoring.server import HOST, PORT, MonitoringFailed, prometheus, write_settings, write_targets
-from services.cluster.access import Access
-from services.cluster.calls import Calls
-from services.cluster.errors import ClusterError
-from services.cluster.lifecycle import Surroundings
-from services.cluster.processes import is_port_free
+from mufakat_server.common.parsers import join_address
+from mufakat_server.services.launcher.access import Access
+from mufakat_server.services.launcher.calls import Calls
+from mufakat_server.services.launcher.errors import ClusterError
+from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.processes import is_port_free
 
 #: How often Prometheus asks the nodes, and how often we look which there are.
 INTERVAL, LOOK_SECONDS = "2s", 5.0

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from docker.monitoring.pictures import draw_all
 from docker.monitoring.server import HOST, prometheus, write_settings, write_targets
-from services.cluster.lifecycle import Request, up
-from services.cluster.nodes import kill_nodes, start_nodes
+from mufakat_server.services.launcher.lifecycle import Request, up
+from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
 from tests.cluster.tools import Cluster, cluster_in, free_port, free_port_offset
 from tests.monitoring.work import at_work
 

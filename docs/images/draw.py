@@ -12,7 +12,7 @@ from math import hypot
 from pathlib import Path
 from typing import NamedTuple
 
-from services.cache.replicated.directory import TRANSITIONS
+from mufakat_server.services.cache.replicated.directory import TRANSITIONS
 
 FOLDER = Path(__file__).parent
 

@@ -19,8 +19,8 @@ from typing import Any
 
 from playwright.sync_api import Page, sync_playwright
 
-from services.cluster.lifecycle import Request, up
-from services.cluster.nodes import kill_nodes
+from mufakat_server.services.launcher.lifecycle import Request, up
+from mufakat_server.services.launcher.nodes import kill_nodes
 from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset
 
 FOLDER = Path(__file__).parent

@@ -16,11 +16,11 @@ request.
 
 from collections.abc import Sequence
 
-from raft.core.errors import ConfigurationBusy, VotersSilent
-from raft.core.messages import sequence_before
-from raft.core.quorum import quorum_size
-from raft.core.server import Server
-from raft.core.types import Configuration, NodeId
+from mufakat_server.raft.core.errors import ConfigurationBusy, VotersSilent
+from mufakat_server.raft.core.messages import sequence_before
+from mufakat_server.raft.core.quorum import quorum_size
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import Configuration, NodeId
 
 
 def check_removal(raft: Server, configuration: Configuration, *, after_ms: int = -1) -> None:

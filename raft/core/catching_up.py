@@ -16,9 +16,9 @@ whose disk or line is slower than the writers never does while they write.
 
 from collections.abc import Iterator
 
-from raft.core.progress import Progress, ProgressState
-from raft.core.server import Server
-from raft.core.types import Index
+from mufakat_server.raft.core.progress import Progress, ProgressState
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import Index
 
 
 def needed_from(raft: Server) -> Index:

@@ -14,8 +14,8 @@ may be ahead of its successor's, which began from less. A leader that used the d
 the successor would end too early what that entry began.
 """
 
-from raft.core.server import Server
-from raft.core.types import Role, Term
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import Role, Term
 
 
 def begin(raft: Server) -> None:

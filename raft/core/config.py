@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from random import Random
 
-from raft.core.types import NodeId
+from mufakat_server.raft.core.types import NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

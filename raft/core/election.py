@@ -7,10 +7,10 @@ small random delay. Its retries do the same, with a delay that doubles up to the
 terms and votes alone.
 """
 
-from raft.core.messages import RequestVote, RequestVoteReply, TimeoutNow
-from raft.core.quorum import VoteResult, quorum_value, vote_result
-from raft.core.server import Server
-from raft.core.types import NOBODY, NodeId, Role
+from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply, TimeoutNow
+from mufakat_server.raft.core.quorum import VoteResult, quorum_value, vote_result
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import NOBODY, NodeId, Role
 
 #: The fast delay doubles this often at most before the ordinary election timeout applies.
 FAST_RETRIES_MAX = 6

@@ -3,8 +3,8 @@
 from collections import OrderedDict
 from collections.abc import Iterable
 
-from raft.core.messages import AppendEntries
-from raft.core.types import Index, NodeId
+from mufakat_server.raft.core.messages import AppendEntries
+from mufakat_server.raft.core.types import Index, NodeId
 
 #: A follower remembers the send time of this many own replies; it does not take a grant for an older one.
 REPLIES_MAX = 256

@@ -26,10 +26,10 @@ The leader's driver says which entries' answers are still withheld (`publish`), 
 may answer for an entry that it has applied once `is_released` is true.
 """
 
-from raft.core import election
-from raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from raft.core.server import Server
-from raft.core.types import NOBODY, Configuration, Index, NodeId, Role
+from mufakat_server.raft.core import election
+from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import NOBODY, Configuration, Index, NodeId, Role
 
 
 def longest_ms(raft: Server) -> int:

@@ -13,7 +13,7 @@ and term are here once more while the disk still has to do both writes (etcd's
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 
-from raft.core.types import Entry, Index, SnapshotMeta, Term
+from mufakat_server.raft.core.types import Entry, Index, SnapshotMeta, Term
 
 #: What an entry takes in memory besides its data: the objects of its fields and its places in the lists.
 ENTRY_OVERHEAD_BYTES = 220

@@ -6,8 +6,8 @@ All of this is pure; how a leader brings a change about is in `raft.core.reconfi
 from collections.abc import Sequence
 from dataclasses import replace
 
-from raft.core.errors import ConfigurationRefused
-from raft.core.types import NOBODY, Configuration, Entry, EntryKind, Index, NodeId
+from mufakat_server.raft.core.errors import ConfigurationRefused
+from mufakat_server.raft.core.types import NOBODY, Configuration, Entry, EntryKind, Index, NodeId
 
 Pairs = tuple[tuple[NodeId, str], ...]
 

@@ -8,7 +8,7 @@ term, which the node that sent it may lead after a restart.
 
 from msgspec import Struct
 
-from raft.core.types import Entry, Index, NodeId, SnapshotMeta, Term
+from mufakat_server.raft.core.types import Entry, Index, NodeId, SnapshotMeta, Term
 
 #: Sequences that a term has, and terms after which they come again: together they fit 63 bits.
 _SEQUENCES_PER_TERM = 1 << 40

@@ -8,7 +8,7 @@ SNAPSHOT   the peer needs entries that are compacted away: a snapshot is under w
 from collections import deque
 from enum import Enum
 
-from raft.core.types import Index
+from mufakat_server.raft.core.types import Index
 
 #: Send times remembered per peer; losing an old one only makes its late reply prove less.
 SEND_TIMES_MAX = 256

@@ -10,7 +10,7 @@ the disk has answered. This file calls the handlers, and does what concerns seve
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raft.core import (
+from mufakat_server.raft.core import (
     catching_up,
     cluster_time,
     election,
@@ -22,12 +22,12 @@ from raft.core import (
     snapshotting,
     transfer,
 )
-from raft.core.errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
-from raft.core.lease_records import Release
-from raft.core.messages import Message
-from raft.core.ready import NOTHING, CoreStatus, Persist, Ready
-from raft.core.server import Server
-from raft.core.types import (
+from mufakat_server.raft.core.errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
+from mufakat_server.raft.core.lease_records import Release
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.ready import NOTHING, CoreStatus, Persist, Ready
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import (
     NOBODY,
     Configuration,
     Entry,

@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from raft.core.types import Index, NodeId
+from mufakat_server.raft.core.types import Index, NodeId
 
 #: Who asked, and under which context.
 Question = tuple[NodeId, int]

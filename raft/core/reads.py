@@ -11,11 +11,11 @@ quorum, as among three voters, it needs no round: nobody had won a later term by
 one of them. It confirms no other reads, because they may have come after it was sent.
 """
 
-from raft.core.messages import ReadIndex, ReadIndexReply
-from raft.core.quorum import quorum_value
-from raft.core.ready import ReadState
-from raft.core.server import Server
-from raft.core.types import NOBODY, Index, NodeId, Role
+from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply
+from mufakat_server.raft.core.quorum import quorum_value
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import NOBODY, Index, NodeId, Role
 
 
 def read(raft: Server, context: int) -> None:

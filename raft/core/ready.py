@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from msgspec import Struct
 
-from raft.core.messages import Message
-from raft.core.types import Entry, HardState, Index, NodeId, Role, SnapshotMeta, Term
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.types import Entry, HardState, Index, NodeId, Role, SnapshotMeta, Term
 
 
 class Persist(Struct, frozen=True):

@@ -4,7 +4,7 @@ The leader sends once per drained `Ready` (`flush`): everything that was propose
 commit index travels with the entries, or in an empty AppendEntries of its own if there are none to send.
 """
 
-from raft.core import (
+from mufakat_server.raft.core import (
     catching_up,
     cluster_time,
     election,
@@ -14,17 +14,17 @@ from raft.core import (
     reconfiguration,
     transfer,
 )
-from raft.core.messages import (
+from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     Applied,
     InstallSnapshot,
     InstallSnapshotReply,
 )
-from raft.core.progress import Progress, ProgressState
-from raft.core.quorum import quorum_value
-from raft.core.server import Server
-from raft.core.types import Entry, EntryKind, NodeId, Role
+from mufakat_server.raft.core.progress import Progress, ProgressState
+from mufakat_server.raft.core.quorum import quorum_value
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import Entry, EntryKind, NodeId, Role
 
 
 def broadcast_heartbeat(raft: Server) -> None:

@@ -10,17 +10,17 @@ from collections import deque
 from collections.abc import Sequence
 from random import Random
 
-from raft.core import messages
-from raft.core.config import CoreConfig
-from raft.core.lease_records import Leases
-from raft.core.log import RaftLog
-from raft.core.membership import ConfigurationHistory
-from raft.core.messages import Message
-from raft.core.progress import Progress
-from raft.core.read_rounds import ReadRounds
-from raft.core.ready import Persist, ReadState
-from raft.core.state import ServerState
-from raft.core.types import (
+from mufakat_server.raft.core import messages
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.lease_records import Leases
+from mufakat_server.raft.core.log import RaftLog
+from mufakat_server.raft.core.membership import ConfigurationHistory
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.progress import Progress
+from mufakat_server.raft.core.read_rounds import ReadRounds
+from mufakat_server.raft.core.ready import Persist, ReadState
+from mufakat_server.raft.core.state import ServerState
+from mufakat_server.raft.core.types import (
     NOBODY,
     Configuration,
     Entry,

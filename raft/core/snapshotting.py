@@ -1,10 +1,10 @@
 """Snapshots and log compaction: paper 7, thesis 5. Taking, sending and storing the data is the driver's work."""
 
-from raft.core.membership import ConfigurationHistory
-from raft.core.messages import InstallSnapshot, InstallSnapshotReply
-from raft.core.progress import ProgressState
-from raft.core.server import Server
-from raft.core.types import Index, SnapshotMeta
+from mufakat_server.raft.core.membership import ConfigurationHistory
+from mufakat_server.raft.core.messages import InstallSnapshot, InstallSnapshotReply
+from mufakat_server.raft.core.progress import ProgressState
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import Index, SnapshotMeta
 
 
 def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:

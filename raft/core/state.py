@@ -9,7 +9,7 @@ Legal moves are a table; an unlisted one is a bug of ours and raises with the re
 
 from collections import deque
 
-from raft.core.types import NOBODY, HardState, NodeId, Role, Term
+from mufakat_server.raft.core.types import NOBODY, HardState, NodeId, Role, Term
 
 LEGAL_MOVES: frozenset[tuple[Role, Role]] = frozenset(
     {

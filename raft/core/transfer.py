@@ -1,9 +1,9 @@
 """Leadership transfer: thesis 3.10. The leader stops taking proposals, brings the successor up to date, and tells it
 to campaign at once. It takes proposals again if the successor does not win within an election timeout."""
 
-from raft.core.messages import TimeoutNow
-from raft.core.server import Server
-from raft.core.types import NodeId, Role
+from mufakat_server.raft.core.messages import TimeoutNow
+from mufakat_server.raft.core.server import Server
+from mufakat_server.raft.core.types import NodeId, Role
 
 
 def start(raft: Server, to: NodeId) -> bool:

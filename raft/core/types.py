@@ -74,7 +74,7 @@ class Configuration:
     #: The data directory that a member's id stands for, as `(id, incarnation)`, sorted. A member without one is not
     #: bound yet. The core compares incarnations and never makes one.
     incarnations: tuple[tuple[NodeId, str], ...] = ()
-    #: The life of the group (`raft.life`); empty while it has none. Once it is set it never changes. The core only
+    #: The life of the group (`raft.group_identity`); empty while it has none. Once it is set it never changes. The core only
     #: carries it along.
     life: str = ""
     #: Bound of the read leases that a leader may give; the group agrees on it as on the members (`raft.core.leases`).

@@ -1,6 +1,6 @@
 """What a node keeps on disk: the write-ahead log and the snapshots. DESIGN.md tells the format and its reasons."""
 
-from raft.storage.errors import (
+from mufakat_server.raft.storage.errors import (
     CorruptLog,
     CorruptSnapshot,
     CorruptStorage,
@@ -13,9 +13,9 @@ from raft.storage.errors import (
     UnknownFormat,
     WrongCluster,
 )
-from raft.storage.reading import Recovered
-from raft.storage.snapshot_file import SnapshotReader
-from raft.storage.storage import Storage, open_storage
+from mufakat_server.raft.storage.reading import Recovered
+from mufakat_server.raft.storage.snapshot_file import SnapshotReader
+from mufakat_server.raft.storage.storage import Storage, open_storage
 
 __all__ = [
     "CorruptLog",

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
-from raft.core.types import SnapshotMeta
-from raft.storage.errors import CorruptSnapshot
-from raft.storage.files import REAL_FILES, File
-from raft.storage.record import (
+from mufakat_server.raft.core.types import SnapshotMeta
+from mufakat_server.raft.storage.errors import CorruptSnapshot
+from mufakat_server.raft.storage.files import REAL_FILES, File
+from mufakat_server.raft.storage.record import (
     BACKUP_MAGIC,
     FILE_HEADER_BYTES,
     RECORD_BYTES_MIN,
@@ -32,7 +32,7 @@ from raft.storage.record import (
     encode_record,
     read_record,
 )
-from raft.storage.snapshot_file import SnapshotEncoder, check_snapshot, read_chunks
+from mufakat_server.raft.storage.snapshot_file import SnapshotEncoder, check_snapshot, read_chunks
 
 #: Texts of the head: those that every version wrote, and all.
 _TEXTS_MIN, _TEXTS_MAX = 3, 4

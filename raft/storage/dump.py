@@ -9,12 +9,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from raft.core.types import SnapshotMeta
-from raft.storage.beside import is_beside
-from raft.storage.errors import CorruptSnapshot, CorruptStorage, UnknownFormat
-from raft.storage.files import REAL_FILES, Files
-from raft.storage.reading import Recovered, read_directory
-from raft.storage.record import (
+from mufakat_server.raft.core.types import SnapshotMeta
+from mufakat_server.raft.storage.errors import CorruptSnapshot, CorruptStorage, UnknownFormat
+from mufakat_server.raft.storage.files import REAL_FILES, Files
+from mufakat_server.raft.storage.reading import Recovered, read_directory
+from mufakat_server.raft.storage.record import (
     FILE_HEADER_BYTES,
     LOG_MAGIC,
     MARK,
@@ -28,9 +27,10 @@ from raft.storage.record import (
     decode_segment_start,
     read_record,
 )
-from raft.storage.recovery import SEGMENT_SUFFIX, read_whole
-from raft.storage.snapshot_file import inspect
-from raft.storage.snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFIX, Snapshots
+from mufakat_server.raft.storage.recovery import SEGMENT_SUFFIX, read_whole
+from mufakat_server.raft.storage.side_directories import is_beside
+from mufakat_server.raft.storage.snapshot_file import inspect
+from mufakat_server.raft.storage.snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFIX, Snapshots
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class Found:
 
     #: The path itself if it holds a log, else one for each group of a node's data directory.
     groups: tuple[Path, ...]
-    #: Directories beside these: put aside, or being written (`raft.storage.beside`).
+    #: Directories beside these: put aside, or being written (`raft.storage.side_directories`).
     beside: tuple[Path, ...] = ()
 
 

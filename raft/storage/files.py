@@ -17,7 +17,7 @@ from functools import wraps
 from pathlib import Path
 from typing import Any, Protocol
 
-from raft.storage.errors import DataDirectoryInUse
+from mufakat_server.raft.storage.errors import DataDirectoryInUse
 
 try:
     import fcntl

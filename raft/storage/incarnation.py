@@ -1,7 +1,7 @@
 """What a data directory says of itself, each in a small file of one line.
 
     INCARNATION     32 hexadecimal digits: a random name to which the group binds a node's id
-    LIFE            the life of the group (`raft.life`), once the node knows that it is committed
+    LIFE            the life of the group (`raft.group_identity`), once the node knows that it is committed
     VERSION         the version of the log (`raft.versions`) that it began with; if there is no such file: 1
     *.new           a draft, synced and then renamed; one that a crash left counts for nothing
 
@@ -16,10 +16,10 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-from common.chance import SYSTEM_RANDOM
-from raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
-from raft.storage.errors import CorruptStorage
-from raft.storage.files import REAL_FILES, Files
+from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
+from mufakat_server.raft.storage.errors import CorruptStorage
+from mufakat_server.raft.storage.files import REAL_FILES, Files
 
 INCARNATION_NAME = "INCARNATION"
 LIFE_NAME = "LIFE"

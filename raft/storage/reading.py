@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
-from raft.storage.errors import CorruptLog, CorruptSnapshot
-from raft.storage.files import REAL_FILES, Files, Lock
-from raft.storage.recovery import LogContents, read_log
-from raft.storage.snapshots import Snapshots
+from mufakat_server.raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
+from mufakat_server.raft.storage.errors import CorruptLog, CorruptSnapshot
+from mufakat_server.raft.storage.files import REAL_FILES, Files, Lock
+from mufakat_server.raft.storage.recovery import LogContents, read_log
+from mufakat_server.raft.storage.snapshots import Snapshots
 
 LOCK_NAME = "LOCK"
 #: What the system says if we cannot take a lock although nobody holds it: no right to the file, or no locks on this

@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
-from raft.storage.errors import CorruptLog
-from raft.storage.files import Files
-from raft.storage.record import (
+from mufakat_server.raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
+from mufakat_server.raft.storage.errors import CorruptLog
+from mufakat_server.raft.storage.files import Files
+from mufakat_server.raft.storage.record import (
     FILE_HEADER_BYTES,
     LOG_MAGIC,
     MARK,

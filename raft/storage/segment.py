@@ -6,9 +6,9 @@ space after its end always reads as zeroes: recovery finds the end of the log by
 
 from pathlib import Path
 
-from raft.storage.errors import DiskFull
-from raft.storage.files import DISK_FULL_ERRNOS, ZEROED_BYTES_MAX, File, Files
-from raft.storage.record import FILE_BYTES_MAX, RecordType, encode_record
+from mufakat_server.raft.storage.errors import DiskFull
+from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS, ZEROED_BYTES_MAX, File, Files
+from mufakat_server.raft.storage.record import FILE_BYTES_MAX, RecordType, encode_record
 
 #: Space is reserved in pieces of this size ahead of the end: a sync inside it writes no metadata.
 PREALLOCATE_BYTES = ZEROED_BYTES_MAX

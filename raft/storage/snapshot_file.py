@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
-from raft.core.types import SnapshotMeta
-from raft.storage.errors import CorruptSnapshot
-from raft.storage.files import File, Files, ReadableFile
-from raft.storage.record import (
+from mufakat_server.raft.core.types import SnapshotMeta
+from mufakat_server.raft.storage.errors import CorruptSnapshot
+from mufakat_server.raft.storage.files import File, Files, ReadableFile
+from mufakat_server.raft.storage.record import (
     FILE_HEADER_BYTES,
     RECORD_BYTES_MIN,
     SNAPSHOT_MAGIC,

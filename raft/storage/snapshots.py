@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
-from raft.core.types import Index, SnapshotMeta, Term
-from raft.storage.errors import CorruptSnapshot, DiskFull, RejectedChunk
-from raft.storage.files import DISK_FULL_ERRNOS, File, Files
-from raft.storage.segment import TEMPORARY_SUFFIX
-from raft.storage.snapshot_file import (
+from mufakat_server.raft.core.types import Index, SnapshotMeta, Term
+from mufakat_server.raft.storage.errors import CorruptSnapshot, DiskFull, RejectedChunk
+from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS, File, Files
+from mufakat_server.raft.storage.segment import TEMPORARY_SUFFIX
+from mufakat_server.raft.storage.snapshot_file import (
     SnapshotInfo,
     SnapshotReader,
     inspect,

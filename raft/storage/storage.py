@@ -8,16 +8,16 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from random import Random
 
-from common.chance import SYSTEM_RANDOM
-from raft.core.ready import Persist
-from raft.core.types import SnapshotMeta
-from raft.storage.beside import check_recovered
-from raft.storage.files import REAL_FILES, Files, Lock
-from raft.storage.reading import LOCK_NAME, Recovered, recovered_from
-from raft.storage.recovery import read_log
-from raft.storage.snapshot_file import SnapshotReader
-from raft.storage.snapshots import Snapshots
-from raft.storage.wal import Wal
+from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import SnapshotMeta
+from mufakat_server.raft.storage.files import REAL_FILES, Files, Lock
+from mufakat_server.raft.storage.reading import LOCK_NAME, Recovered, recovered_from
+from mufakat_server.raft.storage.recovery import read_log
+from mufakat_server.raft.storage.side_directories import check_recovered
+from mufakat_server.raft.storage.snapshot_file import SnapshotReader
+from mufakat_server.raft.storage.snapshots import Snapshots
+from mufakat_server.raft.storage.wal import Wal
 
 SEGMENT_BYTES_DEFAULT = 64 * 1024 * 1024
 

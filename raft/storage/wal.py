@@ -14,12 +14,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
-from common.chance import SYSTEM_RANDOM
-from raft.core.ready import Persist
-from raft.core.types import HardState, Index, SnapshotMeta, Term
-from raft.storage.errors import DiskFull
-from raft.storage.files import Files
-from raft.storage.record import (
+from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import HardState, Index, SnapshotMeta, Term
+from mufakat_server.raft.storage.errors import DiskFull
+from mufakat_server.raft.storage.files import Files
+from mufakat_server.raft.storage.record import (
     FILE_BYTES_MAX,
     LOG_MAGIC,
     RecordType,
@@ -31,8 +31,8 @@ from raft.storage.record import (
     encode_record,
     encode_segment_start,
 )
-from raft.storage.recovery import LogContents, Segment, clamp_index_max, segment_name
-from raft.storage.segment import SegmentWriter
+from mufakat_server.raft.storage.recovery import LogContents, Segment, clamp_index_max, segment_name
+from mufakat_server.raft.storage.segment import SegmentWriter
 
 SEGMENT_BYTES_MIN = 4096
 

@@ -26,18 +26,18 @@ from typing import Any, TypeVar
 import aiohttp
 from msgspec.structs import replace
 
-from common.keepalive import break_on_silence, probe_when_quiet, set_tcp_options
-from common.logs import SparseLog, get_logger
-from common.wire import WireError
-from raft.cluster_id import ClusterId
-from raft.core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
-from raft.core.types import NodeId
-from raft.life import is_life
-from raft.membership import CHANGE_SECONDS_MAX, MemberChange, MemberChangeReply
-from raft.node import RaftNode
-from raft.observers import UNOBSERVED, Observers
-from raft.peer_messages import Forward, PeerMessage, SnapshotChunk, SnapshotChunkReply
-from raft.transport.codec import (
+from mufakat_server.common.keepalive import break_on_silence, probe_when_quiet, set_tcp_options
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.wire import WireError
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
+from mufakat_server.raft.core.types import NodeId
+from mufakat_server.raft.group_identity import is_life
+from mufakat_server.raft.membership import CHANGE_SECONDS_MAX, MemberChange, MemberChangeReply
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.observers import UNOBSERVED, Observers
+from mufakat_server.raft.peer_messages import Forward, PeerMessage, SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.transport.codec import (
     FRAME_HEAD_BYTES,
     decode,
     decode_change_reply,
@@ -48,10 +48,10 @@ from raft.transport.codec import (
     encode_for,
     take_frame,
 )
-from raft.transport.identity import CLUSTER_HEADER, said_frame, said_now
-from raft.transport.stream import BINARY, SILENCE_MS, TEXT, Stream
-from raft.transport.waiting import LANE_MAX, Waiting
-from raft.transport.way import PeerTls, Way
+from mufakat_server.raft.transport.endpoint import PeerTls, Way
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, said_frame, said_now
+from mufakat_server.raft.transport.send_queue import LANE_MAX, Waiting
+from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS, TEXT, Stream
 
 #: Bytes that wait for the stream, or that it has taken and not sent yet, above which heartbeats go by POST.
 BACKLOG_BYTES_MAX = 256 << 10

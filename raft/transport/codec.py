@@ -17,9 +17,8 @@ from typing import Any
 from msgspec import NODEFAULT, Struct, defstruct
 from msgspec.structs import astuple, fields, replace
 
-from common.wire import pack_known, unpack, unpacker
-from raft.admission import ADMITTED, EMPTY, TOO_OLD, AdmissionReply, AdmissionRequest
-from raft.core.messages import (
+from mufakat_server.common.wire import pack_known, unpack, unpacker
+from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     Applied,
@@ -31,11 +30,12 @@ from raft.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from raft.core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
-from raft.membership import MemberChange, MemberChangeReply
-from raft.peer_messages import Forward, ForwardReply, PeerMessage, SnapshotChunk, SnapshotChunkReply
-from raft.state_machine import FIRST_VERSION
-from raft.transport.limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
+from mufakat_server.raft.joining import ADMITTED, EMPTY, TOO_OLD, AdmissionReply, AdmissionRequest
+from mufakat_server.raft.membership import MemberChange, MemberChangeReply
+from mufakat_server.raft.peer_messages import Forward, ForwardReply, PeerMessage, SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.state_machine import FIRST_VERSION
+from mufakat_server.raft.transport.limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
 
 
 class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):

@@ -4,7 +4,7 @@
     X-Mufakat-Node            who it is
     X-Mufakat-Address         host:port for clients; tells a node that does not know the sender yet where to answer
     X-Mufakat-Incarnations    lock=<incarnation>,...: the data directory of each of its groups
-    X-Mufakat-Lives           lock=<life>,...: which life of the group its data is of (raft.life)
+    X-Mufakat-Lives           lock=<life>,...: which life of the group its data is of (raft.group_identity)
     X-Mufakat-Known           which version of the log it knows (raft.versions); of requests only
     X-Mufakat-Cluster         which cluster it is of, where it knows (raft.cluster_id); refusals say it, too
 
@@ -24,11 +24,11 @@ Neither ever where its data is of another life of the group than the data here, 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from raft.cluster_id import ClusterId
-from raft.core.types import NOBODY, NodeId
-from raft.life import ANY_LIFE, UNKNOWN_LIFE, is_life, may_be_the_same
-from raft.node import RaftNode
-from raft.state_machine import FIRST_VERSION
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.core.types import NOBODY, NodeId
+from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, is_life, may_be_the_same
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.state_machine import FIRST_VERSION
 
 AUTHORIZATION_HEADER = "Authorization"
 NODE_HEADER = "X-Mufakat-Node"

@@ -11,10 +11,10 @@
 The rule of the file: no message takes more beside its data than is said here (tests/node/test_frames.py).
 """
 
-from common.wire import MESSAGE_BYTES_MAX
-from raft.core.config import CoreConfig
-from raft.peer_messages import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX
-from raft.snapshot_transfer import CHUNK_BYTES
+from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.peer_messages import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX
+from mufakat_server.raft.snapshot_transfer import CHUNK_BYTES
 
 #: The most that a message takes in a frame beside its entries, commands and held indexes: numbers and two ids.
 MESSAGE_OVERHEAD_BYTES = 512

@@ -11,20 +11,20 @@ from collections.abc import Callable, Mapping
 
 import aiohttp
 
-from common.config import PEER_PORT_OFFSET
-from common.parsers import CLUSTER_ID_LENGTH_MAX
-from common.wire import WireError
-from raft.admission import OTHER_CLUSTER, AdmissionReply, AdmissionRequest
-from raft.core.types import Configuration, NodeId
-from raft.membership import MemberChange, MemberChangeReply
-from raft.node import RaftNode
-from raft.observers import UNOBSERVED, Observers
-from raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply
-from raft.transport.client import PeerLink
-from raft.transport.codec import decode_admission_reply, encode_admission_request
-from raft.transport.identity import CLUSTER_HEADER, Identity, Stated, does_answer_count, said_now
-from raft.transport.stream import SILENCE_MS
-from raft.transport.way import PeerTls, Way
+from mufakat_server.common.config import PEER_PORT_OFFSET
+from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
+from mufakat_server.common.wire import WireError
+from mufakat_server.raft.core.types import Configuration, NodeId
+from mufakat_server.raft.joining import OTHER_CLUSTER, AdmissionReply, AdmissionRequest
+from mufakat_server.raft.membership import MemberChange, MemberChangeReply
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.observers import UNOBSERVED, Observers
+from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.transport.client import PeerLink
+from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request
+from mufakat_server.raft.transport.endpoint import PeerTls, Way
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity, Stated, does_answer_count, said_now
+from mufakat_server.raft.transport.stream import SILENCE_MS
 
 #: A leader may wait for a majority before it answers.
 ASK_TIMEOUT_S = 2.0

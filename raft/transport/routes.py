@@ -4,9 +4,9 @@
     POST /raft/{group}/append_entries    an AppendEntries in, its reply out
     POST /raft/{group}/install_snapshot  a piece of a snapshot in; out: where to go on, or the reply
     POST /raft/{group}/members           a MemberChange for the leader in, what became of it out
-    POST /raft/{group}/inquiry           a service's question to the leader in, its answer out (raft.inquiries)
+    POST /raft/{group}/inquiry           a service's question to the leader in, its answer out (raft.leader_queries)
     POST /raft/{group}/admission         an AdmissionRequest in, its reply out; also for those who are no members
-    GET  /raft/namesake                  200 where the asker is this node itself, else 409 (raft.transport.namesake)
+    GET  /raft/namesake                  200 where the asker is this node itself, else 409 (raft.transport.duplicate_id)
     GET  /raft/stream                    WebSocket: frames of messages in, and what the sender's lives are as text;
                                          nothing out
 
@@ -21,27 +21,27 @@ from functools import partial
 
 from aiohttp import web
 
-from common.api_error import ApiError
-from common.keepalive import break_on_silence
-from common.logs import SparseLog, get_logger
-from common.parsers import CLUSTER_ID_LENGTH_MAX
-from common.web import error_response
-from common.wire import MESSAGE_BYTES_MAX, WireError
-from raft import admission
-from raft.core.messages import (
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.keepalive import break_on_silence
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
+from mufakat_server.common.web import error_response
+from mufakat_server.common.wire import MESSAGE_BYTES_MAX, WireError
+from mufakat_server.raft import joining as admission
+from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshotReply,
     RequestVote,
     RequestVoteReply,
 )
-from raft.core.types import NodeId
-from raft.disk import DiskClosed
-from raft.life import described_life, may_be_the_same
-from raft.node import RaftNode
-from raft.state_machine import EARLIEST_VERSION
-from raft.transport import namesake
-from raft.transport.codec import (
+from mufakat_server.raft.core.types import NodeId
+from mufakat_server.raft.disk import DiskClosed
+from mufakat_server.raft.group_identity import described_life, may_be_the_same
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.transport import duplicate_id as namesake
+from mufakat_server.raft.transport.codec import (
     decode,
     decode_admission_request,
     decode_change,
@@ -52,7 +52,8 @@ from raft.transport.codec import (
     encode_change_reply,
     encode_chunk_reply,
 )
-from raft.transport.identity import (
+from mufakat_server.raft.transport.endpoint import is_named
+from mufakat_server.raft.transport.identity import (
     ADDRESS_HEADER,
     AUTHORIZATION_HEADER,
     CLUSTER_HEADER,
@@ -61,9 +62,8 @@ from raft.transport.identity import (
     Stated,
     is_request_heard,
 )
-from raft.transport.peers import Peers
-from raft.transport.stream import TEXT, Stream
-from raft.transport.way import is_named
+from mufakat_server.raft.transport.peers import Peers
+from mufakat_server.raft.transport.stream import TEXT, Stream
 
 #: How long a caller's POST is held for the reply, which may wait for the disk.
 REPLY_TIMEOUT_S = 1.0

@@ -26,8 +26,8 @@ from collections.abc import Callable
 from functools import cache
 from struct import Struct
 
-from common.keepalive import unacknowledged_bytes
-from common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.common.keepalive import unacknowledged_bytes
+from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
 #: For so long a stream may be silent, where the settings do not ask for more.
 SILENCE_MS = 1_000

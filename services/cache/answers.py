@@ -6,13 +6,13 @@ from typing import Any, Literal
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from common.json import encode
-from services.cache.node.changes import GapReason
-from services.cache.node.coherence import Coherence
-from services.cache.node.held import HeldLine
-from services.cache.replicated.directory import State
-from services.cache.replicated.line import Line
-from services.operations.answers import Answer, NotDone
+from mufakat_server.common.json import encode
+from mufakat_server.services.api.answers import Answer, NotDone
+from mufakat_server.services.cache.local.changes import GapReason
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.held import HeldLine
+from mufakat_server.services.cache.replicated.directory import State
+from mufakat_server.services.cache.replicated.line import Line
 
 #: Where a value was found: in this node's memory, by way of the log, or in what this node has applied (`stale_ok`).
 Source = Literal["local", "fill", "replica"]

@@ -7,9 +7,9 @@ from typing import Annotated, ClassVar
 
 from msgspec import Meta, Raw, Struct, field
 
-from common.api_error import ApiError, bad_request
-from common.names import Name, check_name
-from services.cache.replicated.commands import (
+from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.common.names import Name, check_name
+from mufakat_server.services.cache.replicated.commands import (
     KEYS_MAX,
     LEASE_MS_DEFAULT,
     LEASE_MS_MAX,
@@ -17,9 +17,9 @@ from services.cache.replicated.commands import (
     Change,
     Commit,
 )
-from services.cache.replicated.machine import INTEGER_MAX, INTEGER_MIN
-from services.cache.replicated.tags import TAGS_PER_LINE_MAX
-from services.node.host import Host
+from mufakat_server.services.cache.replicated.machine import INTEGER_MAX, INTEGER_MIN
+from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.node.context import Host
 
 #: Rows that one `/cache/lines` answers.
 LINES_LIMIT_MAX = 1000

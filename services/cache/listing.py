@@ -6,14 +6,14 @@ is waited for is the leader's to say, and is asked of it in the end, once for al
 
 from collections.abc import Iterable
 
-from services.cache import GROUP
-from services.cache.answers import Row
-from services.cache.bodies import LinesQuery
-from services.cache.node.invalidations import pending_of
-from services.cache.replicated.line import Line
-from services.cache.replicated.machine import CacheMachine
-from services.node.host import Host
-from services.operations.call import Call
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.answers import Row
+from mufakat_server.services.cache.bodies import LinesQuery
+from mufakat_server.services.cache.local.invalidations import pending_of
+from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.node.context import Host
 
 
 async def row_of(call: Call, key: str) -> Row | None:

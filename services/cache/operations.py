@@ -13,29 +13,29 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from common.api_error import bad_request
-from common.history import Rates
-from raft.node import RaftNode
-from raft.replica import RESTORED_TOPIC
-from services.cache import GROUP, answers, bodies
-from services.cache.listing import page_of, row_of
-from services.cache.node.changes import Changes
-from services.cache.node.coherence import Coherence
-from services.cache.node.filling import FillLines
-from services.cache.node.held import make_held_lines
-from services.cache.node.invalidations import Invalidations
-from services.cache.reading import find, read_many, read_one
-from services.cache.replicated.commands import Delete, Incr, Invalidate, Put, PutMany
-from services.cache.replicated.line import Invalidated as InvalidatedLines
-from services.cache.replicated.store import INVALIDATED_TOPIC
-from services.cache.watching import EVENTS, watch_changes
-from services.cache.writing import GroupCommit, write
-from services.node.host import Host
-from services.operations.answers import NotKept, done_of
-from services.operations.call import Call
-from services.operations.operation import Event, Operations, get, post
-from services.operations.refusals import LATER, READ, WRITE
-from services.replicated.machine import machine_of
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.history import Rates
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.api.answers import NotKept, done_of
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import LATER, READ, WRITE
+from mufakat_server.services.api.operation import Event, Operations, get, post
+from mufakat_server.services.cache import GROUP, answers, bodies
+from mufakat_server.services.cache.listing import page_of, row_of
+from mufakat_server.services.cache.local.changes import Changes
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.local.held import make_held_lines
+from mufakat_server.services.cache.local.invalidations import Invalidations
+from mufakat_server.services.cache.reading import find, read_many, read_one
+from mufakat_server.services.cache.replicated.commands import Delete, Incr, Invalidate, Put, PutMany
+from mufakat_server.services.cache.replicated.line import Invalidated as InvalidatedLines
+from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
+from mufakat_server.services.cache.watching import EVENTS, watch_changes
+from mufakat_server.services.cache.writing import GroupCommit, write
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.replicated.machine import machine_of
 
 _KEY = {"key": "user:42"}
 _VALUE = {"name": "Arya"}

@@ -1,6 +1,6 @@
 """How the cache is read.
 
-The rule of this file: whether a read is a hit is decided by `services.cache.node.coherence` alone; what a fill
+The rule of this file: whether a read is a hit is decided by `services.cache.local.coherence` alone; what a fill
 answers comes from `apply`, never from a later look at the machine.
 
 A key that this node holds is answered from memory (`source: local`) with no message at all, an absent key with
@@ -16,18 +16,18 @@ from typing import Any
 
 from msgspec import Raw, Struct
 
-from common.api_error import ApiError, bad_request
-from raft.errors import OutcomeUnknown
-from services.cache.answers import Item, hit_of, item_of
-from services.cache.bodies import KeysBody, ReadBody, key_of, lease_ms_of
-from services.cache.node.coherence import Coherence
-from services.cache.node.filling import FillLines
-from services.cache.node.held import HeldLine
-from services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
-from services.cache.replicated.line import Line
-from services.node.host import Host
-from services.operations.call import Call
-from services.operations.refusals import refused
+from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.raft.errors import OutcomeUnknown
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.cache.answers import Item, hit_of, item_of
+from mufakat_server.services.cache.bodies import KeysBody, ReadBody, key_of, lease_ms_of
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.local.held import HeldLine
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
+from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.node.context import Host
 
 #: Bytes of values that one `/cache/mget` answers.
 MGET_BYTES_MAX = 16 * 1024 * 1024

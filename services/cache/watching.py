@@ -16,11 +16,14 @@ from collections.abc import AsyncGenerator
 import msgspec
 from msgspec import Struct
 
-from common.api_error import bad_request
-from raft.errors import RaftError
-from services.cache.answers import Changed, End, Missed, Ready
-from services.cache.bodies import WatchQuery, key_of
-from services.cache.node.changes import (
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import from_raft
+from mufakat_server.services.api.operation import Event
+from mufakat_server.services.cache.answers import Changed, End, Missed, Ready
+from mufakat_server.services.cache.bodies import WatchQuery, key_of
+from mufakat_server.services.cache.local.changes import (
     EVENTS_PER_SLICE_MAX,
     LAST_NUMBER,
     Change,
@@ -29,10 +32,7 @@ from services.cache.node.changes import (
     Position,
     Watcher,
 )
-from services.cache.replicated.directory import Directory, State
-from services.operations.call import Call
-from services.operations.operation import Event
-from services.operations.refusals import from_raft
+from mufakat_server.services.cache.replicated.directory import Directory, State
 
 #: Silence after which it is said that nothing happened.
 HEARTBEAT_SECONDS = 10.0
@@ -49,7 +49,7 @@ EVENTS: dict[str, type[Struct]] = {"ready": Ready, **dict.fromkeys(CAUSES, Chang
 
 
 async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Event], None]:
-    """See `services.operations.operation`.
+    """See `services.api.operation`.
 
     Raises:
         ApiError: 400; 429, too many watch at this node; 503, the node stops or has no leader, and everything was told

@@ -11,15 +11,15 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
-from raft.errors import OutcomeUnknown
-from services.cache import GROUP
-from services.cache.node.coherence import Coherence
-from services.cache.replicated.commands import KEYS_MAX, Commit, Put, PutItem, PutMany
-from services.cache.replicated.directory import M
-from services.cache.replicated.machine import keys_of
-from services.node.host import Host
-from services.operations.call import Call
-from services.replicated.proposing import propose
+from mufakat_server.raft.errors import OutcomeUnknown
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Put, PutItem, PutMany
+from mufakat_server.services.cache.replicated.directory import M
+from mufakat_server.services.cache.replicated.machine import keys_of
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.replicated.envelope import propose
 
 #: Values that share an entry; a larger one has its own.
 SHARED_BYTES_MAX = 32 << 10

@@ -1,5 +1,5 @@
 """`python -m services.cli`: the program without its script."""
 
-from services.cli.entry import main
+from mufakat_server.services.cli.entry import main
 
 main()

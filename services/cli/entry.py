@@ -21,7 +21,7 @@ def main() -> None:
 
 
 def _commands() -> "click.Group":
-    from services.cli.main import main as commands
+    from mufakat_server.services.cli.main import main as commands
 
     return commands
 

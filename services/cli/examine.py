@@ -5,9 +5,9 @@ from pathlib import Path
 
 from mufakat_cli.findings import DISK_FREE_BYTES, DISK_FREE_SHARE, Finding
 from mufakat_cli.showing import in_bytes
-from raft.storage.dump import verify
-from raft.storage.errors import UnknownFormat
-from services.cluster.data_folders import found_in, quoted, reading_under
+from mufakat_server.raft.storage.dump import verify
+from mufakat_server.raft.storage.errors import UnknownFormat
+from mufakat_server.services.launcher.data_folders import found_in, quoted, reading_under
 
 
 def examine(directory: Path) -> list[Finding]:

@@ -1,8 +1,8 @@
 """The `mufakat` command: `serve` runs one node, the others run and manage a cluster on this machine.
 
-This file only has the names and the arguments of the commands; what they do is in `services.cluster`. Exit codes: 0
+This file only has the names and the arguments of the commands; what they do is in `services.launcher`. Exit codes: 0
 done, 1 tried and failed, 2 wrong arguments, 3 something is in the way, 4 no cluster is up
-(`services/cluster/errors.py`).
+(`services/launcher/errors.py`).
 """
 
 import os
@@ -13,23 +13,23 @@ from typing import Any
 
 import click
 
-from common.config import SETTINGS, Setting, SettingsError, load_settings
 from mufakat_cli.live import repeat, watches
-from raft.storage.errors import StorageError
-from services.cli import members as cli_members
-from services.cli import settings as cli_settings
-from services.cli import storage as cli_storage
-from services.cluster.errors import ClusterError, UsageError, in_words
-from services.cluster.home import DOWN
-from services.cluster.lifecycle import Request, Surroundings, check_processes_possible, down, up
-from services.cluster.log_view import LogView, wants_colours
-from services.cluster.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from services.cluster.printing import advice, echo
-from services.cluster.roster import roster
-from services.cluster.status import next_steps, status_json, status_text
-from services.cluster.topology import TOPOLOGIES
-from services.node.process_file import INHERITED_VARIABLE
-from services.version import VERSION
+from mufakat_server.common.config import SETTINGS, Setting, SettingsError, load_settings
+from mufakat_server.raft.storage.errors import StorageError
+from mufakat_server.services.cli import members as cli_members
+from mufakat_server.services.cli import settings as cli_settings
+from mufakat_server.services.cli import storage as cli_storage
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.errors import ClusterError, UsageError, in_words
+from mufakat_server.services.launcher.home import DOWN
+from mufakat_server.services.launcher.lifecycle import Request, Surroundings, check_processes_possible, down, up
+from mufakat_server.services.launcher.log_view import LogView, wants_colours
+from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.launcher.printing import advice, echo
+from mufakat_server.services.launcher.status import next_steps, status_json, status_text
+from mufakat_server.services.launcher.topology import TOPOLOGIES
+from mufakat_server.services.process_file import INHERITED_VARIABLE
+from mufakat_server.services.version import VERSION
 
 #: How many lines of each node `logs` shows by default.
 LOG_LINES_DEFAULT = 20
@@ -94,8 +94,8 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
     except SettingsError as error:
         raise UsageError(str(error)) from error
     # Imported here: the other commands start fast because they do not import what only a node needs.
-    from common.runtime import run
-    from services.app import run_node
+    from mufakat_server.common.runtime import run
+    from mufakat_server.services.app import run_node
 
     sys.exit(run(run_node(settings, process_lock=os.environ.pop(INHERITED_VARIABLE, ""))))
 

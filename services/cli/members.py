@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import click
 
-from services.cluster.lifecycle import Surroundings
-from services.cluster.members import Whom, add_member, list_members, remove_member, scale
-from services.cluster.printing import echo
+from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.members import Whom, add_member, list_members, remove_member, scale
+from mufakat_server.services.launcher.printing import echo
 
 
 def _whom(command: Callable[..., None]) -> Callable[..., None]:

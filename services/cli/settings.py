@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
-from common.env_file import read_env_file
-from common.parsers import parse_host, parse_node_id
-from services.cluster.configuring import set_settings, show_settings
-from services.cluster.errors import ClusterError, UsageError
-from services.cluster.lifecycle import Surroundings
-from services.cluster.printing import echo
-from services.cluster.topology import TOPOLOGIES
+from mufakat_server.common.env_file import read_env_file
+from mufakat_server.common.parsers import parse_host, parse_node_id
+from mufakat_server.services.launcher.configuring import set_settings, show_settings
+from mufakat_server.services.launcher.errors import ClusterError, UsageError
+from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.printing import echo
+from mufakat_server.services.launcher.topology import TOPOLOGIES
 
 #: How long a node's certificate lasts, days: browsers take none that lasts much longer.
 DAYS_DEFAULT, DAYS_MAX = 365, 825
@@ -85,7 +85,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
     Without any, the nodes are those that `up` starts. Call it again for new certificates of the same authority.
     """
     try:
-        from services.cluster.certificates import make_certificates
+        from mufakat_server.services.launcher.certificates import make_certificates
     except ImportError as error:
         raise ClusterError(
             "Certificates are made by the package `cryptography`, which is not installed: pip install cryptography"

@@ -10,18 +10,18 @@ from pathlib import Path
 
 import click
 
-from raft.storage.dump import Found, dump, verify
-from services.cli.settings import ENV_FILE, take_env_file
-from services.cluster.access import own_address
-from services.cluster.backup_files import describe_backup
-from services.cluster.backups import CAVEAT, back_up_disk, take_backup
-from services.cluster.data_folders import found_in, quoted, reading_under
-from services.cluster.errors import UsageError
-from services.cluster.home import Home
-from services.cluster.lifecycle import Surroundings
-from services.cluster.printing import echo
-from services.cluster.repair import repair_node
-from services.cluster.topology import TOPOLOGIES
+from mufakat_server.raft.storage.dump import Found, dump, verify
+from mufakat_server.services.cli.settings import ENV_FILE, take_env_file
+from mufakat_server.services.launcher.access import own_address
+from mufakat_server.services.launcher.backup_files import describe_backup
+from mufakat_server.services.launcher.backups import CAVEAT, back_up_disk, take_backup
+from mufakat_server.services.launcher.data_folders import found_in, quoted, reading_under
+from mufakat_server.services.launcher.errors import UsageError
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.printing import echo
+from mufakat_server.services.launcher.repair import repair_node
+from mufakat_server.services.launcher.topology import TOPOLOGIES
 
 
 @click.command("backup")
@@ -88,7 +88,7 @@ def restore_command(
     The cluster must be down and hold nothing of that group. Other groups are left alone. If a restore was
     interrupted, the same command finishes it.
     """
-    from services.cluster.restoring import abandon_restore, restore_cluster, restore_node
+    from mufakat_server.services.launcher.restoring import abandon_restore, restore_cluster, restore_node
 
     if abandon:
         if file or data_dir or cluster or life:
@@ -127,7 +127,7 @@ def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> Non
     DIR is a node's data directory or a group's folder, and its node does not run. What only the other disks hold is
     lost. The old folder is kept beside the new one.
     """
-    from services.cluster.recovering import recover
+    from mufakat_server.services.launcher.recovering import recover
 
     recover(directory, group, node=node, agree=lambda: yes or _agrees())
 

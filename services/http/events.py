@@ -16,9 +16,9 @@ from contextlib import suppress
 
 from aiohttp import hdrs, web
 
-from common.api_error import ApiError
-from common.json import encode
-from services.operations.operation import Event
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.json import encode
+from mufakat_server.services.api.operation import Event
 
 #: A client that takes nothing for so long is let go.
 STALL_SECONDS_MAX = 30.0

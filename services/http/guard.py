@@ -18,13 +18,13 @@ from urllib.parse import urlsplit
 from aiohttp import hdrs, web
 from multidict import CIMultiDictProxy, istr
 
-from common.api_error import ApiError
-from common.config import Settings
-from common.middleware import WHOLE_SERVER_PATHS
-from common.parsers import parse_address
-from services.operations.operation import GET, Right, usual_right
-from services.operations.refusals import refused
-from services.operations.table import Table
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.config import Settings
+from mufakat_server.common.middleware import WHOLE_SERVER_PATHS
+from mufakat_server.common.parsers import parse_address
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.api.operation import GET, Right, usual_right
+from mufakat_server.services.api.table import Table
 
 _RANKS = {"reader": 1, "client": 2, "admin": 3}
 

@@ -8,15 +8,15 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
-from common import descriptors
-from common.config import Settings
-from common.listener import Limits, Listener, ListenerRunner, probe_silence
-from common.logs import get_logger
-from common.parsers import join_address
-from common.tls import Tls
-from common.tls_site import PortListener, TlsPort, TlsSite
-from services.http.application import DIRECT_WAY
-from services.http.routes import HOST
+from mufakat_server.common import descriptors
+from mufakat_server.common.config import Settings
+from mufakat_server.common.listener import Limits, Listener, ListenerRunner, probe_silence
+from mufakat_server.common.logs import get_logger
+from mufakat_server.common.parsers import join_address
+from mufakat_server.common.tls import Tls
+from mufakat_server.common.tls_site import PortListener, TlsPort, TlsSite
+from mufakat_server.services.http.routes import DIRECT_WAY, HOST
+from mufakat_server.services.node.exit_reasons import CannotListen
 
 logger = get_logger("services.http.listeners")
 
@@ -33,10 +33,6 @@ def share_descriptors(settings: Settings, open_files_max: int) -> descriptors.Sh
             advice="raise it (ulimit -Hn, LimitNOFILE, nofile), or set MUFAKAT_CONNECTIONS_MAX lower",
         )
     return shares
-
-
-class CannotListen(OSError):
-    """An address on which this node was to listen cannot be had; the text names it, `errno` says why."""
 
 
 class OpenPort(Protocol):

@@ -15,10 +15,10 @@ from pathlib import Path
 
 from aiohttp import hdrs, web
 
-from common.config import Settings
-from common.middleware import shown_path
-from services.node.elsewhere import site_of
-from services.operations.refusals import refused
+from mufakat_server.common.config import Settings
+from mufakat_server.common.middleware import shown_path
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.api.other_nodes import site_of
 
 FOLDER = Path(__file__).parents[1] / "web"
 #: By path, the file of each page.

@@ -1,29 +1,54 @@
-"""How HTTP says the operations: a route for each row of the table, and nothing else.
+"""Serves the operations over HTTP, with one route for each row of the operation table.
 
-The rule of the file: it knows no operation. What an operation returns is answered with 200, what it raises is
-answered by the middleware; a caller that goes away cancels the operation. Where an operation says what is to be
-taken back (`Call.take_back`), its answer is written here and now: a client that has gone meanwhile does not get it.
+A returned value becomes a 200 response, and an exception becomes an error response. A client that disconnects cancels
+its operation. If the response cannot be sent, the undo hook of the call runs (`Call.take_back`).
+
+A request takes one of two paths, and both send the same bytes:
+
+- The fast path (`DirectWay`) skips aiohttp's router and middleware. It takes short, complete, authorized requests for
+  operations that return JSON.
+- All other requests go through the middleware to the handlers of `routes_of`.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import aclosing
 from functools import partial
+from http import HTTPStatus
+from time import perf_counter
+from types import MappingProxyType
 from typing import Any
 
 from aiohttp import hdrs, web
+from aiohttp.helpers import rfc822_formatted_time
+from aiohttp.http import SERVER_SOFTWARE, RawRequestMessage
 from aiohttp.web_protocol import RequestHandler
 from multidict import CIMultiDictProxy, istr
 
-from common.json import encode
-from common.web import encoded_response, has_hung_up, read_body, read_query
-from raft.node import RaftNode
-from services.http.events import LAST_EVENT_ID, stream_events
-from services.http.guard import check_own_page, role_of
-from services.node.host import Host
-from services.operations.call import Call
-from services.operations.operation import GET, File, Kind, Operation, Text
-from services.replicated.envelope import Command
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.http_fast_path import Answer, DirectHandler
+from mufakat_server.common.json import encode
+from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
+from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST, unforeseen
+from mufakat_server.common.web import (
+    JSON_CONTENT_TYPE,
+    JSON_END,
+    body_as,
+    encoded_response,
+    has_hung_up,
+    query_as,
+    read_body,
+    read_query,
+)
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import from_raft
+from mufakat_server.services.api.operation import GET, File, Kind, Operation, Text
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.http.events import LAST_EVENT_ID, stream_events
+from mufakat_server.services.http.guard import Guard, check_own_page, role_of
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.replicated.envelope import Command
 
 #: A client that takes no bytes of its file for so long is given up: what the file is made of costs memory.
 FILE_STALL_SECONDS_MAX = 30.0
@@ -31,9 +56,13 @@ FILE_STALL_SECONDS_MAX = 30.0
 #: The node that an application serves.
 HOST: web.AppKey[Host] = web.AppKey("host", Host)
 
-_IDEMPOTENCY_KEY = istr("Idempotency-Key")
+#: The fast path of an application, for its listener.
+DIRECT_WAY: "web.AppKey[DirectWay]" = web.AppKey("fast path")
 
-#: All who ask by HTTP, each one thing at a time, in `raft.gate`.
+_IDEMPOTENCY_KEY = istr("Idempotency-Key")
+_STATUS = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
+
+#: All who ask by HTTP, each one thing at a time, in `raft.flow_control`.
 HTTP = object()
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -201,3 +230,94 @@ async def _send_file(request: web.Request, operation: Operation, call: HttpCall,
                 await response.write(part)
         await response.write_eof()
         return response
+
+
+class DirectWay:
+    """Finds who answers a request directly: `common.http_fast_path.Find`."""
+
+    def __init__(self, here: Host, table: Table, guard: Guard) -> None:
+        self._guard = guard
+        self._body_bytes_max = here.settings.body_bytes_max
+        self._operations = {
+            (each.at.method, path): _Operation(each, here, path)
+            for each in table.carried(here.settings.groups)
+            if each.kind is Kind.ANSWER and Text not in each.answers
+            for path in each.paths
+        }
+
+    def __call__(self, message: RawRequestMessage, body_bytes: int) -> Answer | None:
+        # With a query, a POST is refused on the ordinary way.
+        path = message.path.partition("?")[0] if message.method == GET else message.path
+        found = self._operations.get((message.method, path))
+        if found is None or body_bytes > self._body_bytes_max or "#" in message.path:
+            return None
+        try:
+            self._guard.check(message.headers, found.right)
+        except ApiError:
+            return None
+        return found.answer
+
+
+class _Operation:
+    """An operation as one of its paths asks for it."""
+
+    def __init__(self, operation: Operation, here: Host, path: str) -> None:
+        self.right = operation.right
+        self._operation = operation
+        self._here = here
+        self._path = path
+        kind = operation.body
+        #: What is read where nothing can be asked for.
+        self._nothing = None if kind.__struct_fields__ else kind()
+        #: Counts how long a request took, by the status of its answer.
+        self._observe: dict[int, Callable[[float], None]] = {}
+
+    async def answer(self, connection: DirectHandler, message: RawRequestMessage, body: bytes) -> None:
+        """See `common.http_fast_path.Answer`."""
+        started, status, answer = perf_counter(), CLIENT_CLOSED_REQUEST, b""
+        operation, here = self._operation, self._here
+        try:
+            if len(body) > SHORT_BODY_BYTES_MAX:
+                await self._here.body_turns.wait(len(body))
+            asked = self._read(message, body)
+            call = HttpCall(here, operation.group, message.method, message.headers, connection)
+            done, content = await carry_out(operation, call, asked)
+            answer = _written(200, content)
+            if call.take_back is not None:
+                await tell(call, partial(connection.send, answer))
+                answer = b""
+            count_declined(operation, here, done)
+            status = 200
+        except Exception as error:
+            refusal = error if isinstance(error, ApiError) else from_raft(error)
+            refusal = refusal or unforeseen(error, self._path)
+            status, answer = refusal.status, _written(refusal.status, encode(refusal.body), refusal.headers)
+        finally:
+            self._count(status, perf_counter() - started)
+        if answer:
+            await connection.send(answer)
+
+    def _read(self, message: RawRequestMessage, body: bytes) -> Any:
+        if self._nothing is not None:
+            return self._nothing
+        if message.method == GET:
+            return query_as(self._operation.body, message.path.partition("?")[2])
+        return body_as(self._operation.body, body, message.headers)
+
+    def _count(self, status: int, seconds: float) -> None:
+        observe = self._observe.get(status)
+        if observe is None:
+            family, method = self._here.metrics.http_request_seconds, self._operation.at.method
+            observe = self._observe[status] = family.labels(self._path, method, str(status)).observe
+        observe(seconds)
+
+
+def _written(status: int, content: bytes, headers: Mapping[str, str] = MappingProxyType({})) -> bytes:
+    """An answer in JSON as aiohttp writes it."""
+    further = "".join([f"{name}: {value}\r\n" for name, value in headers.items()]) if headers else ""
+    length = len(content) + len(JSON_END)
+    head = (
+        f"HTTP/1.1 {_STATUS[status]}\r\nContent-Type: {JSON_CONTENT_TYPE}\r\nCache-Control: no-store\r\n{further}"
+        f"Content-Length: {length}\r\nDate: {rfc822_formatted_time()}\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
+    )
+    return b"".join((head.encode(), content, JSON_END))

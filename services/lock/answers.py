@@ -4,7 +4,7 @@ from typing import Any, Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
-from services.operations.answers import Answer, NotDone
+from mufakat_server.services.api.answers import Answer, NotDone
 
 ModeName = Literal["exclusive", "shared"]
 

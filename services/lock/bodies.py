@@ -7,12 +7,11 @@ from typing import Annotated, ClassVar, Literal
 
 from msgspec import Meta, Raw, Struct, field
 
-from common.api_error import bad_request
-from common.names import Name, NewName, check_name, check_spelling
-from services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease
-from services.lock.replicated.limits import LOCKS_MAX
-from services.node.host import Host
-from services.operations.vocabulary import Mode, is_exclusive, name_of
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.names import Mode, Name, NewName, check_name, check_spelling, is_exclusive, name_of
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease
+from mufakat_server.services.lock.replicated.limits import LOCKS_MAX
+from mufakat_server.services.node.context import Host
 
 #: Longest ttl and longest wait, in seconds.
 TTL_S_MAX = 30 * 24 * 3600

@@ -2,7 +2,7 @@
 
 The rule: no page looks at all locks. One in the order of the keys ends after so many keys, whether anything was found
 among them or not. One that begins with the longest lines looks at all keys with a line, a slice at a time; see
-`services.operations.ranking`.
+`services.api.ranking`.
 """
 
 from collections.abc import Iterator
@@ -10,12 +10,12 @@ from collections.abc import Iterator
 import msgspec
 from msgspec import UNSET
 
-from raft.slices import in_slices
-from services.lock.answers import Listed, ListedLock, Totals, in_seconds
-from services.lock.bodies import ListQuery
-from services.lock.replicated.machine import LockMachine
-from services.operations.call import Call
-from services.operations.ranking import Place, first_behind, place_of, written
+from mufakat_server.raft.yielding import in_slices
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.ranking import Place, first_behind, place_of, written
+from mufakat_server.services.lock.answers import Listed, ListedLock, Totals, in_seconds
+from mufakat_server.services.lock.bodies import ListQuery
+from mufakat_server.services.lock.replicated.machine import LockMachine
 
 #: Keys that are looked at in one go, and for one page of a search.
 TOGETHER = 500

@@ -9,11 +9,15 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from common.logs import get_logger
-from raft.node import RaftNode
-from raft.state_machine import EARLIEST_VERSION
-from services.lock import GROUP, bodies, listing
-from services.lock.answers import (
+from mufakat_server.common.logs import get_logger
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.services.api.answers import NotKept, check, told
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import LATER, READ, WRITE
+from mufakat_server.services.api.operation import Operations, get, post
+from mufakat_server.services.lock import GROUP, bodies, listing
+from mufakat_server.services.lock.answers import (
     ForceReleased,
     Free,
     Granted,
@@ -29,15 +33,11 @@ from services.lock.answers import (
     Valid,
     in_seconds,
 )
-from services.lock.node.deadlocks import Deadlocks
-from services.lock.node.waiting import LockWaits
-from services.lock.replicated.commands import Acquire, Release, Renew
-from services.node.host import Host
-from services.operations.answers import NotKept, check, told
-from services.operations.call import Call
-from services.operations.operation import Operations, get, post
-from services.operations.refusals import LATER, READ, WRITE
-from services.replicated.machine import machine_of
+from mufakat_server.services.lock.local.deadlocks import Deadlocks
+from mufakat_server.services.lock.local.waiting import LockWaits
+from mufakat_server.services.lock.replicated.commands import Acquire, Release, Renew
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.replicated.machine import machine_of
 
 _LIMIT_DETAILS = {
     "holds_max": "No more locks can be held at one time; release some first.",

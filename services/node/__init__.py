@@ -1,1 +1,1 @@
-"""One node, whatever groups it carries: what it tells of itself, what its operator asks of it, its data directory."""
+"""The parts of a node that all services use: its context, its environment and its background checks."""

@@ -9,9 +9,7 @@ groups serve, and `/readyz` says which file is damaged and what to do.
 from dataclasses import dataclass
 from pathlib import Path
 
-from raft.node import RaftNode
-from raft.storage import CorruptStorage, UnknownFormat
-from services.operations.refusals import refused
+from mufakat_server.raft.storage import CorruptStorage, UnknownFormat
 
 #: What open_storage raises for damage that no power loss explains, and for what a newer version wrote.
 DAMAGE_ERRORS = (CorruptStorage, UnknownFormat)
@@ -42,20 +40,3 @@ class DamagedGroup:
 
     def __str__(self) -> str:
         return f"this node takes no part: {self.problem}; {self.advice}"
-
-
-class GroupNodes(dict[str, RaftNode]):
-    """The replicas on this node by group. Asking for one that is damaged says so."""
-
-    def __init__(self, damaged: dict[str, DamagedGroup]) -> None:
-        super().__init__()
-        self.damaged = damaged
-
-    def __missing__(self, group: str) -> RaftNode:
-        found = self.damaged.get(group)
-        if found is None:
-            raise KeyError(group)
-        raise refused(
-            "storage_failed",
-            f"This node's data of the group {group} is damaged and it takes no part in it; use another node.",
-        )

@@ -2,13 +2,13 @@
 
 from pathlib import Path
 
-from common.disk_space import DiskSpace, watch_disk
-from common.logs import get_logger
-from common.metrics import Metrics
-from raft.storage import Recovered
-from raft.storage.files import Files
-from raft.storage.snapshots import DAMAGED_SUFFIX
-from services.node.host import Host
+from mufakat_server.common.disk_space import DiskSpace, watch_disk
+from mufakat_server.common.logs import get_logger
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.storage import Recovered
+from mufakat_server.raft.storage.files import Files
+from mufakat_server.raft.storage.snapshots import DAMAGED_SUFFIX
+from mufakat_server.services.node.context import Host
 
 logger = get_logger("services.node.data_watch")
 

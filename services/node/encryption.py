@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from common.config import Settings, SettingsError
-from common.logs import get_logger
-from common.metrics import Metrics
-from common.tls import Tls, TlsError, TlsFiles
+from mufakat_server.common.config import Settings, SettingsError
+from mufakat_server.common.logs import get_logger
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.tls import Tls, TlsError, TlsFiles
 
 DAY_SECONDS = 86_400
 #: From so many days before its end on, an operator is told of a certificate.

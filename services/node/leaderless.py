@@ -6,8 +6,8 @@ A node that is cut off from the others may still be reached by its clients. An e
 
 import asyncio
 
-from raft.core.types import NOBODY
-from raft.node import RaftNode
+from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.node import RaftNode
 
 #: What listeners hear, with the error to be told, each time that a node has known no leader for so long.
 LEADERLESS_TOPIC = "node.leaderless"

@@ -3,10 +3,10 @@
 from collections import Counter
 from collections.abc import Callable
 
-from common.logs import get_logger
-from raft.core.types import Entry, EntryKind
-from raft.node import RaftNode
-from services.replicated.envelope import SHARED, unpack_command
+from mufakat_server.common.logs import get_logger
+from mufakat_server.raft.core.types import Entry, EntryKind
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.replicated.envelope import SHARED, unpack_command
 
 logger = get_logger("services.node.entries")
 

@@ -9,10 +9,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from common.turns import WOKEN_PER_TURN_MAX
-from raft.errors import Overloaded, RaftError
-from raft.node import CLOSED_TOPIC, RaftNode
-from raft.startup_read import CURRENT_TOPIC
+from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX
+from mufakat_server.raft.errors import Overloaded, RaftError
+from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.raft.startup_read import CURRENT_TOPIC
 
 
 class StartGate:
@@ -54,7 +54,7 @@ class StartGate:
     async def run_when_open(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a background task that reads the state machine."""
         await self._opened.wait()
-        # A task of its own, because `services.testing.skipping` recognizes periodic work by the task's function.
+        # A task of its own, because `services.simulation.skipping` recognizes periodic work by the task's function.
         await asyncio.create_task(work())
 
     def _release(self, _: object = None) -> None:

@@ -8,18 +8,18 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
-from common.logs import get_logger
-from common.metric_families import Row
-from common.metrics import Metrics
-from raft.core.errors import ProposalRefused
-from raft.core.types import NodeId
-from raft.node import RaftNode
-from raft.state_machine import EARLIEST_VERSION
-from raft.storage.files import Files
-from raft.storage.incarnation import keep_beginning
-from services.replicated.envelope import encode_command, join_commands
-from services.replicated.machine import RAISED_TOPIC, machine_of
-from services.replicated.versions import AFTER_EARLIEST, RaiseVersion
+from mufakat_server.common.logs import get_logger
+from mufakat_server.common.metric_families import Row
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.core.errors import ProposalRefused
+from mufakat_server.raft.core.types import NodeId
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.storage.files import Files
+from mufakat_server.raft.storage.incarnation import keep_beginning
+from mufakat_server.services.replicated.envelope import encode_command, join_commands
+from mufakat_server.services.replicated.machine import RAISED_TOPIC, machine_of
+from mufakat_server.services.replicated.versions import AFTER_EARLIEST, RaiseVersion
 
 #: How often a leader looks whether all members know more by now.
 LOOK_S = 0.5

@@ -11,18 +11,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from common.parsers import parse_node_id
-from common.wire import Unreadable
-from raft.applier import Applier
-from raft.core.membership import ConfigurationHistory
-from raft.core.types import HardState, SnapshotMeta
-from raft.state_machine import FIRST_VERSION
-from raft.storage import CorruptLog, CorruptSnapshot, Recovered, UnknownFormat
-from services.catalogue import SERVICES
-from services.node.beginnings import beginning_of
-from services.node.process_file import PROCESS_NAME
-from services.replicated.machine import ReplicatedMachine
-from services.replicated.versions import UnknownCommand
+from mufakat_server.common.parsers import parse_node_id
+from mufakat_server.common.wire import Unreadable
+from mufakat_server.raft.applier import Applier
+from mufakat_server.raft.core.membership import ConfigurationHistory
+from mufakat_server.raft.core.types import HardState, SnapshotMeta
+from mufakat_server.raft.state_machine import FIRST_VERSION
+from mufakat_server.raft.storage import CorruptLog, CorruptSnapshot, Recovered, UnknownFormat
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.process_file import PROCESS_NAME
+from mufakat_server.services.replicated.machine import ReplicatedMachine
+from mufakat_server.services.replicated.versions import UnknownCommand
+from mufakat_server.services.version0.detection import beginning_of
 
 #: More bytes than any such file holds.
 _PROCESS_BYTES_MAX = 64 << 10

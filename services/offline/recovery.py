@@ -4,12 +4,12 @@
          ──old one put aside──>  lock.recovered-TIME and lock.recovering-TIME
          ──new one published──>  lock.recovered-TIME and lock
 
-The content of the disk becomes the beginning of a new life (`raft.life`) with one voter, as a backup does. The
+The content of the disk becomes the beginning of a new life (`raft.group_identity`) with one voter, as a backup does. The
 group's other disks are of the former life and are refused from then on. Numbers jump forward as in a restore
 (`services.offline.restore`), counted from the last write to the disk: the other nodes may have given more numbers
 since. The rule: until the old directory is put aside, everything is as before. From then on `finish_recovery` puts
 the new directory in its place, whatever happened in between, and no node opens another one there
-(`raft.storage.beside`).
+(`raft.storage.side_directories`).
 """
 
 import secrets
@@ -18,9 +18,9 @@ from dataclasses import dataclass, replace
 from glob import escape
 from pathlib import Path
 
-from raft.core.types import Configuration, NodeId, SnapshotMeta
-from raft.life import restored_life
-from raft.storage.beside import (
+from mufakat_server.raft.core.types import Configuration, NodeId, SnapshotMeta
+from mufakat_server.raft.group_identity import restored_life
+from mufakat_server.raft.storage.side_directories import (
     RECOVERED_SUFFIX,
     RECOVERING_SUFFIX,
     give_to_owner_of,
@@ -30,8 +30,8 @@ from raft.storage.beside import (
     real,
     unfinished_recovery,
 )
-from services.offline.disks import Disk
-from services.offline.restore import Leap, write_beginning
+from mufakat_server.services.offline.disks import Disk
+from mufakat_server.services.offline.restore import Leap, write_beginning
 
 
 @dataclass(frozen=True, slots=True)

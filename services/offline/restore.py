@@ -1,7 +1,7 @@
 """Begins a group again from a backup: writes the data directories of nodes that do not run.
 
 Every node of the new group gets the same snapshot as the beginning of its log, the same members and the same *life*
-(`raft.life`), which no other restore has. The rule: write nothing before the whole backup was checked and loaded by
+(`raft.group_identity`), which no other restore has. The rule: write nothing before the whole backup was checked and loaded by
 today's machine, and never overwrite anything.
 
 Clients got numbers before: fencing tokens, message ids, receipts; log indexes, and with them versions. A group must
@@ -25,18 +25,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from common.clock import wall_us
-from raft.core.ready import Persist
-from raft.core.types import Configuration, HardState, Index, SnapshotMeta, Term
-from raft.life import UNKNOWN_LIFE, is_restored_from, made_us, restored_life
-from raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
-from raft.storage import CorruptSnapshot, StorageError, open_storage
-from raft.storage.backup import Backup, backup_chunks, verify_backup
-from raft.storage.beside import RESTORING_SUFFIX, give_to_owner_of, publish, real
-from raft.storage.incarnation import INCARNATION_NAME
-from raft.storage.reading import read_directory
-from services.catalogue import SERVICES
-from services.offline.disks import loaded_machine
+from mufakat_server.common.clock import wall_us
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, HardState, Index, SnapshotMeta, Term
+from mufakat_server.raft.group_identity import UNKNOWN_LIFE, is_restored_from, made_us, restored_life
+from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
+from mufakat_server.raft.storage import CorruptSnapshot, StorageError, open_storage
+from mufakat_server.raft.storage.backup import Backup, backup_chunks, verify_backup
+from mufakat_server.raft.storage.incarnation import INCARNATION_NAME
+from mufakat_server.raft.storage.reading import read_directory
+from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, give_to_owner_of, publish, real
+from mufakat_server.services.offline.disks import loaded_machine
+from mufakat_server.services.operations.catalogue import SERVICES
 
 #: The moment from which the numbers count, in microseconds since 1970: 2020-01-01.
 NUMBERS_SINCE_US = 1_577_836_800_000_000

@@ -1,1 +1,1 @@
-"""What an operation is, and the four things that it does. Nothing in here knows HTTP."""
+"""The table of all operations, and the operations that every node has: status, metrics, members and backups."""

@@ -12,12 +12,12 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 from msgspec import Meta, Raw, Struct, field
 
-from common.api_error import ApiError, bad_request
-from common.clock import Moment, since_1970_ms
-from common.names import Name, NewName, check_name, check_spelling
-from services.queue.answers import State
-from services.queue.replicated.arrivals import PLAIN
-from services.queue.replicated.commands import (
+from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.common.clock import Moment, since_1970_ms
+from mufakat_server.common.names import Name, NewName, check_name, check_spelling
+from mufakat_server.services.queue.answers import State
+from mufakat_server.services.queue.replicated.arrivals import PLAIN
+from mufakat_server.services.queue.replicated.commands import (
     Ack,
     AckBatch,
     AckThen,
@@ -29,7 +29,7 @@ from services.queue.replicated.commands import (
     NewFields,
     Purge,
 )
-from services.queue.replicated.limits import (
+from mufakat_server.services.queue.replicated.limits import (
     BATCH_MAX,
     DELAY_MS_MAX,
     HEADERS_BYTES_MAX,
@@ -40,8 +40,8 @@ from services.queue.replicated.limits import (
     VISIBILITY_MS_MAX,
     WAIT_MS_MAX,
 )
-from services.queue.replicated.messages import DEAD, DELAYED, READY
-from services.queue.replicated.queries import STATES, Place, place_of
+from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
+from mufakat_server.services.queue.replicated.queries import STATES, Place, place_of
 
 QUEUE_DEFAULT = "default"
 

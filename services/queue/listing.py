@@ -1,6 +1,6 @@
 """Pages of the list of queues, and how much all queues have together.
 
-The rule: every page looks at all queues, a slice at a time; see `services.operations.ranking`.
+The rule: every page looks at all queues, a slice at a time; see `services.api.ranking`.
 """
 
 from collections.abc import Callable, Iterator
@@ -9,15 +9,15 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, Struct
 
-from raft.slices import in_slices
-from services.operations.call import Call
-from services.operations.ranking import Place, first_behind, place_of, written
-from services.queue.answers import Listed, QueueState, Totals
-from services.queue.replicated import queries
-from services.queue.replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
-from services.queue.replicated.messages import ENDLESS_MS
-from services.queue.replicated.state import Queue, labels_bytes
-from services.queue.replicated.store import QueueStore
+from mufakat_server.raft.yielding import in_slices
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.ranking import Place, first_behind, place_of, written
+from mufakat_server.services.queue.answers import Listed, QueueState, Totals
+from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
+from mufakat_server.services.queue.replicated.messages import ENDLESS_MS
+from mufakat_server.services.queue.replicated.state import Queue, labels_bytes
+from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Queues that are looked at in one go.
 TOGETHER = 200

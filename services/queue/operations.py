@@ -1,7 +1,7 @@
 """Everything that can be asked of the queues, in the order of the docs.
 
 The rule: an operation says one command or asks one question, and words the answer. How a consumer waits is in
-`services.queue.node.consuming`.
+`services.queue.local.consuming`.
 """
 
 from collections.abc import AsyncIterator, Collection, Coroutine, Iterable, Sequence
@@ -11,17 +11,17 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import Raw
 
-from common.logs import get_logger
-from common.metrics import Found
-from common.names import check_name
-from raft.node import RaftNode
-from services.node.host import Host
-from services.operations.answers import NotKept, check, done_of, told
-from services.operations.call import Call
-from services.operations.operation import BY_STREAM, Event, Operations, get, post
-from services.operations.refusals import LATER, READ, WRITE
-from services.queue import GROUP, bodies, listing
-from services.queue.answers import (
+from mufakat_server.common.logs import get_logger
+from mufakat_server.common.metrics import Found
+from mufakat_server.common.names import check_name
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.api.answers import NotKept, check, done_of, told
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import LATER, READ, WRITE
+from mufakat_server.services.api.operation import BY_STREAM, Event, Operations, get, post
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.queue import GROUP, bodies, listing
+from mufakat_server.services.queue.answers import (
     Acknowledged,
     AcknowledgedMany,
     Cancelled,
@@ -50,15 +50,15 @@ from services.queue.answers import (
     deliveries_of,
     with_raw_payloads,
 )
-from services.queue.config_bodies import ConfigBody, configure_of
-from services.queue.node.consuming import UnheardDeliveries, consume, named_in, store_of
-from services.queue.node.dates import replicate_dated
-from services.queue.node.measuring import Deliveries, count_deliveries, count_put, measure
-from services.queue.node.subscribing import AbandonedDeliveries, goes_on_here, heard_of, subscribe
-from services.queue.node.sweeping import swept
-from services.queue.node.waiting import WaitingRoom
-from services.queue.replicated import commands, queries
-from services.replicated.machine import machine_of
+from mufakat_server.services.queue.config_bodies import ConfigBody, configure_of
+from mufakat_server.services.queue.local.consuming import UnheardDeliveries, consume, named_in, store_of
+from mufakat_server.services.queue.local.dates import replicate_dated
+from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_put, measure
+from mufakat_server.services.queue.local.subscribing import AbandonedDeliveries, goes_on_here, heard_of, subscribe
+from mufakat_server.services.queue.local.sweeping import swept
+from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.replicated import commands, queries
+from mufakat_server.services.replicated.machine import machine_of
 
 #: What puts in, takes out and ends has fields that earlier nodes do not know.
 _WRITE = (*WRITE, *LATER)

@@ -18,22 +18,22 @@ from typing import Any
 
 from msgspec import Struct
 
-from common.runtime import settle
-from raft.errors import OutcomeUnknown, RaftError
-from services.cache import GROUP
-from services.cache.node.coherence import Coherence
-from services.cache.reading import Row, read_rows
-from services.cache.replicated.commands import KEYS_MAX, Change
-from services.cache.replicated.scripts import Scripts
-from services.node.host import Host
-from services.operations.answers import check
-from services.redis.call import RedisCall
-from services.redis.drafts import CHANGED, Draft, Unread
-from services.redis.late_replies import LateReplies
-from services.redis.replies import RedisError
-from services.redis.scripts.lua import Interpreter
-from services.redis.sender import Sender
-from services.redis.turns import Turns
+from mufakat_server.common.runtime import settle
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError
+from mufakat_server.services.api.answers import check
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.reading import Row, read_rows
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Change
+from mufakat_server.services.cache.replicated.scripts import Scripts
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.redis.call import RedisCall
+from mufakat_server.services.redis.late_replies import LateReplies
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.scripts.lua import Interpreter
+from mufakat_server.services.redis.sender import Sender
+from mufakat_server.services.redis.staging import CHANGED, Draft, Unread
+from mufakat_server.services.redis.turns import Turns
 
 #: Maximum number of commits under way. The second one keeps the nodes busy; more would only make the entries smaller.
 COMMITS_MAX = 2

@@ -5,12 +5,12 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, ClassVar
 
-from services.cache import GROUP
-from services.node.host import Host
-from services.operations.call import Call
-from services.replicated.envelope import Command
-from services.replicated.machine import RAISED_TOPIC
-from services.replicated.versions import newest, since
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.replicated.envelope import Command
+from mufakat_server.services.replicated.machine import RAISED_TOPIC
+from mufakat_server.services.replicated.versions import newest, since
 
 
 class RedisCall(Call):

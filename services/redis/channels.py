@@ -3,11 +3,11 @@
 The rule of this file: a channel that nothing is ever told on is refused, so nobody waits for messages in vain.
 """
 
-from services.redis.missing import sentence_for
-from services.redis.patterns import glob
-from services.redis.replies import Push, RedisError
-from services.redis.session import Session
-from services.redis.table import Arguments
+from mufakat_server.services.redis.patterns import glob
+from mufakat_server.services.redis.replies import Push, RedisError
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.table import Arguments
+from mufakat_server.services.redis.unsupported import sentence_for
 
 #: Patterns of one client, each as long as a channel may be.
 PATTERNS_MAX = 100

@@ -13,17 +13,23 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, cast
 
-from common.api_error import ApiError
-from common.logs import SparseLog, get_logger
-from services.cache.node.coherence import Coherence
-from services.cache.replicated.commands import KEYS_MAX
-from services.operations.refusals import from_raft, refused
-from services.redis.errors import code_of, from_api
-from services.redis.replies import RedisError, encode
-from services.redis.requests import READ_BYTES_MAX, SHORT_BEGINNING, ProtocolError, Requests, key_of_read
-from services.redis.session import Session
-from services.redis.table import COMMANDS, Arguments, Command, title_of
-from services.redis.values import from_json
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.services.api.errors import from_raft, refused
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.redis.errors import code_of, from_api
+from mufakat_server.services.redis.replies import RedisError, encode
+from mufakat_server.services.redis.requests import (
+    READ_BYTES_MAX,
+    SHORT_BEGINNING,
+    ProtocolError,
+    Requests,
+    key_of_read,
+)
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, title_of
+from mufakat_server.services.redis.values import from_json
 
 #: Maximum number of bytes that are collected before they are written.
 WRITTEN_BYTES_MAX = 64 * 1024

@@ -4,8 +4,8 @@ Clients know the codes. `LOADING` says that the same request is worth another tr
 be asked, and clients that use Sentinel look for it by themselves.
 """
 
-from common.api_error import ApiError
-from services.redis.replies import RedisError
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.services.redis.replies import RedisError
 
 CODES = {
     "bad_request": "ERR",

@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from services.redis.numbers import integer
-from services.redis.replies import RedisError
+from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.replies import RedisError
 
 #: Longest time to live, in milliseconds: beyond it a number is not a whole one everywhere.
 LONGEST_MS = 2**53

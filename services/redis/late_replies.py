@@ -7,10 +7,10 @@ may have expired, and another client may hold it. `OK` would make both clients w
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from raft.errors import RaftError
-from raft.node import RaftNode
-from services.cache.replicated.commands import Change
-from services.redis.replies import OK, RedisError
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.cache.replicated.commands import Change
+from mufakat_server.services.redis.replies import OK, RedisError
 
 #: A quicker reply is not late, however short the key's time to live is. Networks delay replies, too.
 LATE_MS = 250

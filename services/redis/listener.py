@@ -8,23 +8,23 @@ import asyncio
 from collections import Counter
 from itertools import count
 
-from common.listener import LOOK_SECONDS, Limits, Progress, counted_address, follow
-from common.logs import SparseLog, get_logger
-from services.cache import GROUP
-from services.node.host import Host
-from services.operations.refusals import refused
-from services.redis.batches import Batches
-from services.redis.call import RedisCall
-from services.redis.channels import Channels
-from services.redis.commands.keeping import forget
-from services.redis.commands.keyspace import Cursors
-from services.redis.connection import Connection
-from services.redis.errors import from_api
-from services.redis.replies import RedisError, encode
-from services.redis.sentinel import Sentinel
-from services.redis.session import QueuedBytes, Session
-from services.redis.tracking import Tracking
-from services.redis.watches import Watches
+from mufakat_server.common.listener import LOOK_SECONDS, Limits, Progress, counted_address, follow
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.redis.batches import Batches
+from mufakat_server.services.redis.call import RedisCall
+from mufakat_server.services.redis.channels import Channels
+from mufakat_server.services.redis.commands.client_tracking import forget
+from mufakat_server.services.redis.commands.keyspace import Cursors
+from mufakat_server.services.redis.connection import Connection
+from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.replies import RedisError, encode
+from mufakat_server.services.redis.sentinel import Sentinel
+from mufakat_server.services.redis.session import QueuedBytes, Session
+from mufakat_server.services.redis.tracking import Tracking
+from mufakat_server.services.redis.watches import Watches
 
 #: Maximum time for which a stopping node waits for commands that are under way.
 CLOSE_SECONDS_MAX = 0.5

@@ -2,9 +2,9 @@
 
 from decimal import Decimal, InvalidOperation
 
-from services.redis.errors import not_an_integer, syntax_error
-from services.redis.replies import RedisError
-from services.redis.values import whole_number
+from mufakat_server.services.redis.errors import not_an_integer, syntax_error
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.values import whole_number
 
 #: A number with more digits before the point, or behind it, is none that Redis counts with.
 _DIGITS_MAX = 300

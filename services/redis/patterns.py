@@ -3,7 +3,7 @@
 import re
 from functools import lru_cache
 
-from services.redis.replies import RedisError
+from mufakat_server.services.redis.replies import RedisError
 
 #: Longest pattern. A key has at most a quarter of it, as a rule.
 PATTERN_BYTES_MAX = 1024

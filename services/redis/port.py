@@ -7,12 +7,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from common.descriptors import Shares
-from common.logs import get_logger
-from services.cache import GROUP
-from services.http.listeners import CannotListen, listen_to
-from services.node.host import Host
-from services.redis.listener import RedisListener
+from mufakat_server.common.descriptors import Shares
+from mufakat_server.common.logs import get_logger
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.http.listeners import listen_to
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.exit_reasons import CannotListen
+from mufakat_server.services.redis.listener import RedisListener
 
 logger = get_logger("services.redis.port")
 

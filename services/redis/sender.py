@@ -3,14 +3,14 @@
 from collections.abc import Mapping, Set
 from typing import Any
 
-from raft.errors import NoQuorum, OutcomeUnknown, RaftError
-from services.cache import GROUP
-from services.cache.replicated.commands import Commit
-from services.cache.writing import write
-from services.node.host import Host
-from services.operations.call import Call
-from services.redis.drafts import Draft
-from services.replicated.machine import machine_of
+from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replicated.commands import Commit
+from mufakat_server.services.cache.writing import write
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.replicated.machine import machine_of
 
 #: A commit whose outcome is unknown is sent again so many times.
 SENT_AGAIN_MAX = 3

@@ -13,12 +13,12 @@ nobody else, and nobody where `redis_site` does not say how clients reach the ot
 from dataclasses import dataclass
 from hashlib import sha1
 
-from common.parsers import Address
-from raft.node import CLOSED_TOPIC
-from services.cache import GROUP
-from services.node.host import Host
-from services.node.leaderless import LEADERLESS_SECONDS
-from services.redis.channels import DOWN, SWITCHED, UP, Channels
+from mufakat_server.common.parsers import Address
+from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
+from mufakat_server.services.redis.channels import DOWN, SWITCHED, UP, Channels
 
 #: Names of the service, beside the ids of its nodes. Some tools take the second one for granted.
 SERVICE_NAMES = ("mufakat", "mymaster")

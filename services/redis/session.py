@@ -7,23 +7,23 @@ from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any
 
-from common.api_error import ApiError
-from common.parsers import Address
-from services.cache.replicated.commands import KEYS_MAX
-from services.http.guard import check_right
-from services.operations.operation import Right
-from services.redis.batches import Batches, Run
-from services.redis.call import RedisCall
-from services.redis.drafts import Draft, Unread, name_of
-from services.redis.errors import from_api
-from services.redis.replies import RedisError
-from services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
-from services.redis.table import Arguments, Command, find
-from services.redis.tracking import TrackedClient, Tracking
-from services.redis.watches import Watch, Watches
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.parsers import Address
+from mufakat_server.services.api.operation import Right
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.http.guard import check_right
+from mufakat_server.services.redis.batches import Batches, Run
+from mufakat_server.services.redis.call import RedisCall
+from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
+from mufakat_server.services.redis.staging import Draft, Unread, name_of
+from mufakat_server.services.redis.table import Arguments, Command, find
+from mufakat_server.services.redis.tracking import TrackedClient, Tracking
+from mufakat_server.services.redis.watches import Watch, Watches
 
 if TYPE_CHECKING:
-    from services.redis.connection import Connection
+    from mufakat_server.services.redis.connection import Connection
 
 #: Commands that `MULTI` does not queue.
 _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from services.operations.operation import Right
-from services.redis.drafts import Draft
-from services.redis.missing import sentence_for
-from services.redis.replies import RedisError
+from mufakat_server.services.api.operation import Right
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.unsupported import sentence_for
 
 if TYPE_CHECKING:
-    from services.redis.session import Session
+    from mufakat_server.services.redis.session import Session
 
 Arguments = list[bytes]
 #: Where the keys stand among the arguments: the first, the last (-1: to the end) and the step. 0, 0, 0: nowhere.

@@ -13,13 +13,13 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Set
 from typing import Any
 
-from raft.node import RaftNode
-from raft.replica import RESTORED_TOPIC
-from services.cache.replicated.line import Transition
-from services.cache.replicated.store import TRANSITION_TOPIC
-from services.node.leaderless import LEADERLESS_TOPIC
-from services.redis.replies import Push, RedisError
-from services.replicated.limits import text_bytes
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.cache.replicated.line import Transition
+from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
+from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.redis.replies import Push, RedisError
+from mufakat_server.services.replicated.limits import text_bytes
 
 #: What may be noted at one node, and what each key of each client takes there beside its name.
 NOTED_BYTES_MAX = 64 << 20

@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Set
 from contextlib import suppress
 
-from raft.node import RaftNode
-from services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 
 #: Maximum time for which others wait. A node may have died, or may not want the key anymore.
 TURN_SECONDS_MAX = 0.05

@@ -13,7 +13,7 @@ from base64 import b64decode, b64encode
 
 import msgspec
 
-from common.json import encode
+from mufakat_server.common.json import encode
 
 _NUMBER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 _NUMBER_MIN, _NUMBER_MAX = -(2**63), 2**63 - 1

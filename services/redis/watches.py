@@ -8,12 +8,12 @@ yet, the commit asks the machine (`services.cache.replicated.removals`).
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from raft.node import RaftNode
-from raft.replica import RESTORED_TOPIC
-from services.cache.replicated.line import Transition
-from services.cache.replicated.removals import TRANSIENT_TOPIC
-from services.cache.replicated.store import TRANSITION_TOPIC
-from services.redis.drafts import Draft
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.cache.replicated.line import Transition
+from mufakat_server.services.cache.replicated.removals import TRANSIENT_TOPIC
+from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
+from mufakat_server.services.redis.staging import Draft
 
 
 @dataclass(eq=False, slots=True)

@@ -1,20 +1,29 @@
-"""What stands around every replicated command, as it is in the log.
+"""Encodes commands as log entries, and proposes them. Every write of every service goes through `propose`.
 
     [op, [field, ...], idempotency key or nil, fingerprint or nil]          (msgpack)
 
-The last fields are left out where they came later (`FIELDS_SINCE`) and say nothing. `services.replicated.machine`
-takes it off again. Commands that share an entry stand in it as they are, each a field of `SHARED`:
+Trailing fields that a later log version added (`FIELDS_SINCE`) are omitted while they have their default value.
+`services.replicated.machine` decodes the entry. Several encoded commands can be batched in one entry:
 
     ["shared", [bytes, ...], nil, nil]
+
+`propose` rejects a command that is newer than the log version on this node. This node has applied the entry that raised
+the version, so that entry is committed. It precedes the new command in the log of every future leader, and every member
+confirmed its support for the version before that entry was proposed.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from hashlib import blake2b
-from typing import Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 from msgspec.structs import asdict, astuple
 
-from common.wire import known_unpacker, pack, pack_known
+from mufakat_server.common.wire import known_unpacker, pack, pack_known
+from mufakat_server.raft.errors import NotKnownToAll
+from mufakat_server.services.replicated.versions import newest, since
+
+if TYPE_CHECKING:
+    from mufakat_server.raft.node import RaftNode
 
 #: Fields of a command that differ when the same request is sent again: later, perhaps to another node, from another
 #: address.
@@ -31,6 +40,31 @@ class Command(Protocol):
     OP: ClassVar[str]
 
 
+def propose(
+    node: "RaftNode",
+    command: Command,
+    *,
+    key: str | None = None,
+    fingerprint: bytes | None = None,
+    parting: bool = False,
+    unheard: Callable[[dict[str, Any]], None] | None = None,
+) -> Coroutine[Any, Any, dict[str, Any]]:
+    """To be awaited: the answer of the machine to `command`, once it is replicated and applied here. `key` and
+    `fingerprint` are of the request that it is for; `parting` and `unheard` as in `RaftNode.propose`.
+
+    Raises:
+        NotKnownToAll: not done, since a member of the group may not know such a command yet.
+        RaftError: see `RaftNode.propose`.
+    """
+    version = node.machine.version
+    if newest[type(command)] > version and since(command) > version:
+        raise NotKnownToAll()
+    data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
+    shares = version >= SHARED_SINCE and node.machine.inner.may_share(command)
+    # Hot path: return the coroutine instead of awaiting it.
+    return node.propose(data, parting=parting, unheard=unheard, shares=shares)
+
+
 def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:
@@ -38,10 +72,10 @@ def encode_command(
     would not read anyway."""
     said: Any = command
     values = astuple(said)
-    since = getattr(said, "FIELDS_SINCE", None)
-    if since is not None:
+    later_fields = getattr(said, "FIELDS_SINCE", None)
+    if later_fields is not None:
         for name in reversed(said.__struct_fields__):
-            if name not in since or values[-1] != said.ADDED[name]:
+            if name not in later_fields or values[-1] != said.ADDED[name]:
                 break
             values = values[:-1]
     return pack_known((command.OP, values, idempotency_key, fingerprint))

@@ -15,8 +15,8 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from common.wire import WireError, pack, unpack
-from services.replicated.limits import Limit, Limits
+from mufakat_server.common.wire import WireError, pack, unpack
+from mufakat_server.services.replicated.limits import Limit, Limits
 
 KEEP_MS = 600_000
 #: What a row costs beside its key and its answer.

@@ -6,18 +6,17 @@ survives failovers, restarts and snapshots. An answer that is given again says s
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
-from common.wire import pack, unpack
-from raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
-from services.replicated.earliest import EarliestTable, apply_once
-from services.replicated.envelope import SHARED, Command, unpack_command
-from services.replicated.idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
-from services.replicated.limits import Limits, SetLimits
-from services.replicated.versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, newest
+from mufakat_server.common.wire import pack, unpack
+from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
+from mufakat_server.services.replicated.envelope import SHARED, Command, unpack_command
+from mufakat_server.services.replicated.idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
+from mufakat_server.services.replicated.limits import Limits, SetLimits
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, newest
 
 if TYPE_CHECKING:
-    from raft.node import RaftNode
+    from mufakat_server.raft.node import RaftNode
 
 #: One record of a snapshot.
 Row = list[Any]
@@ -80,12 +79,21 @@ class EarliestMachine(ServiceMachine, Protocol):
         also beyond a limit of today."""
 
 
+class Version0Rules(NamedTuple):
+    """The implementation of log version 0 for one service (`services.version0`)."""
+
+    machine: Callable[[], EarliestMachine]
+    table: Callable[[Limits], IdempotencyTable]
+    #: Applies a command that has an idempotency key.
+    apply_once: Callable[..., dict[str, Any]]
+
+
 class ReplicatedMachine:
     """Implements `raft.state_machine.StateMachine` around the machine of one service.
 
     Args:
         known: which version of the log this release knows, and the commands of `make_inner` are of.
-        make_earliest: makes the service's machine by the rules of version 0; None where no log begins with that.
+        version0: the rules of log version 0; None if no log of this group begins with that version.
         begins: the version that the group's log began with.
     """
 
@@ -94,11 +102,11 @@ class ReplicatedMachine:
         make_inner: Callable[[], ServiceMachine],
         known: int = KNOWN,
         *,
-        make_earliest: Callable[[], EarliestMachine] | None = None,
+        version0: Version0Rules | None = None,
         begins: int = FIRST_VERSION,
     ) -> None:
         self._make_inner = make_inner
-        self._make_earliest = make_earliest
+        self._version0 = version0
         self.known = known
         #: The version that the group's log began with.
         self.begins = begins
@@ -135,7 +143,8 @@ class ReplicatedMachine:
         if self.idempotency.bytes:
             self.idempotency.forget_old(context.time_ms)
         if key is not None:
-            if self.version == EARLIEST_VERSION:
+            if self.version == EARLIEST_VERSION and self._version0 is not None:
+                apply_once = self._version0.apply_once
                 return apply_once(context, self.inner, self.idempotency, self._settle, decoded, key, fingerprint)
             again = self._repeat(context, decoded, key, fingerprint)
             if again is not None:
@@ -240,14 +249,14 @@ class ReplicatedMachine:
 
     def _made(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:
         """An empty state of that version."""
+        make_inner = self._make_inner
+        make_table: Callable[[Limits], IdempotencyTable] = IdempotencyTable
         if version == EARLIEST_VERSION:
-            assert self._make_earliest is not None, "a log of this group may begin with version 0"
-            inner: ServiceMachine = self._make_earliest()
-        else:
-            inner = self._make_inner()
+            assert self._version0 is not None, "a log of this group may begin with version 0"
+            make_inner, make_table = self._version0.machine, self._version0.table
+        inner = make_inner()
         inner.limits.declare(LIMITS)
-        table = EarliestTable if version == EARLIEST_VERSION else IdempotencyTable
-        return table(inner.limits), inner
+        return make_table(inner.limits), inner
 
     def _change(self, context: ApplyContext, command: Any) -> dict[str, Any]:
         """Carry out a command of every group."""

@@ -8,7 +8,7 @@ other, what is new waits until all members of the group know it. The rule of the
   end and in `ADDED`: while it holds its default it is not written, and every node can read the command.
 - What a command does never changes. What is to be done in another way is another command.
 - A number is never used for two things: once a release has it, the next thing has the next number.
-- Commands go to the log through `services.replicated.proposing`, which looks at all this.
+- Commands go to the log through `services.replicated.envelope`, which looks at all this.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,9 +16,9 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-from common.wire import pack, unpack
-from raft.core.types import Entry, EntryKind
-from raft.state_machine import EARLIEST_VERSION
+from mufakat_server.common.wire import pack, unpack
+from mufakat_server.raft.core.types import Entry, EntryKind
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
 
 #: What this release knows.
 #:

@@ -7,7 +7,7 @@ whatever its host, since the same queue is behind every node, proxy and port.
 import re
 from urllib.parse import quote, unquote, urlsplit
 
-from services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SqsError
 
 #: Tools take ARNs and URLs apart, and want a region and an account in them. There is only one of each here.
 REGION = "us-east-1"

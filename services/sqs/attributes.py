@@ -10,11 +10,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from services.queue.replicated.arrivals import FIFO
-from services.queue.replicated.commands import Configure
-from services.queue.replicated.state import Queue
-from services.sqs.addresses import arn_of, queue_of_arn
-from services.sqs.errors import SqsError
+from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.replicated.commands import Configure
+from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.sqs.addresses import arn_of, queue_of_arn
+from mufakat_server.services.sqs.errors import SqsError
 
 #: Before the name of an attribute that is a label.
 MARK = "sqs/"

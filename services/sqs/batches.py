@@ -4,9 +4,9 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from services.sqs.attributes import NUMBERS
-from services.sqs.errors import SqsError
-from services.sqs.shapes import BatchResultErrorEntry
+from mufakat_server.services.sqs.attributes import NUMBERS
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.shapes import BatchResultErrorEntry
 
 #: Entries of a batch, and messages of one ReceiveMessage.
 BATCH_MAX = 10

@@ -3,9 +3,9 @@
 from aiohttp import web
 from multidict import istr
 
-from services.http.routes import HttpCall
-from services.node.host import Host
-from services.queue import GROUP
+from mufakat_server.services.http.routes import HttpCall
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.queue import GROUP
 
 #: SDKs send the same one with each try of one call. PHP's has another name for it.
 _INVOCATION, _INVOCATION_OF_PHP = istr("amz-sdk-invocation-id"), istr("aws-sdk-invocation-id")

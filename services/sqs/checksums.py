@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from hashlib import md5
 
-from services.sqs.shapes import MessageAttributeValue
+from mufakat_server.services.sqs.shapes import MessageAttributeValue
 
 _TEXT, _BINARY = b"\x01", b"\x02"
 

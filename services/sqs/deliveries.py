@@ -8,15 +8,15 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from services.operations.answers import check
-from services.queue.node.consuming import store_of
-from services.queue.replicated.commands import AckBatch, Cancel, Extend, Nack
-from services.queue.replicated.state import Queue
-from services.sqs import shapes
-from services.sqs.batches import failed_entry, read_entries, visibility_ms_of
-from services.sqs.call import SqsCall
-from services.sqs.errors import SqsError
-from services.sqs.queues import the_queue
+from mufakat_server.services.api.answers import check
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.replicated.commands import AckBatch, Cancel, Extend, Nack
+from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.sqs import shapes
+from mufakat_server.services.sqs.batches import failed_entry, read_entries, visibility_ms_of
+from mufakat_server.services.sqs.call import SqsCall
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.queues import the_queue
 
 _HANDLE = re.compile(r"([1-9][0-9]{0,17})-([1-9][0-9]{0,17})")
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from msgspec import ValidationError
 
-from common.api_error import ApiError
-from services.operations.refusals import from_raft
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.services.api.errors import from_raft
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ ERRORS: dict[str, Kind] = {
     "SignatureDoesNotMatch": Kind(403, json="InvalidSignatureException"),
 }
 
-#: What SQS calls a reason of `services.operations.refusals`, where the status does not say enough.
+#: What SQS calls a reason of `services.api.errors`, where the status does not say enough.
 _CODES = {
     "forbidden": "AccessDenied",
     "internal": "InternalFailure",

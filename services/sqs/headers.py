@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from common.json import encode
-from services.sqs.errors import SqsError
-from services.sqs.shapes import MessageAttributes, MessageAttributeValue
+from mufakat_server.common.json import encode
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.shapes import MessageAttributes, MessageAttributeValue
 
 #: Attributes of one message.
 ATTRIBUTES_MAX = 10

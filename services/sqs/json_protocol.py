@@ -1,10 +1,10 @@
 """The protocol that SDKs speak since 2023: AWS JSON 1.0, with the operation in the header `X-Amz-Target`."""
 
-from common.api_error import ApiError
-from common.json import encode
-from common.web import decode_body
-from services.sqs.errors import SqsError, misread
-from services.sqs.shapes import AnyShape, Shape
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.json import encode
+from mufakat_server.common.web import decode_body
+from mufakat_server.services.sqs.errors import SqsError, misread
+from mufakat_server.services.sqs.shapes import AnyShape, Shape
 
 #: The operation's name follows it.
 TARGET = "AmazonSQS."

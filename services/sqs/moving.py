@@ -2,17 +2,17 @@
 
 from collections.abc import Mapping
 
-from services.operations.answers import check
-from services.operations.call import Call
-from services.queue.bodies import message_id_of
-from services.queue.replicated.arrivals import FIFO
-from services.queue.replicated.move_commands import CancelMove, Move
-from services.queue.replicated.moves import Moving, Trouble
-from services.queue.replicated.state import Queue
-from services.sqs import shapes
-from services.sqs.addresses import arn_of, queue_of_arn
-from services.sqs.batches import check_range
-from services.sqs.errors import SqsError
+from mufakat_server.services.api.answers import check
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.queue.bodies import message_id_of
+from mufakat_server.services.queue.moves.commands import CancelMove, Move
+from mufakat_server.services.queue.moves.state import Moving, Trouble
+from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.sqs import shapes
+from mufakat_server.services.sqs.addresses import arn_of, queue_of_arn
+from mufakat_server.services.sqs.batches import check_range
+from mufakat_server.services.sqs.errors import SqsError
 
 PER_SECOND_MAX = 500
 #: Tasks that are told at one time.

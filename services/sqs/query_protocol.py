@@ -15,10 +15,10 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import inspect
 
-from common.unreadable import refusal_of
-from services.sqs.errors import SqsError, misread
-from services.sqs.shapes import AnyShape, Shape
-from services.sqs.texts import as_xml
+from mufakat_server.common.parse_errors import refusal_of
+from mufakat_server.services.sqs.errors import SqsError, misread
+from mufakat_server.services.sqs.shapes import AnyShape, Shape
+from mufakat_server.services.sqs.texts import as_xml
 
 #: Ten messages with ten attributes each have fewer.
 PARAMETERS_MAX = 1_000

@@ -5,17 +5,17 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from services.operations.answers import check
-from services.queue.node.consuming import store_of
-from services.queue.node.sweeping import swept
-from services.queue.replicated.arrivals import FIFO
-from services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
-from services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
-from services.queue.replicated.state import Queue
-from services.replicated.machine import machine_of
-from services.sqs import shapes
-from services.sqs.addresses import arn_of, queue_of_url, url_of
-from services.sqs.attributes import (
+from mufakat_server.services.api.answers import check
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.local.sweeping import swept
+from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
+from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.sqs import shapes
+from mufakat_server.services.sqs.addresses import arn_of, queue_of_url, url_of
+from mufakat_server.services.sqs.attributes import (
     MARK,
     asked_for,
     attributes_of,
@@ -26,9 +26,9 @@ from services.sqs.attributes import (
     policy_of,
     tags_of,
 )
-from services.sqs.batches import check_range
-from services.sqs.call import SqsCall
-from services.sqs.errors import SqsError
+from mufakat_server.services.sqs.batches import check_range
+from mufakat_server.services.sqs.call import SqsCall
+from mufakat_server.services.sqs.errors import SqsError
 
 #: Queues that are told at one time.
 PAGE_MAX = 1_000

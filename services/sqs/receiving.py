@@ -5,22 +5,22 @@ from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from typing import Any
 
-from raft.errors import NoLeader, NoQuorum, OutcomeUnknown
-from services.operations.answers import check
-from services.queue.node.consuming import consume, named_in, store_of
-from services.queue.node.measuring import count_deliveries
-from services.queue.replicated.arrivals import FIFO
-from services.queue.replicated.commands import Dequeue
-from services.queue.replicated.messages import Message
-from services.sqs import headers, shapes
-from services.sqs.addresses import ACCOUNT, arn_of
-from services.sqs.attributes import NUMBERS, number_of
-from services.sqs.batches import BATCH_MAX, check_range, visibility_ms_of
-from services.sqs.call import SqsCall
-from services.sqs.checksums import md5_of_attributes, md5_of_text
-from services.sqs.deliveries import handle_of
-from services.sqs.queues import the_queue
-from services.sqs.sending import check_id, sequence_number, uuid_of
+from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown
+from mufakat_server.services.api.answers import check
+from mufakat_server.services.queue.local.consuming import consume, named_in, store_of
+from mufakat_server.services.queue.local.metrics import count_deliveries
+from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.replicated.commands import Dequeue
+from mufakat_server.services.queue.replicated.messages import Message
+from mufakat_server.services.sqs import headers, shapes
+from mufakat_server.services.sqs.addresses import ACCOUNT, arn_of
+from mufakat_server.services.sqs.attributes import NUMBERS, number_of
+from mufakat_server.services.sqs.batches import BATCH_MAX, check_range, visibility_ms_of
+from mufakat_server.services.sqs.call import SqsCall
+from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
+from mufakat_server.services.sqs.deliveries import handle_of
+from mufakat_server.services.sqs.queues import the_queue
+from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_of
 
 #: A long poll that finds no leader asks again after so long.
 AGAIN_SECONDS = 0.5

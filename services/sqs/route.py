@@ -10,18 +10,18 @@ from functools import partial
 from aiohttp import hdrs, web
 from multidict import istr
 
-from common.middleware import unforeseen
-from common.turns import SHORT_BODY_BYTES_MAX
-from services.http.guard import Guard, check_right, role_of
-from services.http.routes import tell, write
-from services.node.host import Host
-from services.queue import GROUP
-from services.sqs.call import SqsCall
-from services.sqs.errors import SqsError, as_sqs, from_api
-from services.sqs.json_protocol import TARGET, JsonRequest
-from services.sqs.query_protocol import QueryRequest
-from services.sqs.signatures import Signed, signer
-from services.sqs.table import OPERATIONS, Row
+from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
+from mufakat_server.common.middleware import unforeseen
+from mufakat_server.services.http.guard import Guard, check_right, role_of
+from mufakat_server.services.http.routes import tell, write
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.queue import GROUP
+from mufakat_server.services.sqs.call import SqsCall
+from mufakat_server.services.sqs.errors import SqsError, as_sqs, from_api
+from mufakat_server.services.sqs.json_protocol import TARGET, JsonRequest
+from mufakat_server.services.sqs.query_protocol import QueryRequest
+from mufakat_server.services.sqs.signatures import Signed, signer
+from mufakat_server.services.sqs.table import OPERATIONS, Row
 
 #: Where requests are counted that do not say in their head what they ask.
 ANY_OPERATION = "/{account}/{queue}"

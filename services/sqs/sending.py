@@ -12,18 +12,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from services.queue.node.measuring import count_put
-from services.queue.replicated.arrivals import FIFO
-from services.queue.replicated.commands import EnqueueBatch, More, NewFields
-from services.queue.replicated.state import Queue
-from services.sqs import headers, shapes
-from services.sqs.attributes import NUMBERS, label_of, number_of
-from services.sqs.batches import check_range, read_entries
-from services.sqs.call import SqsCall
-from services.sqs.checksums import md5_of_attributes, md5_of_text
-from services.sqs.errors import SqsError
-from services.sqs.queues import check_of, the_queue
-from services.sqs.texts import check_text
+from mufakat_server.services.queue.local.metrics import count_put
+from mufakat_server.services.queue.replicated.arrivals import FIFO
+from mufakat_server.services.queue.replicated.commands import EnqueueBatch, More, NewFields
+from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.sqs import headers, shapes
+from mufakat_server.services.sqs.attributes import NUMBERS, label_of, number_of
+from mufakat_server.services.sqs.batches import check_range, read_entries
+from mufakat_server.services.sqs.call import SqsCall
+from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.queues import check_of, the_queue
+from mufakat_server.services.sqs.texts import check_text
 
 #: Letters of a group, and of the ids by which what is sent again is known.
 ID_MAX = 128

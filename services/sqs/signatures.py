@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from multidict import CIMultiDictProxy
 
-from services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SqsError
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 #: How far the clocks of a client and of a node may be apart.

@@ -3,9 +3,9 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, get_type_hints
 
-from services.operations.operation import Right
-from services.sqs import deliveries, moving, queues, receiving, sending
-from services.sqs.shapes import Shape
+from mufakat_server.services.api.operation import Right
+from mufakat_server.services.sqs import deliveries, moving, queues, receiving, sending
+from mufakat_server.services.sqs.shapes import Shape
 
 CarryOut = Callable[[Any, Any], Awaitable[Shape | None]]
 

@@ -2,7 +2,7 @@
 
 import re
 
-from services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SqsError
 
 _NOT_IN_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 

@@ -1,1 +1,1 @@
-"""The earlier place of `services.testing`."""
+"""The earlier place of `services.simulation`."""

@@ -1,5 +1,5 @@
 """The earlier place of the simulated world, from which programs import it."""
 
-from services.testing.world import World, WorldFailed, mufakat_world
+from mufakat_server.services.simulation.world import World, WorldFailed, mufakat_world
 
 __all__ = ["World", "WorldFailed", "mufakat_world"]

@@ -13,7 +13,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from services.cluster.lifecycle import Request, up
+from mufakat_server.services.launcher.lifecycle import Request, up
 from tests.browser.crowd import CHAIN, crowd, fill
 from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset, running_cluster, wait_until
 

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 from playwright.sync_api import Page, expect
 
-from services.cluster.local import SERVE_COMMAND
-from services.cluster.nodes import kill_nodes, start_nodes, stop_nodes
-from services.version import VERSION
+from mufakat_server.services.launcher.local import SERVE_COMMAND
+from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.version import VERSION
 from tests.browser.conftest import obstacles
 from tests.cluster.tools import Cluster, ask, wait_raised
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from services.cluster.lifecycle import Request, Surroundings, up
+from mufakat_server.services.launcher.lifecycle import Request, Surroundings, up
 from tests.cluster.tools import STUB, Cluster, cluster_in, free_port_offset, running_cluster
 
 

@@ -8,8 +8,8 @@ import os
 import sys
 from pathlib import Path
 
-from raft.storage.files import RealFile
-from services.cli.main import main
+from mufakat_server.raft.storage.files import RealFile
+from mufakat_server.services.cli.main import main
 
 BROKEN = Path(os.environ["MUFAKAT_DATA_DIR"]).parent / "broken"
 

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from services.lock.operations import lock
-from services.operations.answers import Answer
-from services.operations.call import Call
-from services.operations.operation import post
-from services.operations.refusals import LATER, WRITE
+from mufakat_server.services.api.answers import Answer
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import LATER, WRITE
+from mufakat_server.services.api.operation import post
+from mufakat_server.services.lock.operations import lock
 from tests.services.releases import NEXT, NextLockMachine, Take
 
 
@@ -37,7 +37,8 @@ async def take(call: Call, body: TakeBody) -> Taken:
 def upgrade() -> None:
     """Make this process one of the next release, before the table of operations is made."""
     lock.answers("lock.take", post("/lock/take"), refuses=(*WRITE, *LATER), example={"key": "A"})(take)
-    from services import app, catalogue
+    from mufakat_server.services import app
+    from mufakat_server.services.operations import catalogue
 
     app.KNOWN = NEXT
     catalogue.SERVICES["lock"] = replace(catalogue.SERVICES["lock"], machine=NextLockMachine)
@@ -46,6 +47,6 @@ def upgrade() -> None:
 if __name__ == "__main__":
     if (Path(os.environ["MUFAKAT_DATA_DIR"]).parent / "next").exists():
         upgrade()
-    from services.cli.main import main
+    from mufakat_server.services.cli.main import main
 
     sys.exit(main(["serve"]))

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from services.cluster.backups import take_backup
-from services.cluster.errors import ClusterError, InTheWay, UsageError
-from services.cluster.home import UP
-from services.cluster.lifecycle import Request, down, up
-from services.cluster.processes import is_port_free
-from services.cluster.restoring import restore_cluster, restore_node
+from mufakat_server.services.launcher.backups import take_backup
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError
+from mufakat_server.services.launcher.home import UP
+from mufakat_server.services.launcher.lifecycle import Request, down, up
+from mufakat_server.services.launcher.processes import is_port_free
+from mufakat_server.services.launcher.restoring import restore_cluster, restore_node
 from tests.cluster.load import Acknowledged, missing_messages, writers
 from tests.cluster.tools import Cluster, ask, call, cluster_in, free_port_offset, wait_until
 from tests.services.backups import backup_in

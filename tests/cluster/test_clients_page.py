@@ -5,7 +5,7 @@ from shutil import which
 
 import pytest
 
-from services.cluster.nodes import kill_nodes
+from mufakat_server.services.launcher.nodes import kill_nodes
 from tests.helpers import programs_of
 
 pytestmark = pytest.mark.cluster

@@ -1,4 +1,4 @@
-"""The release fc3f489 has started a cluster, and today's commands are there since (services/cluster/earlier.py).
+"""The release fc3f489 has started a cluster, and today's commands are there since (services/version0/pid_files.py).
 
 Its folder is made here as that release leaves it, and its nodes are stand-ins (`stub_node.py`).
 """
@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from common.start_mark import start_mark
 from mufakat_cli import asking
-from services.cluster.calls import Calls
-from services.cluster.errors import InTheWay
-from services.cluster.lifecycle import Request, Surroundings, down, up
-from services.cluster.nodes import kill_nodes, start_nodes, stop_nodes
-from services.cluster.processes import holder
-from services.cluster.topology import COMBINED, Node
+from mufakat_server.common.start_mark import start_mark
+from mufakat_server.services.launcher.calls import Calls
+from mufakat_server.services.launcher.errors import InTheWay
+from mufakat_server.services.launcher.lifecycle import Request, Surroundings, down, up
+from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.launcher.processes import holder
+from mufakat_server.services.launcher.topology import COMBINED, Node
 from tests.cluster.tools import STUB, call, free_port_offset, is_ready, mufakat, running, states, wait_until
 
 pytestmark = pytest.mark.long

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from services.cluster.calls import Calls
-from services.cluster.errors import ClusterError
-from services.cluster.nodes import kill_nodes, start_nodes
-from services.cluster.repair import repair_node
-from services.cluster.topology import Node
-from services.cluster.waiting import wait_ready
+from mufakat_server.services.launcher.calls import Calls
+from mufakat_server.services.launcher.errors import ClusterError
+from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
+from mufakat_server.services.launcher.repair import repair_node
+from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.launcher.waiting import wait_ready
 from tests.cluster.load import missing_lines, missing_messages, writers
 from tests.cluster.tools import Cluster, ask, call, running_cluster, wait_until
 

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from services.app import CANNOT_LISTEN_CODE
-from services.cli.settings import take_env_file
-from services.cluster.access import own_address
-from services.cluster.containers import OTHER_VOLUMES
+from mufakat_server.services.app import CANNOT_LISTEN_CODE
+from mufakat_server.services.cli.settings import take_env_file
+from mufakat_server.services.launcher.access import own_address
+from mufakat_server.services.launcher.containers import OTHER_VOLUMES
 from tests.cluster.reader import Reader
 from tests.cluster.tools import free_node_port, is_ready, wait_until
 from tests.helpers import programs_of
@@ -51,7 +51,7 @@ def started_by_systemd(settings: Path) -> tuple[list[str], dict[str, str]]:
     unit = unit.replace("/var/lib/mufakat", str(settings.with_suffix("")))
     (arguments,) = re.findall(r"^ExecStart=\S+/mufakat (.*)$", unit, re.MULTILINE)
     environ = dict(re.findall(r"^Environment=(\w+)=(.*)$", unit, re.MULTILINE))
-    return [sys.executable, "-m", "services.cli", *arguments.split()], {"PATH": os.environ["PATH"], **environ}
+    return [sys.executable, "-m", "mufakat_server.services.cli", *arguments.split()], {"PATH": os.environ["PATH"], **environ}
 
 
 def back_up(settings: Path) -> None:

@@ -1,4 +1,4 @@
-"""services/cluster/engine.py and containers.py with a stand-in for `docker`: what is run, and what of it is shown."""
+"""services/launcher/engine.py and containers.py with a stand-in for `docker`: what is run, and what of it is shown."""
 
 import os
 import re
@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from services.cluster import containers, printing
-from services.cluster.containers import DockerBackend
-from services.cluster.engine import FAILURE_LINES, Engine, follow_docker, run_logged
-from services.cluster.errors import ClusterError, InTheWay
-from services.cluster.home import Home, Record, new_cluster
-from services.cluster.log_view import LogView
+from mufakat_server.services.launcher import containers, printing
+from mufakat_server.services.launcher.containers import DockerBackend
+from mufakat_server.services.launcher.engine import FAILURE_LINES, Engine, follow_docker, run_logged
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay
+from mufakat_server.services.launcher.home import Home, Record, new_cluster
+from mufakat_server.services.launcher.log_view import LogView
 from tests.cluster.tools import free_port_offset, wait_until
 
 #: Says much, and does as it is told by the files beside it: `code` has the exit code, `ps` the containers, `volume`
@@ -209,7 +209,7 @@ def test_a_command_that_is_followed_ends_with_whoever_follows(docker):
 def test_an_interrupted_command_is_ended(tmp_path):
     """Ctrl-C during a build must not leave the build behind."""
     program = (
-        "from pathlib import Path; from services.cluster.engine import run_logged; import sys; "
+        "from pathlib import Path; from mufakat_server.services.launcher.engine import run_logged; import sys; "
         "run_logged((sys.executable, '-c', 'import os, time; print(os.getpid(), flush=True); time.sleep(600)'), "
         "'Trying', log_path=Path(sys.argv[1]))"
     )

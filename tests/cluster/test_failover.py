@@ -1,14 +1,14 @@
 """Real nodes that are killed under load: nothing that was acknowledged is lost, and the others go on soon.
 
-(What clients, leaders and followers do in all kinds of faults is shown in a simulated world: tests/shell.)
+(What clients, leaders and followers do in all kinds of faults is shown in a simulated world: tests/simulation.)
 """
 
 import time
 
 import pytest
 
-from services.cluster.nodes import start_nodes
-from services.cluster.waiting import wait_ready
+from mufakat_server.services.launcher.nodes import start_nodes
+from mufakat_server.services.launcher.waiting import wait_ready
 from tests.cluster.load import missing_lines, missing_messages, writers
 from tests.cluster.tools import kill_process_of, wait_until
 

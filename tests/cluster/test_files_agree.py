@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from common.config import SETTINGS
-from services.cli.main import main
-from services.cluster.home import Record, new_cluster
-from services.cluster.redis_ports import redis_port, redis_site
-from services.cluster.settings import SHARED
-from services.cluster.topology import TOPOLOGIES
+from mufakat_server.common.config import SETTINGS
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.launcher.home import Record, new_cluster
+from mufakat_server.services.launcher.redis_ports import redis_port, redis_site
+from mufakat_server.services.launcher.settings import SHARED
+from mufakat_server.services.launcher.topology import TOPOLOGIES
 
 ROOT = Path(__file__).resolve().parents[2]
 

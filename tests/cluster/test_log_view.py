@@ -1,4 +1,4 @@
-"""services/cluster/log_view.py and log_tail.py: the logs of several nodes as one that can be read."""
+"""services/launcher/log_view.py and log_tail.py: the logs of several nodes as one that can be read."""
 
 import io
 import json
@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from services.cluster.log_tail import TAIL_BYTES, LogTail
-from services.cluster.log_view import Line, LogView, by_time, wants_colours
+from mufakat_server.services.launcher.log_tail import TAIL_BYTES, LogTail
+from mufakat_server.services.launcher.log_view import Line, LogView, by_time, wants_colours
 
 
 def raw(second: float, event: str, **fields: object) -> str:

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from raft.storage.cluster import kept_cluster
-from services.cluster.access import call as ask_once
-from services.cluster.lifecycle import Request, Surroundings, down, up
-from services.cluster.nodes import kill_nodes, start_nodes, stop_nodes
-from services.cluster.roster import Seat, roster
-from services.cluster.status import state_of
-from services.node.process_file import look
+from mufakat_server.raft.storage.cluster import kept_cluster
+from mufakat_server.services.launcher.access import call as ask_once
+from mufakat_server.services.launcher.cluster_view import Seat, roster
+from mufakat_server.services.launcher.lifecycle import Request, Surroundings, down, up
+from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.launcher.status import state_of
+from mufakat_server.services.process_file import look
 from tests.cluster.tools import Cluster, ask, call, mufakat, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -61,7 +61,7 @@ def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
         "MUFAKAT_DATA_DIR": str(home.root / "node4"),
     }
     process = subprocess.Popen(
-        [sys.executable, "-m", "services.cli", "serve"], env=environ, stderr=subprocess.DEVNULL
+        [sys.executable, "-m", "mufakat_server.services.cli", "serve"], env=environ, stderr=subprocess.DEVNULL
     )
     try:
         live = ("127.0.0.1", port), "/livez"

@@ -16,39 +16,29 @@ from pathlib import Path
 
 import pytest
 
-from raft.storage.cluster import keep_cluster
-from services.cluster import access, home, waiting
-from services.cluster.configuring import set_settings
-from services.cluster.errors import ClusterError, InTheWay, UsageError, in_words
-from services.cluster.home import STARTING, UP, Home, Record, new_cluster
-from services.cluster.lifecycle import Request, down, up
-from services.cluster.members import Whom, add_member
-from services.cluster.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from services.cluster.processes import is_port_free
-from services.cluster.roster import roster
-from services.cluster.status import status_text
-from services.cluster.topology import Node
-from services.node.process_file import look
-from tests.cluster.tools import (
-    STUB,
-    ask,
-    call,
-    cluster_in,
-    free_port_offset,
-    mufakat,
-    running,
-    states,
-    wait_until,
-)
+from mufakat_server.raft.storage.cluster import keep_cluster
+from mufakat_server.services.launcher import access, home, waiting
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.configuring import set_settings
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError, in_words
+from mufakat_server.services.launcher.home import STARTING, UP, Home, Record, new_cluster
+from mufakat_server.services.launcher.lifecycle import Request, down, up
+from mufakat_server.services.launcher.members import Whom, add_member
+from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.launcher.processes import is_port_free
+from mufakat_server.services.launcher.status import status_text
+from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.process_file import look
+from tests.cluster.tools import STUB, ask, call, cluster_in, free_port_offset, mufakat, running, states, wait_until
 
 #: A command in a process of its own, with stand-ins for nodes: its home, its port offset, and after how many started
 #: nodes it is cut off by which signal.
 CUT_OFF = """
 import os, sys
 from pathlib import Path
-from services.cluster.home import Home
-from services.cluster.lifecycle import Request, Surroundings, up
-from services.cluster.local import LocalBackend
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.lifecycle import Request, Surroundings, up
+from mufakat_server.services.launcher.local import LocalBackend
 
 home, offset, after, number, stub = Path(sys.argv[1]), *map(int, sys.argv[2:5]), sys.argv[5]
 real, started = LocalBackend.start, []
@@ -244,7 +234,7 @@ def test_a_cluster_is_taken_down_on_a_full_disk(stubs, monkeypatch):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(home, "write_file", full)
-    monkeypatch.setattr("services.cluster.local.reserve", full)
+    monkeypatch.setattr("mufakat_server.services.launcher.local.reserve", full)
 
     down(stubs, wipe=False)
 
@@ -322,7 +312,7 @@ def test_a_wipe_that_leaves_something_says_so(stubs, monkeypatch):
             raise PermissionError(1, "Operation not permitted", str(path))
         real(path, **options)
 
-    monkeypatch.setattr("services.cluster.wiping.os.unlink", unlink)
+    monkeypatch.setattr("mufakat_server.services.launcher.wiping.os.unlink", unlink)
 
     with pytest.raises(ClusterError, match=r"Not everything could be deleted.*stays: Operation not permitted"):
         down(stubs, wipe=True)

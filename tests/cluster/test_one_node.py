@@ -45,7 +45,7 @@ class Node:
             **{f"MUFAKAT_{name.upper()}": value for name, value in settings.items()},
         }
         with self.log.open("wb") as stderr:
-            command = [sys.executable, "-m", "services.cli", "serve"]
+            command = [sys.executable, "-m", "mufakat_server.services.cli", "serve"]
             self.process = subprocess.Popen(command, env=environ, stderr=stderr, preexec_fn=prepare)
 
     def wait_ready(self) -> None:

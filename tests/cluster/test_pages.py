@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from services.cluster.home import Home
-from services.cluster.topology import TOPOLOGIES
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.topology import TOPOLOGIES
 from tests.cluster.reader import Reader
 from tests.cluster.tools import free_port_offset, kill_nodes_of
 

@@ -1,8 +1,8 @@
 """What the commands print while somebody waits."""
 
 
-from services.cluster import printing
-from services.cluster.printing import ProgressLine
+from mufakat_server.services.launcher import printing
+from mufakat_server.services.launcher.printing import ProgressLine
 
 
 def test_away_from_a_terminal_only_a_long_wait_leaves_a_line(capsys, monkeypatch):

@@ -9,16 +9,16 @@ import sys
 
 import pytest
 
-from common.start_mark import mark_from_ps, start_mark
-from raft.storage.errors import DataDirectoryInUse
-from services.cluster.backend import NodeProcess
-from services.cluster.errors import InTheWay
-from services.cluster.home import Home
-from services.cluster.lifecycle import down
-from services.cluster.nodes import kill_nodes, stop_nodes
-from services.cluster.processes import _who_has_locked, holder
-from services.node import process_file
-from services.node.process_file import PROCESS_NAME, look, reserve, take_process
+from mufakat_server.common.start_mark import mark_from_ps, start_mark
+from mufakat_server.raft.storage.errors import DataDirectoryInUse
+from mufakat_server.services import process_file
+from mufakat_server.services.launcher.backend import NodeProcess
+from mufakat_server.services.launcher.errors import InTheWay
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.lifecycle import down
+from mufakat_server.services.launcher.nodes import kill_nodes, stop_nodes
+from mufakat_server.services.launcher.processes import _who_has_locked, holder
+from mufakat_server.services.process_file import PROCESS_NAME, look, reserve, take_process
 from tests.cluster.tools import mufakat, running, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -48,7 +48,7 @@ def test_a_start_beside_a_running_node_is_refused_by_its_lock(stubs):
 @pytest.mark.parametrize("note", ["no note", '{{"node": "node1", "pid": {pid}, "started": "of another"}}'])
 def test_a_process_is_found_by_the_file_that_it_holds_where_its_note_is_damaged(stubs, monkeypatch, note):
     """Who only reads the file, or has the id of the note, is not taken for the node: it would be killed."""
-    monkeypatch.setattr("services.cluster.processes.NAME_SECONDS_MAX", 1.0)
+    monkeypatch.setattr("mufakat_server.services.launcher.processes.NAME_SECONDS_MAX", 1.0)
     path = data_of(stubs, "node1") / PROCESS_NAME
     pid = stubs.require_backend().processes()["node1"].pid
     with subprocess.Popen(["sleep", "60"], stdin=os.open(path, os.O_RDONLY)) as reader:
@@ -110,7 +110,7 @@ def test_an_interrupt_while_a_command_is_being_imported_shows_no_traceback():
         "    if name == 'click': os.kill(os.getpid(), signal.SIGINT)\n"
         "    return real(name, *rest, **more)\n"
         "builtins.__import__ = imported\n"
-        "from services.cli.entry import main\n"
+        "from mufakat_server.services.cli.entry import main\n"
         "main()\n"
     )
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.cluster.nodes import start_nodes, stop_nodes
+from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from tests.cluster.recorded import Step, play
 
 pytestmark = pytest.mark.cluster

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from services.cli.main import main
-from services.cluster.nodes import kill_nodes, start_nodes
-from services.cluster.waiting import wait_ready
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
+from mufakat_server.services.launcher.waiting import wait_ready
 from tests.cluster.load import missing_lines, missing_messages, writers
 from tests.cluster.test_damaged_disks import data_folder, hashes_at_one_index, reasons, wait_on_disk
 from tests.cluster.tools import Cluster, ask, call, wait_until

@@ -1,4 +1,4 @@
-"""services/cluster/redis_ports.py: where a cluster serves Redis's clients, with stand-ins for its nodes."""
+"""services/launcher/redis_ports.py: where a cluster serves Redis's clients, with stand-ins for its nodes."""
 
 import json
 import socket
@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from services.cluster.configuring import set_settings
-from services.cluster.errors import UsageError
-from services.cluster.home import Cluster, Record, new_cluster
-from services.cluster.lifecycle import Surroundings, down, up
-from services.cluster.nodes import start_nodes, stop_nodes
-from services.cluster.redis_ports import redis_port, redis_site, with_free_redis_ports
-from services.cluster.roster import roster
-from services.cluster.status import status_text
-from services.cluster.topology import Node
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.configuring import set_settings
+from mufakat_server.services.launcher.errors import UsageError
+from mufakat_server.services.launcher.home import Cluster, Record, new_cluster
+from mufakat_server.services.launcher.lifecycle import Surroundings, down, up
+from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from mufakat_server.services.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
+from mufakat_server.services.launcher.status import status_text
+from mufakat_server.services.launcher.topology import Node
 from tests.cluster.tools import free_port_offset
 
 

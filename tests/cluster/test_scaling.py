@@ -2,14 +2,14 @@
 
 import pytest
 
-from services.cluster import members
-from services.cluster.compose_files import compose_files
-from services.cluster.errors import UsageError
-from services.cluster.home import Home
-from services.cluster.local import LocalBackend
-from services.cluster.members import NODES_MAX, Whom, remove_member, scale
-from services.cluster.roster import roster
-from services.cluster.topology import TOPOLOGIES, Node
+from mufakat_server.services.launcher import members
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.compose_files import compose_files
+from mufakat_server.services.launcher.errors import UsageError
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.local import LocalBackend
+from mufakat_server.services.launcher.members import NODES_MAX, Whom, remove_member, scale
+from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
 from tests.cluster.load import missing_lines, missing_messages, writers
 from tests.cluster.tools import running, wait_until
 

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from common.config import SETTINGS
-from services.cli.main import main
-from services.cluster.configuring import set_settings, show_settings
-from services.cluster.errors import InTheWay, UsageError
-from services.cluster.lifecycle import Surroundings, down, up
-from services.cluster.nodes import start_nodes, stop_nodes
-from services.cluster.roster import roster
-from services.cluster.settings import OWN_VARIABLES, SHARED
-from services.cluster.status import status_text
+from mufakat_server.common.config import SETTINGS
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.configuring import set_settings, show_settings
+from mufakat_server.services.launcher.errors import InTheWay, UsageError
+from mufakat_server.services.launcher.lifecycle import Surroundings, down, up
+from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from mufakat_server.services.launcher.settings import OWN_VARIABLES, SHARED
+from mufakat_server.services.launcher.status import status_text
 from tests.cluster.tools import STUB, cluster_in
 
 TOKENS = "admin:an-admin-token"

@@ -12,18 +12,18 @@ from pathlib import Path
 
 import pytest
 
-from services.cluster import processes, status
-from services.cluster.backend import NodeProcess
-from services.cluster.containers import DockerBackend, container_process
-from services.cluster.engine import Engine, ImageNotBuilt
-from services.cluster.errors import ClusterError, InTheWay, NoCluster, UsageError
-from services.cluster.home import Record
-from services.cluster.lifecycle import Request, choose_mode, down, up
-from services.cluster.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from services.cluster.roster import Roster, roster
-from services.cluster.status import next_steps, status_json, status_text
-from services.cluster.waiting import wait_ready
-from services.version import VERSION
+from mufakat_server.services.launcher import processes, status
+from mufakat_server.services.launcher.backend import NodeProcess
+from mufakat_server.services.launcher.cluster_view import Roster, roster
+from mufakat_server.services.launcher.containers import DockerBackend, container_process
+from mufakat_server.services.launcher.engine import Engine, ImageNotBuilt
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay, NoCluster, UsageError
+from mufakat_server.services.launcher.home import Record
+from mufakat_server.services.launcher.lifecycle import Request, choose_mode, down, up
+from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.launcher.status import next_steps, status_json, status_text
+from mufakat_server.services.launcher.waiting import wait_ready
+from mufakat_server.services.version import VERSION
 from tests.cluster.tools import STUB, cluster_in, running, states, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -239,7 +239,7 @@ def test_status_names_the_versions_of_the_program_where_they_differ(stubs, monke
 def following(surroundings) -> "subprocess.Popen[str]":
     """`mufakat logs --follow` of that cluster."""
     return subprocess.Popen(
-        [sys.executable, "-m", "services.cli", "logs", "--follow"],
+        [sys.executable, "-m", "mufakat_server.services.cli", "logs", "--follow"],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
         cwd=Path(__file__).parents[2], env={**surroundings.environ, "MUFAKAT_HOME": str(surroundings.home.root)},
     )  # fmt: skip

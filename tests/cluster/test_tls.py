@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import mufakat.sync
-from services.cluster.home import Home
-from services.cluster.topology import TOPOLOGIES
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.topology import TOPOLOGIES
 from tests.cluster.reader import ROOT, Reader
 from tests.cluster.tools import call, free_port_offset, kill_nodes_of
 
@@ -60,7 +60,7 @@ def test_the_commands_for_operators_ask_a_node_by_tls(site, tmp_path):
     environ = {"PATH": os.environ["PATH"], "MUFAKAT_TLS_CA": site.ca}
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "services.cli", *words, *node]
+        command = [sys.executable, "-m", "mufakat_server.services.cli", *words, *node]
         return subprocess.run(command, cwd=ROOT, env=environ, capture_output=True, text=True)
 
     told = run("member", "list")
@@ -87,7 +87,7 @@ def test_no_call_fails_while_certificates_change(site):
 
     before, until = served(), time.monotonic() + 30
     with mufakat.sync.connect(site.url, ca=site.ca) as client:
-        command = [sys.executable, "-m", "services.cli", "certs"]
+        command = [sys.executable, "-m", "mufakat_server.services.cli", "certs"]
         with subprocess.Popen(command, cwd=ROOT, env=site.environ, stdout=subprocess.DEVNULL) as making:
             while served() == before and time.monotonic() < until:
                 with mufakat.sync.connect(site.url, ca=site.ca) as another:

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from services.cluster.nodes import start_nodes, stop_nodes
-from services.cluster.roster import roster
-from services.cluster.status import status_text
-from services.cluster.waiting import wait_ready
-from services.replicated.versions import KNOWN
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from mufakat_server.services.launcher.status import status_text
+from mufakat_server.services.launcher.waiting import wait_ready
+from mufakat_server.services.replicated.versions import KNOWN
 from tests.cluster.tools import Cluster, ask, call, running_cluster, wait_until
 from tests.services.releases import NEXT
 

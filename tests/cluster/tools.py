@@ -22,14 +22,14 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from services.cli.main import main
-from services.cluster.backend import Backend
-from services.cluster.home import Home, Record, new_cluster
-from services.cluster.lifecycle import Request, Surroundings, up
-from services.cluster.processes import holder, is_port_free, kill_all
-from services.cluster.redis_ports import redis_port
-from services.cluster.roster import roster
-from services.cluster.status import state_of
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.launcher.backend import Backend
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.home import Home, Record, new_cluster
+from mufakat_server.services.launcher.lifecycle import Request, Surroundings, up
+from mufakat_server.services.launcher.processes import holder, is_port_free, kill_all
+from mufakat_server.services.launcher.redis_ports import redis_port
+from mufakat_server.services.launcher.status import state_of
 from tests.helpers import WITHIN_SECONDS
 
 #: What a stand-in for a node is started with.

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from common import clock
-from common.clock import now_ms, wall_us
+from mufakat_server.common import clock
+from mufakat_server.common.clock import now_ms, wall_us
 
 
 def test_the_clock_never_runs_backward():

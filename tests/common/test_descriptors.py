@@ -2,7 +2,7 @@
 
 import pytest
 
-from common.descriptors import OWN_DESCRIPTORS, raise_limit, share
+from mufakat_server.common.descriptors import OWN_DESCRIPTORS, raise_limit, share
 
 resource = pytest.importorskip("resource")
 

@@ -1,4 +1,4 @@
-"""common/direct.py: requests that are answered ahead of the application keep the rules of those behind them."""
+"""common/http_fast_path.py: requests that are answered ahead of the application keep the rules of those behind them."""
 
 import asyncio
 import socket
@@ -13,7 +13,7 @@ from aiohttp.http import RawRequestMessage
 from aiohttp.test_utils import TestServer
 from aiohttp.web_protocol import RequestHandler
 
-from common.direct import HEAD_BYTES_MAX, SMALL_BODY_BYTES_MAX, Answer, DirectHandler
+from mufakat_server.common.http_fast_path import HEAD_BYTES_MAX, SMALL_BODY_BYTES_MAX, Answer, DirectHandler
 from tests.helpers import eventually, serving
 
 HEAD = b"Host: localhost\r\n"
@@ -133,7 +133,7 @@ async def test_a_head_that_came_before_is_not_parsed_again(monkeypatch: pytest.M
     parsed = []
     parse = RequestHandler.data_received
     monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
-    monkeypatch.setattr("common.direct._heads", {})
+    monkeypatch.setattr("mufakat_server.common.http_fast_path._heads", {})
     async with connected() as (_, reader, writer):
         for body in (b"first", b"other", b"third"):
             writer.write(post(b"/direct/again", body))
@@ -152,7 +152,7 @@ async def test_a_head_is_known_again_where_the_first_request_came_too_early(monk
         DirectHandler, "connection_made", lambda self, transport: (made(self, transport), self.data_received(early))
     )
     monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
-    monkeypatch.setattr("common.direct._heads", {})
+    monkeypatch.setattr("mufakat_server.common.http_fast_path._heads", {})
     async with connected() as (_, reader, writer):
         assert await answers(reader, 1) == ["/direct/early by the application 0;"]
         for body in (b"1", b"2", b"3"):

@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from common.disk_space import DiskSpace, watch_disk
+from mufakat_server.common.disk_space import DiskSpace, watch_disk
 from tests.helpers import eventually
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from common.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, History, Rates
-from common.metric_families import Histogram
+from mufakat_server.common.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, History, Rates
+from mufakat_server.common.metric_families import Histogram
 
 INTERVAL_MS = INTERVAL_SECONDS * 1000
 

@@ -2,7 +2,7 @@
 
 import random
 
-from common.large_dict import PART_BITS, NumberDict, TextDict
+from mufakat_server.common.large_dict import PART_BITS, NumberDict, TextDict
 
 
 def test_they_hold_what_a_dict_holds():

@@ -12,8 +12,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
-from common.listener import Connection, counted_address
-from common.web import json_response
+from mufakat_server.common.listener import Connection, counted_address
+from mufakat_server.common.web import json_response
 from tests.helpers import eventually, serving
 
 HEAD = b"Host: localhost\r\n"

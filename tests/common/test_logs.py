@@ -14,8 +14,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from common.log_file import LogFile
-from common.logs import SPARSE_KINDS_MAX, SparseLog, configure_logs, get_logger, reopen_log_file
+from mufakat_server.common.log_file import LogFile
+from mufakat_server.common.logs import SPARSE_KINDS_MAX, SparseLog, configure_logs, get_logger, reopen_log_file
 from tests.helpers import ManualClock
 
 
@@ -148,7 +148,7 @@ def test_a_file_that_cannot_be_opened_is_an_error_at_once(tmp_path: Path) -> Non
 
 PRINTING = """
 import os, sys
-from common.logs import configure_logs, get_logger
+from mufakat_server.common.logs import configure_logs, get_logger
 configure_logs(file=sys.argv[1], file_bytes_max=4096)
 for number in range(200):
     get_logger("x").info("line", number=number)

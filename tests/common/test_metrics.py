@@ -4,8 +4,8 @@ import pytest
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from common.metric_families import SECONDS_BOUNDS, Histogram
-from common.metrics import Metrics
+from mufakat_server.common.metric_families import SECONDS_BOUNDS, Histogram
+from mufakat_server.common.metrics import Metrics
 
 
 def text(metrics: Metrics) -> str:

@@ -9,9 +9,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from common import runtime
-from common.logs import SparseLog
-from common.runtime import Tasks, measure_loop_lag, on_hangup, on_loop_error, on_stop_signals, run, settle
+from mufakat_server.common import runtime
+from mufakat_server.common.logs import SparseLog
+from mufakat_server.common.runtime import (
+    Tasks,
+    measure_loop_lag,
+    on_hangup,
+    on_loop_error,
+    on_stop_signals,
+    run,
+    settle,
+)
 from tests.helpers import eventually
 
 

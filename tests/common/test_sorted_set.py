@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from common import sorted_set
-from common.sorted_set import SortedSet
+from mufakat_server.common import sorted_set
+from mufakat_server.common.sorted_set import SortedSet
 
 
 @pytest.mark.parametrize("seed", range(20))

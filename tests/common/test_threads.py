@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from common.threads import SYSTEM_THREADS
+from mufakat_server.common.threads import SYSTEM_THREADS
 from tests.helpers import WITHIN_SECONDS
 
 

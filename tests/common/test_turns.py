@@ -1,8 +1,8 @@
-"""common/turns.py: work takes turns."""
+"""common/loop_budget.py: work takes turns."""
 
 import asyncio
 
-from common.turns import Turns
+from mufakat_server.common.loop_budget import Turns
 
 
 async def test_so_much_begins_in_one_turn_of_the_loop_in_the_order_in_which_it_came() -> None:

@@ -12,14 +12,14 @@ from prometheus_client import generate_latest
 from structlog.testing import capture_logs
 from yarl import URL
 
-from common import names
-from common.api_error import ApiError
-from common.logs import SparseLog
-from common.metrics import Metrics
-from common.middleware import request_middleware, shown_path
-from common.names import check_name, check_spelling
-from common.turns import BODY_BYTES_PER_TURN, Turns
-from common.web import has_hung_up, json_response, read_body, read_query
+from mufakat_server.common import names
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.logs import SparseLog
+from mufakat_server.common.loop_budget import BODY_BYTES_PER_TURN, Turns
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.middleware import request_middleware, shown_path
+from mufakat_server.common.names import check_name, check_spelling
+from mufakat_server.common.web import has_hung_up, json_response, read_body, read_query
 from tests.helpers import eventually, serving
 
 BODY_BYTES_MAX = 1_310_720

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from common.wire import ITEMS_MAX, MESSAGE_BYTES_MAX, WireError, pack, pack_known, unpack, unpacker
+from mufakat_server.common.wire import ITEMS_MAX, MESSAGE_BYTES_MAX, WireError, pack, pack_known, unpack, unpacker
 
 _SCALARS = (
     st.none()

@@ -1,7 +1,7 @@
 """A random walk of a group whose disks are wiped: is what docs/membership.md claims so?
 
 Replicas under one seed, with clocks that go at any rate. Messages are lost, doubled and late; nodes crash and
-restart; a node is wiped while its id is unbound, or bound, and comes back as `raft.admission` does it: bound by a
+restart; a node is wiped while its id is unbound, or bound, and comes back as `raft.joining` does it: bound by a
 leader, or removed and added again. Checked after every step: one leader in a term, and one entry at each committed
 place, for ever. In the end all must come back and agree. `planted` switches off one of the rules, to show that the
 walk would notice.
@@ -13,11 +13,11 @@ import sys
 from contextlib import suppress
 from random import Random
 
-from raft.core import messages
-from raft.core.errors import ProposalRefused
-from raft.core.membership import changed, described
-from raft.core.messages import Message
-from raft.core.types import NOBODY, Entry, HardState, NodeId
+from mufakat_server.raft.core import messages
+from mufakat_server.raft.core.errors import ProposalRefused
+from mufakat_server.raft.core.membership import changed, described
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.types import NOBODY, Entry, HardState, NodeId
 from tests.core.replica import THREE, Disk, Replica
 
 IDS = THREE.voters

@@ -4,8 +4,8 @@ every node has a clock of its own, and everything that changes is told in one li
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from raft.core.messages import InstallSnapshot, Message
-from raft.core.types import Configuration, NodeId, Role, Term
+from mufakat_server.raft.core.messages import InstallSnapshot, Message
+from mufakat_server.raft.core.types import Configuration, NodeId, Role, Term
 from tests.core.replica import THREE, Disk, Replica
 from tests.core.telling import tell_message, tell_role
 

@@ -8,18 +8,18 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any
 
-from raft.core import snapshotting
-from raft.core.config import CoreConfig
-from raft.core.messages import (
+from mufakat_server.raft.core import snapshotting
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     Message,
     RequestVote,
     RequestVoteReply,
 )
-from raft.core.raft import RaftCore
-from raft.core.ready import Persist, ReadState
-from raft.core.types import (
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.ready import Persist, ReadState
+from mufakat_server.raft.core.types import (
     Configuration,
     Entry,
     EntryKind,

@@ -7,8 +7,8 @@ b -> a pre-vote term 3: yes                   b -> a append term 2: holds 7
 from collections.abc import Callable
 from typing import Any
 
-from raft.core import messages as m
-from raft.core.types import Role
+from mufakat_server.raft.core import messages as m
+from mufakat_server.raft.core.types import Role
 from tests.core.replica import Replica
 
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from raft.core.membership import described
-from raft.core.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
-from raft.core.types import Configuration, HardState, Role
+from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
+from mufakat_server.raft.core.membership import described
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
+from mufakat_server.raft.core.types import Configuration, HardState, Role
 from tests.core.admission_walk import PLANTED, Broken, Walk
 from tests.core.replica import (
     THREE,

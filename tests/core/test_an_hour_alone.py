@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from raft.core.errors import ProposalRefused
+from mufakat_server.raft.core.errors import ProposalRefused
 from tests.core.replica import Replica, settled_leader
 
 HOUR_MS = 3_600_000

@@ -2,10 +2,10 @@
 
 import pytest
 
-from raft.core.answering import check_removal
-from raft.core.errors import ConfigurationBusy, VotersSilent
-from raft.core.messages import AppendEntries
-from raft.core.types import Configuration
+from mufakat_server.raft.core.answering import check_removal
+from mufakat_server.raft.core.errors import ConfigurationBusy, VotersSilent
+from mufakat_server.raft.core.messages import AppendEntries
+from mufakat_server.raft.core.types import Configuration
 from tests.core.replica import FIVE, THREE, Replica, acknowledge, heartbeat, leader_of, settled_leader
 
 TIMEOUT_MS = 800

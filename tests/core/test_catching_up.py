@@ -3,10 +3,10 @@ before that grows beyond its bound."""
 
 import pytest
 
-from raft.core import catching_up, snapshotting
-from raft.core.errors import FollowerBehind
-from raft.core.log import ENTRY_OVERHEAD_BYTES
-from raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
+from mufakat_server.raft.core import catching_up, snapshotting
+from mufakat_server.raft.core.errors import FollowerBehind
+from mufakat_server.raft.core.log import ENTRY_OVERHEAD_BYTES
+from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
 from tests.core.replica import Replica, acknowledge, acknowledge_all, settled_leader
 
 #: Room for eight of the entries that these tests propose, with what they take beside their data.

@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from raft.core.messages import AppendEntries, InstallSnapshot, RequestVote
-from raft.core.types import Entry, EntryKind, Role, SnapshotMeta
+from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, RequestVote
+from mufakat_server.raft.core.types import Entry, EntryKind, Role, SnapshotMeta
 from tests.core.replica import THREE, Replica, append, entry, follower_of, settled_leader, vote_reply
 
 

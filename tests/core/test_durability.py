@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raft.core.messages import (
+from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
@@ -20,7 +20,7 @@ from raft.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from raft.core.types import HardState, SnapshotMeta
+from mufakat_server.raft.core.types import HardState, SnapshotMeta
 from tests.core.replica import (
     THREE,
     Disk,

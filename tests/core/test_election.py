@@ -3,10 +3,10 @@ a broken connection."""
 
 import pytest
 
-from raft.core.config import CoreConfig
-from raft.core.election import FAST_RETRIES_MAX
-from raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
-from raft.core.types import NOBODY, Configuration, HardState, Role
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.election import FAST_RETRIES_MAX
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
+from mufakat_server.raft.core.types import NOBODY, Configuration, HardState, Role
 from tests.core.cluster import Cluster
 from tests.core.replica import (
     FIVE,

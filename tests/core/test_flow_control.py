@@ -3,9 +3,9 @@
 
 import pytest
 
-from raft.core.messages import AppendEntries, InstallSnapshot, ReadIndex, ReadIndexReply
-from raft.core.progress import LISTENS_MS
-from raft.core.types import NOBODY
+from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, ReadIndex, ReadIndexReply
+from mufakat_server.raft.core.progress import LISTENS_MS
+from mufakat_server.raft.core.types import NOBODY
 from tests.core.replica import (
     Replica,
     acknowledge,

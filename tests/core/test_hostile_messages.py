@@ -2,8 +2,8 @@
 
 import pytest
 
-from raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
-from raft.core.types import Configuration, EntryKind, SnapshotMeta
+from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
+from mufakat_server.raft.core.types import Configuration, EntryKind, SnapshotMeta
 from tests.core.replica import append, entries, entry, follower_of, settled_leader, vote_request
 
 MALFORMED = {

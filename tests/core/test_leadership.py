@@ -3,8 +3,8 @@
 
 import pytest
 
-from raft.core.errors import ConfigurationBusy, TransferInProgress
-from raft.core.messages import (
+from mufakat_server.raft.core.errors import ConfigurationBusy, TransferInProgress
+from mufakat_server.raft.core.messages import (
     AppendEntries,
     InstallSnapshot,
     InstallSnapshotReply,
@@ -12,7 +12,7 @@ from raft.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from raft.core.types import NOBODY, Configuration, Role
+from mufakat_server.raft.core.types import NOBODY, Configuration, Role
 from tests.core.replica import (
     Replica,
     acknowledge,

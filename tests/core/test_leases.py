@@ -9,21 +9,12 @@ from collections.abc import Collection
 import pytest
 from msgspec.structs import replace
 
-from raft.core import leases
-from raft.core.lease_records import HELD_MAX
-from raft.core.membership import changed, encode_configuration
-from raft.core.messages import AppendEntries, AppendEntriesReply, Applied
-from raft.core.types import Configuration, EntryKind
-from tests.core.replica import (
-    Replica,
-    acknowledge,
-    append,
-    entries,
-    entry,
-    follower_of,
-    leader_of,
-    vote_request,
-)
+from mufakat_server.raft.core import leases
+from mufakat_server.raft.core.lease_records import HELD_MAX
+from mufakat_server.raft.core.membership import changed, encode_configuration
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, Applied
+from mufakat_server.raft.core.types import Configuration, EntryKind
+from tests.core.replica import Replica, acknowledge, append, entries, entry, follower_of, leader_of, vote_request
 
 LEASE = {"lease_ms": 600, "lease_drift_percent": 5}
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raft.core.log import ENTRY_OVERHEAD_BYTES, RaftLog
-from raft.core.types import Entry, EntryKind, SnapshotMeta
+from mufakat_server.raft.core.log import ENTRY_OVERHEAD_BYTES, RaftLog
+from mufakat_server.raft.core.types import Entry, EntryKind, SnapshotMeta
 from tests.core.replica import THREE, entries, entry
 
 

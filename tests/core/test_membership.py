@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
-from raft.core.membership import (
+from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
+from mufakat_server.raft.core.membership import (
     ConfigurationHistory,
     changed,
     decode_configuration,
@@ -15,8 +15,8 @@ from raft.core.membership import (
     encode_configuration,
     is_readable,
 )
-from raft.core.messages import AppendEntries, RequestVote
-from raft.core.types import Configuration, Entry, EntryKind, HardState
+from mufakat_server.raft.core.messages import AppendEntries, RequestVote
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState
 from tests.core.cluster import elected
 from tests.core.replica import (
     THREE,

@@ -1,6 +1,6 @@
 """One peer's progress alone: probe, replicate, snapshot, and what each answer does to it."""
 
-from raft.core.progress import SEND_TIMES_MAX, Progress, ProgressState
+from mufakat_server.raft.core.progress import SEND_TIMES_MAX, Progress, ProgressState
 
 ROOM = {"messages_max": 3, "bytes_max": 100}
 

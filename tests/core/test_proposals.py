@@ -2,9 +2,9 @@
 
 import pytest
 
-from raft.core.errors import NotLeading, TooMuchUncommitted
-from raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
-from raft.core.types import Configuration, Entry, EntryKind, HardState
+from mufakat_server.raft.core.errors import NotLeading, TooMuchUncommitted
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState
 from tests.core.replica import (
     FIVE,
     Disk,

@@ -6,7 +6,7 @@ from itertools import combinations, product
 
 import pytest
 
-from raft.core.quorum import VoteResult, quorum_size, quorum_value, vote_result
+from mufakat_server.raft.core.quorum import VoteResult, quorum_size, quorum_value, vote_result
 
 IDS = ("n1", "n2", "n3", "n4", "n5", "n6", "n7")
 

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from raft.core.messages import AppendEntries, ReadIndex, ReadIndexReply
-from raft.core.read_rounds import ROUND_PAUSE_MS, ROUNDS_MAX
-from raft.core.ready import ReadState
-from raft.core.types import Configuration
+from mufakat_server.raft.core.messages import AppendEntries, ReadIndex, ReadIndexReply
+from mufakat_server.raft.core.read_rounds import ROUND_PAUSE_MS, ROUNDS_MAX
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.types import Configuration
 from tests.core.replica import (
     FIVE,
     Replica,

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from raft.core.messages import AppendEntries, AppendEntriesReply
-from raft.core.ready import Persist
-from raft.core.types import Configuration, HardState, SnapshotMeta
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
 from tests.core.replica import (
     THREE,
     Disk,

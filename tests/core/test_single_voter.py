@@ -2,8 +2,8 @@
 
 import pytest
 
-from raft.core.ready import ReadState
-from raft.core.types import Configuration
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.types import Configuration
 from tests.core.cluster import elected
 from tests.core.replica import Replica
 

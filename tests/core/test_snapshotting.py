@@ -2,11 +2,11 @@
 
 import pytest
 
-from raft.core import snapshotting
-from raft.core.membership import encode_configuration
-from raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
-from raft.core.progress import ProgressState
-from raft.core.types import Configuration, EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.core import snapshotting
+from mufakat_server.raft.core.membership import encode_configuration
+from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
+from mufakat_server.raft.core.progress import ProgressState
+from mufakat_server.raft.core.types import Configuration, EntryKind, HardState, SnapshotMeta
 from tests.core.replica import (
     FIVE,
     THREE,

@@ -4,8 +4,8 @@ from itertools import product
 
 import pytest
 
-from raft.core.state import LEGAL_MOVES, IllegalMove, ServerState
-from raft.core.types import NOBODY, HardState, Role
+from mufakat_server.raft.core.state import LEGAL_MOVES, IllegalMove, ServerState
+from mufakat_server.raft.core.types import NOBODY, HardState, Role
 
 
 def in_role(role: Role, term: int = 3) -> ServerState:

@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 from bench.faults.networks import Networks, NoNamespaces
-from services.cluster.access import access, call
-from services.cluster.calls import ELSEWHERE
+from mufakat_server.services.launcher.access import access, call
+from mufakat_server.services.launcher.calls import ELSEWHERE
 from tests.cluster.tools import wait_until
 from tests.deployment.manifests import ROOT, Manifest, environment, of_kind
 

@@ -4,10 +4,10 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from common.config import Settings, load_settings
 from docker.monitoring import kubernetes
 from docker.monitoring.grafana import files
 from docker.monitoring.server import FOLDER
+from mufakat_server.common.config import Settings, load_settings
 from tests.deployment.manifests import (
     KUBERNETES,
     OWN,

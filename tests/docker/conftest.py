@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from services.cluster.engine import detect_engine
-from services.cluster.home import Home, Record, new_cluster
-from services.cluster.lifecycle import Request, Surroundings, down, up
-from services.cluster.nodes import start_nodes
-from services.cluster.waiting import wait_ready
+from mufakat_server.services.launcher.engine import detect_engine
+from mufakat_server.services.launcher.home import Home, Record, new_cluster
+from mufakat_server.services.launcher.lifecycle import Request, Surroundings, down, up
+from mufakat_server.services.launcher.nodes import start_nodes
+from mufakat_server.services.launcher.waiting import wait_ready
 from tests.cluster.tools import Cluster, free_port_offset
 
 #: Keeps the containers and volumes of tests apart from those of a cluster that somebody uses.

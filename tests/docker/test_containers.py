@@ -5,20 +5,15 @@ from typing import Any
 
 import pytest
 
-from services.cluster.engine import call_docker
-from services.cluster.lifecycle import Request, down, up
-from services.cluster.members import scale
-from services.cluster.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from services.cluster.roster import roster
-from services.cluster.status import state_of
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.engine import call_docker
+from mufakat_server.services.launcher.lifecycle import Request, down, up
+from mufakat_server.services.launcher.members import scale
+from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.launcher.status import state_of
 from tests.cluster.load import missing_lines, missing_messages, writers
 from tests.cluster.recorded import play
-from tests.cluster.test_recorded_use import (
-    AFTER_NODE2_IS_BACK,
-    COMBINED_USE,
-    SEPARATED_USE,
-    WHILE_NODE2_IS_AWAY,
-)
+from tests.cluster.test_recorded_use import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
 from tests.cluster.tools import ask, call, wait_until
 from tests.docker.conftest import PROJECT
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from services.cluster.engine import call_docker
-from services.version import VERSION
+from mufakat_server.services.launcher.engine import call_docker
+from mufakat_server.services.version import VERSION
 
 pytestmark = pytest.mark.docker
 

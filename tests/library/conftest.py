@@ -36,7 +36,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         "MUFAKAT_LOG_LEVEL": "error",
     }
     root = Path(__file__).parents[2]
-    with subprocess.Popen([sys.executable, "-m", "services.cli", "serve"], env=environ, cwd=root) as process:
+    with subprocess.Popen([sys.executable, "-m", "mufakat_server.services.cli", "serve"], env=environ, cwd=root) as process:
         try:
             wait_until(lambda: is_ready(port))
             wait_raised(port)

@@ -20,9 +20,9 @@ from mufakat._http import ASKED_BY_GET
 from mufakat.backoff import Backoff
 from mufakat.errors import error_of
 from mufakat.testing import simulated_cluster
-from services.catalogue import OPERATIONS
-from services.operations.operation import GET
-from services.operations.refusals import REFUSALS
+from mufakat_server.services.api.errors import REFUSALS
+from mufakat_server.services.api.operation import GET
+from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.helpers import eventually, lead_names_to
 from tests.library.scripted import NO_LEADER, Said, beside, scripted
 

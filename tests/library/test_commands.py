@@ -22,7 +22,7 @@ from click.testing import CliRunner, Result
 import mufakat
 from mufakat_cli import COMMANDS, asking, showing
 from mufakat_cli.commands import DATA, All, choose
-from mufakat_cli.ended import Ended
+from mufakat_cli.errors import Ended
 from mufakat_cli.queue import Moment
 from mufakat_cli.site import Away, leader_of, seats_of
 from mufakat_cli.values import value_of

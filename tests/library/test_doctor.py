@@ -11,7 +11,7 @@ from mufakat_cli.asking import Here
 from mufakat_cli.commands import DATA
 from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import Away, Site
-from raft.admission import AdmissionRequest, _other_disk
+from mufakat_server.raft.joining import AdmissionRequest, _other_disk
 from tests.library.scripted import scripted
 from tests.storage.builders import segments
 from tests.storage.test_dump import filled

@@ -18,7 +18,7 @@ import pytest
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 
 from mufakat.testing import simulated_cluster
-from services.testing.cluster import SimulatedCluster
+from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.helpers import eventually
 
 PROGRAM = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"

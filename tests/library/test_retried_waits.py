@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from mufakat._calls import WAIT_MAY_CHANGE
-from services.catalogue import OPERATIONS
+from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.library.scripted import scripted
 
 WAIT_SECONDS = 0.2

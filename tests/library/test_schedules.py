@@ -10,7 +10,7 @@ import pytest
 
 import mufakat
 from mufakat.testing import simulated_cluster
-from services.testing.cluster import SimulatedCluster
+from mufakat_server.services.simulation.cluster import SimulatedCluster
 
 BERLIN = ZoneInfo("Europe/Berlin")
 #: A Saturday, before the night in which clocks change there.

@@ -16,7 +16,7 @@ import mufakat
 import mufakat.sync
 from mufakat.taskiq import MufakatBroker, MufakatResultBackend
 from mufakat.testing import ClusterFailed, simulated_cluster
-from services.testing.cluster import SimulatedCluster
+from mufakat_server.services.simulation.cluster import SimulatedCluster
 
 EVENING = datetime(2026, 3, 1, 22, tzinfo=UTC)
 
@@ -44,7 +44,7 @@ def test_a_message_for_the_morning_comes_in_the_morning(nodes, when):
 
 @pytest.mark.parametrize("fault", ["none", "kill", "freeze", "cut"])
 def test_a_quiet_day_costs_no_more_than_seconds_of_it(nodes, fault):
-    """Whatever nodes do again and again must be known to `services.testing.skipping`, or it is done all day."""
+    """Whatever nodes do again and again must be known to `services.simulation.skipping`, or it is done all day."""
 
     async def story() -> None:
         if fault != "none":

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from common.metrics import Metrics
 from docker.monitoring import grafana
 from docker.monitoring.boards import BOARDS
 from docker.monitoring.server import FOLDER, write_settings
-from services.cluster.topology import TOPOLOGIES
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.launcher.topology import TOPOLOGIES
 from tests.helpers import programs_of
 
 ROOT = FOLDER.parents[1]

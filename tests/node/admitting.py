@@ -4,10 +4,10 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from raft.admission import Admission
-from raft.node import RaftNode
-from raft.storage.incarnation import keep_life, kept_life, take_incarnation
-from raft.storage.recovery import segment_sequences
+from mufakat_server.raft.joining import Admission
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.storage.incarnation import keep_life, kept_life, take_incarnation
+from mufakat_server.raft.storage.recovery import segment_sequences
 from tests.node.group import Group
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles
 

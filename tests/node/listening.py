@@ -6,16 +6,16 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
 
-from raft.cluster_id import ClusterId
-from raft.core.messages import RequestVoteReply
-from raft.core.types import Configuration, Role
-from raft.life import UNKNOWN_LIFE
-from raft.peer_messages import PeerMessage
-from raft.transport.client import PeerLink
-from raft.transport.codec import encode_for, take_frame
-from raft.transport.identity import Identity
-from raft.transport.peers import Peers
-from raft.transport.routes import PeerListener
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.core.messages import RequestVoteReply
+from mufakat_server.raft.core.types import Configuration, Role
+from mufakat_server.raft.group_identity import UNKNOWN_LIFE
+from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.transport.client import PeerLink
+from mufakat_server.raft.transport.codec import encode_for, take_frame
+from mufakat_server.raft.transport.identity import Identity
+from mufakat_server.raft.transport.peers import Peers
+from mufakat_server.raft.transport.routes import PeerListener
 from tests.helpers import serving
 
 SECRET = "sixteen letters!"

@@ -4,16 +4,16 @@ import asyncio
 from dataclasses import dataclass
 from typing import Any
 
-from common.metrics import Metrics
-from raft.core.config import CoreConfig
-from raft.node import RaftNode
-from raft.replica import RESTORED_TOPIC
-from services.cache.node.coherence import Coherence
-from services.cache.node.invalidations import Invalidations, pending_of
-from services.cache.replicated.commands import Invalidate, Put
-from services.cache.replicated.machine import CacheMachine
-from services.replicated.envelope import encode_command
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.invalidations import Invalidations, pending_of
+from mufakat_server.services.cache.replicated.commands import Invalidate, Put
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.helpers import eventually
 from tests.node.group import Group
 

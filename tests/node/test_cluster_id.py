@@ -8,15 +8,15 @@ import pytest
 from aiohttp.test_utils import TestClient
 from structlog.testing import capture_logs
 
-from raft.admission import OTHER_CLUSTER, AdmissionRequest
-from raft.cluster_id import ClusterId
-from raft.core.messages import AppendEntries, RequestVote
-from raft.core.types import NOBODY
-from raft.membership import ADD, MemberChange, MemberChangeReply
-from raft.transport import peers
-from raft.transport.codec import encode
-from raft.transport.identity import CLUSTER_HEADER, Identity
-from raft.transport.peers import AdmissionClient
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.core.messages import AppendEntries, RequestVote
+from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.joining import OTHER_CLUSTER, AdmissionRequest
+from mufakat_server.raft.membership import ADD, MemberChange, MemberChangeReply
+from mufakat_server.raft.transport import peers
+from mufakat_server.raft.transport.codec import encode
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity
+from mufakat_server.raft.transport.peers import AdmissionClient
 from tests.helpers import eventually
 from tests.node.listening import SECRET, Receiver, StubNode, encode_frame, headers_of, linked, listening
 
@@ -197,7 +197,7 @@ def test_what_is_no_id_is_not_learned(said: str) -> None:
 
 async def test_a_learned_id_is_kept_as_soon_as_the_disk_takes_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """A disk that is full delays it, and changes nothing else."""
-    monkeypatch.setattr("raft.cluster_id.KEEP_SECONDS", 0.01)
+    monkeypatch.setattr("mufakat_server.raft.cluster_id.KEEP_SECONDS", 0.01)
     kept: list[str] = []
 
     def keep(id: str) -> None:

@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from common.wire import WireError, pack, unpack
-from raft.admission import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, AdmissionReply, AdmissionRequest
-from raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
-from raft.core.types import Configuration, Entry, EntryKind, SnapshotMeta
-from raft.peer_messages import PeerMessage
-from raft.state_machine import EARLIEST_VERSION
-from raft.transport.codec import (
+from mufakat_server.common.wire import WireError, pack, unpack
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, SnapshotMeta
+from mufakat_server.raft.joining import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, AdmissionReply, AdmissionRequest
+from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.transport.codec import (
     decode,
     decode_admission_reply,
     decode_admission_request,

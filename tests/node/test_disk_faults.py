@@ -7,10 +7,10 @@ from contextlib import suppress
 import pytest
 from structlog.testing import capture_logs
 
-from raft import node as node_module
-from raft import snapshotter
-from raft.errors import OutcomeUnknown, StorageFailed
-from raft.node import RaftNode
+from mufakat_server.raft import node as node_module
+from mufakat_server.raft import snapshotter
+from mufakat_server.raft.errors import OutcomeUnknown, StorageFailed
+from mufakat_server.raft.node import RaftNode
 from tests.helpers import eventually
 from tests.node.faulty_files import FaultyFiles
 from tests.node.group import Group

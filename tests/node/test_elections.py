@@ -1,16 +1,9 @@
-"""raft/elections.py: what a replica remembers of elections, with its peers played by hand."""
+"""raft/election_history.py: what a replica remembers of elections, with its peers played by hand."""
 
 
-from raft.core.messages import RequestVote, TimeoutNow
-from raft.elections import ELECTIONS_MAX, STEPS_MAX, ElectionRecord, ElectionRecords
-from tests.core.replica import (
-    Replica,
-    acknowledge_all,
-    append,
-    entries,
-    vote_reply,
-    vote_request,
-)
+from mufakat_server.raft.core.messages import RequestVote, TimeoutNow
+from mufakat_server.raft.election_history import ELECTIONS_MAX, STEPS_MAX, ElectionRecord, ElectionRecords
+from tests.core.replica import Replica, acknowledge_all, append, entries, vote_reply, vote_request
 
 
 class Remembering(Replica):

@@ -8,16 +8,16 @@ from unittest.mock import patch
 
 import pytest
 
-from raft.core.config import CoreConfig
-from raft.core.messages import AppendEntries
-from raft.core.raft import RaftCore
-from raft.core.ready import ReadState
-from raft.core.types import Configuration, Entry, EntryKind
-from raft.errors import NoLeader, OutcomeUnknown, Overloaded
-from raft.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERLOADED, Forward, ForwardReply
-from raft.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
-from raft.read_index import ASK_AGAIN_MS, ReadIndexClient
-from raft.replica import Replica
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.messages import AppendEntries
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind
+from mufakat_server.raft.driver import Replica
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Overloaded
+from mufakat_server.raft.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERLOADED, Forward, ForwardReply
+from mufakat_server.raft.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
+from mufakat_server.raft.read_index import ASK_AGAIN_MS, ReadIndexClient
 from tests.core.replica import follower_of
 from tests.helpers import eventually
 from tests.node.group import Group, ListMachine

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from common.config import SETTINGS
-from common.wire import MESSAGE_BYTES_MAX
-from raft.core.config import CoreConfig
-from raft.core.lease_records import HELD_MAX
-from raft.core.messages import AppendEntries, AppendEntriesReply, ReadIndex
-from raft.core.types import Entry, EntryKind
-from raft.errors import TooLarge
-from raft.peer_messages import Forward, ForwardReply, PeerMessage
-from raft.transport.codec import decode_frame, encode_for, take_frame
-from raft.transport.limits import (
+from mufakat_server.common.config import SETTINGS
+from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.lease_records import HELD_MAX
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, ReadIndex
+from mufakat_server.raft.core.types import Entry, EntryKind
+from mufakat_server.raft.errors import TooLarge
+from mufakat_server.raft.peer_messages import Forward, ForwardReply, PeerMessage
+from mufakat_server.raft.transport.codec import decode_frame, encode_for, take_frame
+from mufakat_server.raft.transport.limits import (
     COMMAND_BYTES_MAX,
     ENTRY_OVERHEAD_BYTES,
     HELD_BYTES_MAX,

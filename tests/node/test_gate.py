@@ -1,13 +1,13 @@
-"""Which commands go into the log at once, and which wait: one client's beside others, large ones (raft/gate.py)."""
+"""Which commands go into the log at once, and which wait: one client's beside others, large ones (raft/flow_control.py)."""
 
 import asyncio
 from functools import partial
 
 import pytest
 
-from raft import gate
-from raft.errors import NoLeader, NotDone, Overloaded, Stopping
-from raft.gate import (
+from mufakat_server.raft import flow_control as gate
+from mufakat_server.raft.errors import NoLeader, NotDone, Overloaded, Stopping
+from mufakat_server.raft.flow_control import (
     ALONE_MAX,
     BESIDE_MAX,
     LARGE_BYTES_MAX,
@@ -17,8 +17,8 @@ from raft.gate import (
     Share,
     Sharing,
 )
-from services.queue.replicated.commands import Enqueue
-from services.replicated.envelope import encode_command
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.replicated.envelope import encode_command
 from tests.helpers import eventually
 from tests.node.group import Group
 from tests.services.queue.hosting import Queues, queues

@@ -1,17 +1,25 @@
-"""A group's life (raft/life.py): given once, carried by every disk, never mixed with another (docs/membership.md)."""
+"""A group's life (raft/group_identity.py): given once, carried by every disk, never mixed with another (docs/membership.md)."""
 
 from dataclasses import replace
 
 import pytest
 
-from common.wire import unpack
-from raft.core.messages import InstallSnapshot
-from raft.core.ready import Persist
-from raft.core.types import Configuration, HardState, SnapshotMeta
-from raft.life import ANY_LIFE, UNKNOWN_LIFE, given_life, is_life, is_restored, may_be_the_same, restored_life
-from raft.membership import ADD, MemberChange
-from raft.storage.incarnation import LIFE_NAME, keep_life, kept_life
-from raft.transport.codec import decode, encode
+from mufakat_server.common.wire import unpack
+from mufakat_server.raft.core.messages import InstallSnapshot
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
+from mufakat_server.raft.group_identity import (
+    ANY_LIFE,
+    UNKNOWN_LIFE,
+    given_life,
+    is_life,
+    is_restored,
+    may_be_the_same,
+    restored_life,
+)
+from mufakat_server.raft.membership import ADD, MemberChange
+from mufakat_server.raft.storage.incarnation import LIFE_NAME, keep_life, kept_life
+from mufakat_server.raft.transport.codec import decode, encode
 from tests.helpers import eventually
 from tests.node.admitting import AdmittingGroup
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage

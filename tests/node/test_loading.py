@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raft.errors import StillLoading
-from raft.node import RaftNode
+from mufakat_server.raft.errors import StillLoading
+from mufakat_server.raft.node import RaftNode
 from tests.helpers import eventually
 from tests.node.group import Group, ListMachine
 

@@ -5,13 +5,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from raft.admission import TOO_OLD, WAIT, AdmissionReply, AdmissionRequest, answer
-from raft.core.errors import ConfigurationBusy
-from raft.core.messages import AppendEntries, InstallSnapshot
-from raft.core.types import NOBODY
-from raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
-from raft.membership import ADD, CHANGE_SECONDS_MAX, REMOVE, MemberChange
-from raft.node import RaftNode
+from mufakat_server.raft.core.errors import ConfigurationBusy
+from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
+from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.joining import TOO_OLD, WAIT, AdmissionReply, AdmissionRequest, answer
+from mufakat_server.raft.membership import ADD, CHANGE_SECONDS_MAX, REMOVE, MemberChange
+from mufakat_server.raft.node import RaftNode
 from tests.helpers import eventually
 from tests.node.admitting import AdmittingGroup
 

@@ -1,4 +1,4 @@
-"""Two nodes of one name both say so (raft/transport/namesake.py)."""
+"""Two nodes of one name both say so (raft/transport/duplicate_id.py)."""
 
 import asyncio
 from dataclasses import replace
@@ -9,15 +9,15 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from common.config import PEER_PORT_OFFSET, Settings, load_settings
-from common.logs import SparseLog, get_logger
-from common.tls import Tls
-from raft.transport import namesake
-from raft.transport.identity import Identity
-from raft.transport.namesake import look_for_namesake
-from raft.transport.routes import PeerListener
-from raft.transport.way import PeerTls
-from services.app import create_app
+from mufakat_server.common.config import PEER_PORT_OFFSET, Settings, load_settings
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.tls import Tls
+from mufakat_server.raft.transport import duplicate_id as namesake
+from mufakat_server.raft.transport.duplicate_id import look_for_namesake
+from mufakat_server.raft.transport.endpoint import PeerTls
+from mufakat_server.raft.transport.identity import Identity
+from mufakat_server.raft.transport.routes import PeerListener
+from mufakat_server.services.app import create_app
 from tests.cluster.tools import free_node_port
 from tests.helpers import eventually, serving
 from tests.node.listening import SECRET, StubNode, peers_of

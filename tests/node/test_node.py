@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from raft.core.messages import RequestVoteReply
-from raft.core.types import EntryKind, Role
-from raft.errors import NoLeader, NoQuorum, OutcomeUnknown, Overloaded, Stopping
-from raft.node import RaftNode
-from raft.snapshotter import BYTES_PER_WORK
-from raft.state_machine import ApplyContext
+from mufakat_server.raft.core.messages import RequestVoteReply
+from mufakat_server.raft.core.types import EntryKind, Role
+from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown, Overloaded, Stopping
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.snapshotter import BYTES_PER_WORK
+from mufakat_server.raft.state_machine import ApplyContext
 from tests.helpers import eventually
 from tests.node.group import Group, ListMachine
 

@@ -10,31 +10,23 @@ from aiohttp import hdrs, web
 from aiohttp.test_utils import TestClient, make_mocked_request
 from structlog.testing import capture_logs
 
-from common.logs import SparseLog
-from common.wire import unpack
-from raft.admission import EMPTY, OTHER_LIFE, WAIT, AdmissionRequest
-from raft.cluster_id import ClusterId
-from raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
-from raft.core.types import NOBODY, Role, SnapshotMeta
-from raft.inquiries import Inquiries
-from raft.life import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
-from raft.peer_messages import SnapshotChunk
-from raft.transport import routes
-from raft.transport.codec import decode_admission_reply, encode, encode_admission_request, encode_chunk
-from raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_answer_count
-from raft.transport.peers import peer_url
-from raft.transport.routes import PeerListener
-from raft.transport.stream import SILENCE_MS
+from mufakat_server.common.logs import SparseLog
+from mufakat_server.common.wire import unpack
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
+from mufakat_server.raft.core.types import NOBODY, Role, SnapshotMeta
+from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
+from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, AdmissionRequest
+from mufakat_server.raft.leader_queries import Inquiries
+from mufakat_server.raft.peer_messages import SnapshotChunk
+from mufakat_server.raft.transport import routes
+from mufakat_server.raft.transport.codec import decode_admission_reply, encode, encode_admission_request, encode_chunk
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_answer_count
+from mufakat_server.raft.transport.peers import peer_url
+from mufakat_server.raft.transport.routes import PeerListener
+from mufakat_server.raft.transport.stream import SILENCE_MS
 from tests.helpers import eventually
-from tests.node.listening import (
-    CONFIGURATION,
-    SECRET,
-    StubNode,
-    encode_frame,
-    headers_of,
-    listening,
-    peers_of,
-)
+from tests.node.listening import CONFIGURATION, SECRET, StubNode, encode_frame, headers_of, listening, peers_of
 
 OURS, THEIRS = restored_life(1), restored_life(1)
 

@@ -8,12 +8,12 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from common.tls import Tls
-from raft.core.messages import RequestVote
-from raft.transport.codec import encode
-from raft.transport.identity import AUTHORIZATION_HEADER
-from raft.transport.routes import PeerListener
-from raft.transport.way import PeerTls, Way
+from mufakat_server.common.tls import Tls
+from mufakat_server.raft.core.messages import RequestVote
+from mufakat_server.raft.transport.codec import encode
+from mufakat_server.raft.transport.endpoint import PeerTls, Way
+from mufakat_server.raft.transport.identity import AUTHORIZATION_HEADER
+from mufakat_server.raft.transport.routes import PeerListener
 from tests.helpers import eventually, serving
 from tests.node.listening import SECRET, StubNode, headers_of, linked, peers_of
 from tests.tls import Authority, serving_tls

@@ -3,8 +3,8 @@
 import asyncio
 from collections.abc import Callable
 
-from raft.core.config import CoreConfig
-from raft.node import RaftNode
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.node import RaftNode
 from tests.node.admitting import AdmittingGroup
 
 ENTRIES = 900

@@ -1,4 +1,4 @@
-"""raft/remarks.py: what the nodes of a group write to their logs by themselves, and how little of it."""
+"""raft/state_log.py: what the nodes of a group write to their logs by themselves, and how little of it."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from raft.core.config import CoreConfig
-from raft.remarks import ELECTIONS_MAX, FULL_PAUSE_MS, LEADER_PAUSE_MS, Remarks
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.state_log import ELECTIONS_MAX, FULL_PAUSE_MS, LEADER_PAUSE_MS, Remarks
 
 NOT_LED = "the group has no leader, for longer than an election should take"
 FULL = "the disk is full: this node refuses writes"

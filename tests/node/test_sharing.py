@@ -3,10 +3,10 @@
 import asyncio
 from typing import Any
 
-from raft.errors import RaftError
-from raft.peer_messages import ForwardReply
-from raft.proposals import SHARING_BYTES_MAX, SHARING_MAX, Proposal
-from raft.state_machine import ApplyContext
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.peer_messages import ForwardReply
+from mufakat_server.raft.proposals import SHARING_BYTES_MAX, SHARING_MAX, Proposal
+from mufakat_server.raft.state_machine import ApplyContext
 from tests.node.group import Group, ListMachine
 from tests.node.test_forwarding import Follower
 

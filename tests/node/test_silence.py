@@ -7,12 +7,12 @@ import sys
 import pytest
 from aiohttp import web
 
-from common.keepalive import break_on_silence, unacknowledged_bytes
-from raft.core.messages import AppendEntries
-from raft.transport import client
-from raft.transport import stream as stream_module
-from raft.transport.client import PeerLink
-from raft.transport.stream import BINARY, SILENCE_MS
+from mufakat_server.common.keepalive import break_on_silence, unacknowledged_bytes
+from mufakat_server.raft.core.messages import AppendEntries
+from mufakat_server.raft.transport import client
+from mufakat_server.raft.transport import stream as stream_module
+from mufakat_server.raft.transport.client import PeerLink
+from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS
 from tests.helpers import eventually, serving
 from tests.node.listening import Receiver, linked
 from tests.node.test_stream import Wire

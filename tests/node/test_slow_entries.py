@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from raft.applier import SLOW_SECONDS, Applier
-from raft.core.types import Entry, EntryKind, SnapshotMeta
-from services.lock.replicated.commands import Acquire, Release
-from services.lock.replicated.machine import LockMachine
-from services.node.slow_entries import log_slow_entry, time_entries
-from services.replicated.envelope import encode_command, join_commands
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.raft.applier import SLOW_SECONDS, Applier
+from mufakat_server.raft.core.types import Entry, EntryKind, SnapshotMeta
+from mufakat_server.services.lock.replicated.commands import Acquire, Release
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.node.slow_entries import log_slow_entry, time_entries
+from mufakat_server.services.replicated.envelope import encode_command, join_commands
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 ACQUIRE, RELEASE = encode_command(Acquire("k", "a")), encode_command(Release("k", "a"))
 

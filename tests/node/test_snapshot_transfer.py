@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from raft import snapshot_transfer
-from raft.core.messages import AppendEntriesReply, InstallSnapshot
-from raft.core.types import Configuration, SnapshotMeta
-from raft.node import RaftNode
-from raft.peer_messages import SnapshotChunk, SnapshotChunkReply
-from raft.transport.codec import decode_chunk_reply, encode_chunk_reply
+from mufakat_server.raft import snapshot_transfer
+from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot
+from mufakat_server.raft.core.types import Configuration, SnapshotMeta
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.peer_messages import SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.transport.codec import decode_chunk_reply, encode_chunk_reply
 from tests.helpers import eventually
 from tests.node.faulty_files import FaultyFiles
 from tests.node.group import Group
@@ -128,7 +128,7 @@ async def test_a_node_that_lacks_nearly_everything_is_not_ready_and_catches_up_w
 
 async def test_lag_is_measured_against_what_the_leader_has_committed(monkeypatch: pytest.MonkeyPatch) -> None:
     """What a node has not been sent yet it lacks, too."""
-    monkeypatch.setattr("raft.status.READY_LAG_MAX", 100)
+    monkeypatch.setattr("mufakat_server.raft.status.READY_LAG_MAX", 100)
     async with Group() as group:
         leader = await group.leader()
         await leader.propose(b"first")

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from raft.core.messages import AppendEntriesReply
-from raft.core.types import Role
-from raft.node import RaftNode
+from mufakat_server.raft.core.messages import AppendEntriesReply
+from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.node import RaftNode
 from tests.helpers import eventually
 from tests.node.group import Group
 

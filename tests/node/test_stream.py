@@ -9,20 +9,20 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, WSMsgType, web
 
-from common.wire import MESSAGE_BYTES_MAX
-from raft.admission import AdmissionRequest
-from raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
-from raft.core.types import Entry, EntryKind
-from raft.inquiries import Inquiries
-from raft.life import ANY_LIFE, given_life
-from raft.peer_messages import Forward
-from raft.transport import client as client_module
-from raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
-from raft.transport.codec import decode_frame
-from raft.transport.identity import Identity
-from raft.transport.peers import AdmissionClient
-from raft.transport.stream import BINARY, FINAL, PING, PONG, TEXT, Stream
-from raft.transport.waiting import FORWARDED_BYTES_MAX, LANE_BYTES_MAX
+from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
+from mufakat_server.raft.core.types import Entry, EntryKind
+from mufakat_server.raft.group_identity import ANY_LIFE, given_life
+from mufakat_server.raft.joining import AdmissionRequest
+from mufakat_server.raft.leader_queries import Inquiries
+from mufakat_server.raft.peer_messages import Forward
+from mufakat_server.raft.transport import client as client_module
+from mufakat_server.raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
+from mufakat_server.raft.transport.codec import decode_frame
+from mufakat_server.raft.transport.identity import Identity
+from mufakat_server.raft.transport.peers import AdmissionClient
+from mufakat_server.raft.transport.send_queue import FORWARDED_BYTES_MAX, LANE_BYTES_MAX
+from mufakat_server.raft.transport.stream import BINARY, FINAL, PING, PONG, TEXT, Stream
 from tests.helpers import eventually, lead_names_to, serving
 from tests.node.listening import SECRET, Receiver, StubNode, linked, listening
 

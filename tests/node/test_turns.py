@@ -10,23 +10,23 @@ from random import Random
 
 import pytest
 
-from common.metrics import Metrics
-from raft.core.config import CoreConfig
-from raft.core.raft import RaftCore
-from raft.core.ready import Persist
-from raft.core.types import Configuration
-from raft.errors import NoLeader, RaftError
-from raft.peer_messages import PeerMessage
-from raft.replica import TURN_WORK_MAX, Replica
-from services.cache.node.changes import Changes
-from services.cache.node.coherence import Coherence
-from services.cache.node.invalidations import Invalidations
-from services.cache.replicated.commands import Invalidate, Put, PutMany
-from services.cache.replicated.machine import CacheMachine
-from services.queue.replicated.commands import EnqueueBatch
-from services.queue.replicated.machine import QueueMachine
-from services.replicated.envelope import Command, encode_command
-from services.replicated.machine import ReplicatedMachine, ServiceMachine
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration
+from mufakat_server.raft.driver import TURN_WORK_MAX, Replica
+from mufakat_server.raft.errors import NoLeader, RaftError
+from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.services.cache.local.changes import Changes
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.invalidations import Invalidations
+from mufakat_server.services.cache.replicated.commands import Invalidate, Put, PutMany
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.queue.replicated.commands import EnqueueBatch
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.replicated.envelope import Command, encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine, ServiceMachine
 
 COUNT = 100_000
 #: What the last entry of a turn may add: some thousand things of each kind that are swept, and a command's own.

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from raft.core.messages import RequestVote
-from raft.errors import MembershipRefused
-from raft.membership import ADD, BIND, MemberChange
-from raft.node import RaftNode
-from raft.state_machine import FIRST_VERSION, ApplyContext
-from raft.transport.identity import KNOWN_HEADER, Stated
+from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
+from mufakat_server.raft.core.messages import RequestVote
+from mufakat_server.raft.errors import MembershipRefused
+from mufakat_server.raft.membership import ADD, BIND, MemberChange
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
+from mufakat_server.raft.transport.identity import KNOWN_HEADER, Stated
 from tests.helpers import eventually
 from tests.node.admitting import AdmittingGroup
 from tests.node.group import ListMachine

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import count, pairwise
 from typing import Any, Protocol
 
-from services.cluster.redis_ports import redis_port
+from mufakat_server.services.launcher.redis_ports import redis_port
 from tests.cluster.tools import Cluster, kill_process_of, wait_until
 
 #: What is done before the leader dies, and once more after it.

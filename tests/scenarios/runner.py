@@ -4,10 +4,10 @@ command does: `x` is the method `do_x` of `Scenario`."""
 from collections.abc import Callable
 from pathlib import Path
 
-from raft.core.errors import ProposalRefused
-from raft.core.membership import changed
-from raft.core.messages import Message
-from raft.core.types import Configuration, HardState, SnapshotMeta
+from mufakat_server.raft.core.errors import ProposalRefused
+from mufakat_server.raft.core.membership import changed
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
 from tests.core.cluster import Chosen, Cluster
 from tests.core.replica import Disk, Replica, entries
 from tests.core.telling import kind_of, tell_message

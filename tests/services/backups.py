@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from raft.core.types import Configuration, SnapshotMeta
-from raft.storage.backup import BackupEncoder, BackupHead
-from services.catalogue import SERVICES
+from mufakat_server.raft.core.types import Configuration, SnapshotMeta
+from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
+from mufakat_server.services.operations.catalogue import SERVICES
 from tests.services.test_replicated_snapshots import LIVES, live
 
 #: When they were taken, milliseconds since 1970.

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable
 from typing import Any
 
-from services.operations.call import Call
+from mufakat_server.services.api.call import Call
 
 
 class LoneCall(Call):

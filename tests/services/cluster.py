@@ -8,16 +8,17 @@ from typing import Any
 
 from aiohttp.test_utils import TestClient
 
-from common.config import load_settings
-from common.metrics import Metrics
-from raft.errors import OutcomeUnknown, RaftError
-from raft.node import CLOSED_TOPIC
-from raft.replica import RESTORED_TOPIC
-from raft.state_machine import ApplyContext
-from services.catalogue import OPERATIONS, SERVICES
-from services.http.application import DIRECT_WAY, application
-from services.node.host import Host
-from services.replicated.envelope import encode_command
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError
+from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.http.routes import DIRECT_WAY
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.web_app import application
 from tests.helpers import NodeServer
 from tests.services.over_stream import Over, as_it_is, status_of_one
 

@@ -2,15 +2,15 @@
 
 from pathlib import Path
 
-from raft.core.membership import encode_configuration
-from raft.core.ready import Persist
-from raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
-from raft.state_machine import ApplyContext
-from raft.storage import open_storage
-from raft.storage.incarnation import keep_life, take_incarnation
-from services.catalogue import SERVICES
-from services.replicated.envelope import encode_command, fingerprint
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.raft.core.membership import encode_configuration
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.incarnation import keep_life, take_incarnation
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services.test_replicated_snapshots import LIVES
 
 TERM = 7

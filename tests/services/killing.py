@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from raft.storage.files import RealFile
+from mufakat_server.raft.storage.files import RealFile
 
 _NAMES = frozenset({"os.rename", "os.remove", "os.rmdir", "os.mkdir"})
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from raft.state_machine import FIRST_VERSION, ApplyContext
-from services.catalogue import SERVICES
-from services.replicated.envelope import encode_command, fingerprint
-from services.replicated.versions import KNOWN
+from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.replicated.versions import KNOWN
 
 
 class MachineLog:

@@ -14,8 +14,8 @@ import msgspec
 from aiohttp import ClientWebSocketResponse, WSMsgType
 from aiohttp.test_utils import TestClient
 
-from services.catalogue import OPERATIONS
-from services.operations.operation import GET, POST
+from mufakat_server.services.api.operation import GET, POST
+from mufakat_server.services.operations.catalogue import OPERATIONS
 
 #: What the stream can say of the headers of a request, and what goes without saying.
 KEY, TYPE = "Idempotency-Key", "Content-Type"

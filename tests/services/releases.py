@@ -4,11 +4,11 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-from raft.state_machine import ApplyContext
-from services.lock.replicated.commands import Acquire
-from services.lock.replicated.machine import LockMachine
-from services.replicated.machine import ReplicatedMachine
-from services.replicated.versions import KNOWN
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.replicated.machine import ReplicatedMachine
+from mufakat_server.services.replicated.versions import KNOWN
 
 NEXT = KNOWN + 1
 

@@ -1,4 +1,4 @@
-"""services/node/about.py: what a node says of itself, with replicas that only have a status."""
+"""services/operations/status.py: what a node says of itself, with replicas that only have a status."""
 
 import asyncio
 import os
@@ -9,21 +9,21 @@ import pytest
 from aiohttp import web
 from prometheus_client.parser import text_string_to_metric_families
 
-from common.config import load_settings
-from common.disk_space import DiskSpace
-from common.metrics import Metrics
-from raft.cluster_id import ClusterId
-from raft.core.ready import CoreStatus
-from raft.core.types import Role
-from raft.status import NodeStatus
-from services.catalogue import OPERATIONS, SERVICES
-from services.http.application import application
-from services.http.routes import HOST
-from services.node import scrape
-from services.node.damaged import DamagedGroup
-from services.node.host import Host
-from services.replicated.machine import ReplicatedMachine
-from services.version import VERSION
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.disk_space import DiskSpace
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.core.ready import CoreStatus
+from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.status import NodeStatus
+from mufakat_server.services.http.routes import HOST
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.damaged import DamagedGroup
+from mufakat_server.services.operations import scrape
+from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
+from mufakat_server.services.replicated.machine import ReplicatedMachine
+from mufakat_server.services.version import VERSION
+from mufakat_server.services.web_app import application
 from tests.helpers import serving
 
 CLUSTER = "node1=127.0.0.1:8001,node2=127.0.0.1:8002,node3=127.0.0.1:8003"

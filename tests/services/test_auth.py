@@ -3,13 +3,13 @@
 import pytest
 from aiohttp import web
 
-from common.config import load_settings
-from common.metrics import Metrics
-from common.middleware import request_middleware
-from common.web import json_response
-from services.catalogue import OPERATIONS
-from services.http.guard import Guard
-from services.operations.refusals import from_raft, refused
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.middleware import request_middleware
+from mufakat_server.common.web import json_response
+from mufakat_server.services.api.errors import from_raft, refused
+from mufakat_server.services.http.guard import Guard
+from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.helpers import serving
 
 TOKENS = "reader:token-of-reader,client:token-of-client,admin:token-of-admin"

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from services.cluster.backup_files import check_target, write_backup
-from services.cluster.backups import take_backup
-from services.cluster.errors import ClusterError, UsageError
-from services.cluster.home import Home
-from services.cluster.lifecycle import Surroundings
+from mufakat_server.services.launcher.backup_files import check_target, write_backup
+from mufakat_server.services.launcher.backups import take_backup
+from mufakat_server.services.launcher.errors import ClusterError, UsageError
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.lifecycle import Surroundings
 from tests.services.backups import backup_of
 
 

@@ -5,18 +5,18 @@ from typing import Any
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import Configuration, HardState, SnapshotMeta
-from raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
-from raft.storage import open_storage
-from raft.storage.files import RealFiles
-from raft.storage.incarnation import VERSION_NAME, keep_life, kept_beginning
-from raft.storage.reading import read_directory
-from services.node import process_file
-from services.node.beginnings import beginning_of
-from services.node.process_file import PROCESS_NAME, reserve
-from services.offline.disks import load_disk
-from services.offline.restore import write_beginning
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
+from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.files import RealFiles
+from mufakat_server.raft.storage.incarnation import VERSION_NAME, keep_life, kept_beginning
+from mufakat_server.raft.storage.reading import read_directory
+from mufakat_server.services import process_file
+from mufakat_server.services.offline.disks import load_disk
+from mufakat_server.services.offline.restore import write_beginning
+from mufakat_server.services.process_file import PROCESS_NAME, reserve
+from mufakat_server.services.version0.detection import beginning_of
 
 LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"
 

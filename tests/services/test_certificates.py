@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from common.config import load_settings
-from common.tls import Tls, TlsFiles
 from mufakat._arguments import trusting
-from services.cli.main import main
-from services.cluster.access import _trusting
-from services.cluster.certificates import make_certificates
-from services.cluster.errors import UsageError
-from services.node.encryption import DAY_SECONDS, encryption
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.tls import Tls, TlsFiles
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.launcher.access import _trusting
+from mufakat_server.services.launcher.certificates import make_certificates
+from mufakat_server.services.launcher.errors import UsageError
+from mufakat_server.services.node.encryption import DAY_SECONDS, encryption
 from tests.tls import Authority, environ_of
 
 
@@ -110,7 +110,7 @@ def test_no_node_takes_the_place_of_the_authority(tmp_path: Path) -> None:
 
 def test_without_the_package_there_is_a_sentence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes do not need it, so `make up` does not install it."""
-    monkeypatch.setitem(sys.modules, "services.cluster.certificates", None)
+    monkeypatch.setitem(sys.modules, "mufakat_server.services.launcher.certificates", None)
 
     told = CliRunner().invoke(main, ["certs", "--folder", str(tmp_path)])
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from raft.storage.beside import DAMAGED_SUFFIX, put_aside
-from raft.storage.files import RealFiles
-from services.cli.main import main
+from mufakat_server.raft.storage.files import RealFiles
+from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
+from mufakat_server.services.cli.main import main
 from tests.storage.builders import segments
 from tests.storage.test_dump import filled
 

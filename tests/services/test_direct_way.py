@@ -1,4 +1,4 @@
-"""services/http/direct.py: whoever is answered directly gets what the ordinary way answers, byte for byte."""
+"""services/http/routes.py: whoever is answered directly gets what the ordinary way answers, byte for byte."""
 
 import asyncio
 import re
@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from bench.calls import Client
-from common.turns import SHORT_BODY_BYTES_MAX, Turns
-from services.http import direct
-from services.testing.world import CLIENT_PORT, mufakat_world
+from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX, Turns
+from mufakat_server.services.http import routes
+from mufakat_server.services.simulation.world import CLIENT_PORT, mufakat_world
 
 JSON = b"Content-Type: application/json\r\n"
 TOKEN = "token-of-an-admin"
@@ -54,14 +54,14 @@ class Asked:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, further: bytes, settings: Mapping[str, str]) -> None:
         self.directly: list[str] = []
-        answer = direct._Operation.answer
+        answer = routes._Operation.answer
 
         def noted(operation: Any, *arguments: Any) -> Any:
             self.directly.append(operation._path)
             return answer(operation, *arguments)
 
         with monkeypatch.context() as patched, mufakat_world(seed=1, nodes=1, settings=settings) as world:
-            patched.setattr(direct._Operation, "answer", noted)
+            patched.setattr(routes._Operation, "answer", noted)
             self.answers = world.run(self._ask(world.nodes["n1"].host.address, further))
             here = world.nodes["n1"].here
             assert here is not None

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from common.wire import pack
-from raft.core.ready import Persist
-from raft.core.types import Entry, EntryKind, HardState, SnapshotMeta
-from raft.storage import open_storage
-from raft.storage.backup import backup_chunks, verify_backup
-from services.cluster.backups import back_up_disk
-from services.cluster.errors import ClusterError, UsageError
-from services.offline.restore import load_backup
+from mufakat_server.common.wire import pack
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Entry, EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.backup import backup_chunks, verify_backup
+from mufakat_server.services.launcher.backups import back_up_disk
+from mufakat_server.services.launcher.errors import ClusterError, UsageError
+from mufakat_server.services.offline.restore import load_backup
 from tests.services.disks import MEMBERS, TERM, applied, entries_of, write_disk
 from tests.services.test_cli_storage import run, told
 from tests.services.test_replicated_snapshots import restored

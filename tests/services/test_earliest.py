@@ -4,10 +4,10 @@ import gc
 import sys
 from typing import Any
 
-from raft.state_machine import EARLIEST_VERSION
-from services.cache.replicated.commands import Put
-from services.lock.replicated.commands import Acquire, CancelWaits, Release
-from services.queue.replicated.commands import (
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.lock.replicated.commands import Acquire, CancelWaits, Release
+from mufakat_server.services.queue.replicated.commands import (
     Configure,
     Dequeue,
     Enqueue,
@@ -17,8 +17,8 @@ from services.queue.replicated.commands import (
     Purge,
     Redrive,
 )
-from services.replicated.limits import SetLimits
-from services.replicated.versions import KNOWN, RaiseVersion, since
+from mufakat_server.services.replicated.limits import SetLimits
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion, since
 from tests.services.log import Log
 
 DAY_MS = 86_400_000

@@ -1,14 +1,14 @@
-"""services/node/elections.py: what a node says of the elections that it saw."""
+"""services/operations/elections.py: what a node says of the elections that it saw."""
 
 from types import SimpleNamespace
 from typing import Any
 
 import aiohttp
 
-from raft.elections import ElectionRecord, Step
-from services.node import elections
-from services.node.groups import GroupQuery
-from services.testing.world import World, mufakat_world
+from mufakat_server.raft.election_history import ElectionRecord, Step
+from mufakat_server.services.operations import elections
+from mufakat_server.services.operations.groups import GroupQuery
+from mufakat_server.services.simulation.world import World, mufakat_world
 
 
 async def get(url: str) -> Any:

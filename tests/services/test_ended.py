@@ -1,4 +1,4 @@
-"""services/node/ended.py: what the last line of a node's log says and advises, for what goes wrong with disks."""
+"""services/node/exit_reasons.py: what the last line of a node's log says and advises, for what goes wrong with disks."""
 
 import errno
 import json
@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from raft.storage import StorageError, open_storage
-from raft.storage.files import RealFile, RealFiles
-from services.app import CANNOT_LISTEN_CODE
-from services.node.ended import advice_for, describe
+from mufakat_server.raft.storage import StorageError, open_storage
+from mufakat_server.raft.storage.files import RealFile, RealFiles
+from mufakat_server.services.app import CANNOT_LISTEN_CODE
+from mufakat_server.services.node.exit_reasons import advice_for, describe
 
 
 def failure(call: Callable[[], object]) -> BaseException:
@@ -112,7 +112,7 @@ def test_a_directory_that_cannot_be_synced_is_named(tmp_path: Path, monkeypatch:
 def serve(folder: Path, *flags: str) -> tuple[int, str]:
     """A node that is to end by itself: its exit code, and all that it wrote to its output."""
     done = subprocess.run(
-        [sys.executable, "-m", "services.cli", "serve", "--client-port", "0", *flags],
+        [sys.executable, "-m", "mufakat_server.services.cli", "serve", "--client-port", "0", *flags],
         capture_output=True,
         text=True,
         timeout=60,

@@ -3,10 +3,10 @@
 import pytest
 
 from bench.costs.entries import CASES, INSTRUCTIONS_MAX
-from services.catalogue import SERVICES
-from services.lock.replicated import lines
-from services.replicated.limits import SetLimits
-from services.replicated.versions import RaiseVersion
+from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated.limits import SetLimits
+from mufakat_server.services.replicated.versions import RaiseVersion
 
 
 @pytest.mark.parametrize("case", [case for case in CASES if case.is_counted], ids=lambda case: case.what)

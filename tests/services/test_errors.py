@@ -1,10 +1,10 @@
-"""services/operations/refusals.py: each reason has its status, and what Raft raises keeps its meaning."""
+"""services/api/errors.py: each reason has its status, and what Raft raises keeps its meaning."""
 
 import pytest
 
-from raft import errors as raft_errors
-from raft.errors import NoLeader, NotDone, OutcomeUnknown, RaftError
-from services.operations.refusals import REFUSALS, from_raft, refused
+from mufakat_server.raft import errors as raft_errors
+from mufakat_server.raft.errors import NoLeader, NotDone, OutcomeUnknown, RaftError
+from mufakat_server.services.api.errors import REFUSALS, from_raft, refused
 
 #: What clients of the first release know.
 CONTRACT = {

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from services.catalogue import OPERATIONS, SERVICES
-from services.operations.operation import POST
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.api.operation import POST
+from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.cluster import serving_cluster
 
 MINUTE_MS = 60_000

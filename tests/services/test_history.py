@@ -1,15 +1,15 @@
-"""services/node/history.py: what a node says of its last minutes."""
+"""services/operations/history.py: what a node says of its last minutes."""
 
 import asyncio
 from typing import Any
 
 import aiohttp
 
-from common.history import INTERVAL_SECONDS
-from common.metrics import Metrics
-from services.catalogue import OPERATIONS
-from services.node.history import NOTHING, Requests
-from services.testing.world import mufakat_world
+from mufakat_server.common.history import INTERVAL_SECONDS
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.operations.history import NOTHING, Requests
+from mufakat_server.services.simulation.world import mufakat_world
 
 COLUMNS = {
     "event_loop_lag_p50_ms", "event_loop_lag_p99_ms",

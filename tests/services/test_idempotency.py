@@ -2,11 +2,11 @@
 
 import pytest
 
-from common.wire import MESSAGE_BYTES_MAX
-from services.lock.replicated.commands import Acquire
-from services.queue.replicated.commands import Dequeue, Enqueue, Pop
-from services.replicated import idempotency
-from services.replicated.idempotency import (
+from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Pop
+from mufakat_server.services.replicated import idempotency
+from mufakat_server.services.replicated.idempotency import (
     FORGOTTEN_PER_ENTRY_MAX,
     KEEP_MS,
     LIMITS,
@@ -14,7 +14,7 @@ from services.replicated.idempotency import (
     IdempotencyTable,
     answer_of,
 )
-from services.replicated.limits import Limits, SetLimits
+from mufakat_server.services.replicated.limits import Limits, SetLimits
 from tests.services.log import Log
 
 

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from common.wire import pack, unpack
-from services.cache.replicated.commands import Put
-from services.catalogue import SERVICES
-from services.lock.replicated.commands import Acquire
-from services.node import limits as limit_routes
-from services.node.maintenance import hash_of
-from services.queue.replicated.commands import Enqueue
-from services.replicated.limits import SetLimits, text_bytes
-from services.replicated.machine import UnknownCommand
+from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.operations import limits as limit_routes
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.operations.maintenance import hash_of
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.replicated.limits import SetLimits, text_bytes
+from mufakat_server.services.replicated.machine import UnknownCommand
 from tests.services.log import Log
 from tests.services.queue.hosting import Queues, queues
 from tests.services.queue.test_machine_random import note_deliveries, random_command

@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 import uvloop
 
-from common.tls import Tls
-from services.http.listeners import CannotListen, OpenPort, listen_to
+from mufakat_server.common.tls import Tls
+from mufakat_server.services.http.listeners import OpenPort, listen_to
+from mufakat_server.services.node.exit_reasons import CannotListen
 from tests.helpers import eventually
 from tests.tls import Authority
 

@@ -9,13 +9,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
-from common.config import load_settings
-from raft.errors import NoLeader, RaftError, Stopping
-from raft.membership import MemberChange, Membership
-from raft.storage import open_storage
-from raft.storage.backup import verify_backup
-from services.app import create_app
-from services.node import maintenance
+from mufakat_server.common.config import load_settings
+from mufakat_server.raft.errors import NoLeader, RaftError, Stopping
+from mufakat_server.raft.membership import MemberChange, Membership
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.backup import verify_backup
+from mufakat_server.services.app import create_app
+from mufakat_server.services.operations import maintenance
 from tests.helpers import eventually, serving
 
 

@@ -7,21 +7,21 @@ import pytest
 from aiohttp import web
 from msgspec import Struct
 
-from common import unreadable
-from common.config import load_settings
-from common.metrics import Metrics
 from docs import tables
-from services.app import create_app
-from services.catalogue import OPERATIONS
-from services.http import pages
-from services.http.application import application
-from services.http.openapi import document as openapi
-from services.node.host import Host
-from services.operations.answers import Answer
-from services.operations.call import Call
-from services.operations.operation import BY_STREAM, GET, POST, Operation, Operations, Text, post
-from services.operations.table import Table
-from services.sqs import route as sqs
+from mufakat_server.common import parse_errors as unreadable
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.api.answers import Answer
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.operation import BY_STREAM, GET, POST, Operation, Operations, Text, post
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.app import create_app
+from mufakat_server.services.http import pages
+from mufakat_server.services.http.openapi import document as openapi
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.sqs import route as sqs
+from mufakat_server.services.web_app import application
 from tests.helpers import serving
 
 TOKENS = "reader:token-of-reader,client:token-of-client,admin:token-of-admin"

@@ -1,4 +1,4 @@
-"""services/node/outside.py: a node takes its clocks, chance, files, threads and limits from what it is given."""
+"""services/node/environment.py: a node takes its clocks, chance, files, threads and limits from what it is given."""
 
 import asyncio
 from collections.abc import Callable
@@ -9,14 +9,14 @@ from random import Random
 import pytest
 from structlog.testing import capture_logs
 
-from common.config import Settings, load_settings
-from common.disk_space import DiskSpace
-from raft.life import made_us
-from raft.storage.backup import verify_backup
-from raft.storage.incarnation import kept_life
-from services.app import SHARES, create_app, serve
-from services.http.routes import HOST
-from services.node.outside import SYSTEM, Outside
+from mufakat_server.common.config import Settings, load_settings
+from mufakat_server.common.disk_space import DiskSpace
+from mufakat_server.raft.group_identity import made_us
+from mufakat_server.raft.storage.backup import verify_backup
+from mufakat_server.raft.storage.incarnation import kept_life
+from mufakat_server.services.app import SHARES, create_app, serve
+from mufakat_server.services.http.routes import HOST
+from mufakat_server.services.node.environment import SYSTEM, Outside
 from tests.cluster.tools import free_node_port
 from tests.helpers import eventually, serving
 from tests.services.test_maintenance import ready

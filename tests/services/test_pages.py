@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
-from common.config import load_settings
-from services.app import create_app
-from services.http import pages
+from mufakat_server.common.config import load_settings
+from mufakat_server.services.app import create_app
+from mufakat_server.services.http import pages
 
 TOKEN = "a-token-of-an-operator"
 

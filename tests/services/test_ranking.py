@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from common.api_error import ApiError
-from services.operations.ranking import BEGINNING, first_behind, place_of, written
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.services.api.ranking import BEGINNING, first_behind, place_of, written
 
 
 async def all_pages(numbers: dict[str, int], limit: int, change=lambda: None) -> list[str]:

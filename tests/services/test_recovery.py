@@ -8,18 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from raft.core.types import HardState
-from raft.life import is_restored
-from raft.storage import Recovered, RecoveryUnfinished, open_storage
-from raft.storage.files import RealFile
-from raft.storage.incarnation import take_incarnation
-from raft.storage.reading import reading
-from services.cluster.errors import ClusterError, InTheWay, UsageError
-from services.cluster.recovering import recover
-from services.offline import recovery
-from services.offline.disks import load_disk
-from services.offline.restore import Leap
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.raft.core.types import HardState
+from mufakat_server.raft.group_identity import is_restored
+from mufakat_server.raft.storage import Recovered, RecoveryUnfinished, open_storage
+from mufakat_server.raft.storage.files import RealFile
+from mufakat_server.raft.storage.incarnation import take_incarnation
+from mufakat_server.raft.storage.reading import reading
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError
+from mufakat_server.services.launcher.recovering import recover
+from mufakat_server.services.offline import recovery
+from mufakat_server.services.offline.disks import load_disk
+from mufakat_server.services.offline.restore import Leap
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services.disks import LIFE, TERM, applied, entries_of, write_disk
 from tests.services.killing import STEPS_MAX, is_killed_at
 from tests.services.test_cli_storage import run, told

@@ -13,15 +13,15 @@ from typing import Any
 
 import pytest
 
-from raft.state_machine import ApplyContext
-from services.cache.replicated.commands import Fill, Incr, Put
-from services.catalogue import SERVICES
-from services.lock.replicated.commands import Acquire, Release
-from services.node.maintenance import hash_of
-from services.queue.replicated.commands import Dequeue, Enqueue, EnqueueBatch
-from services.replicated import machine as replicated
-from services.replicated.envelope import encode_command, fingerprint
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.commands import Fill, Incr, Put
+from mufakat_server.services.lock.replicated.commands import Acquire, Release
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.operations.maintenance import hash_of
+from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.replicated import machine as replicated
+from mufakat_server.services.replicated.envelope import encode_command, fingerprint
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 #: Cluster time, command, idempotency key.
 Life = list[tuple[int, Any, str | None]]

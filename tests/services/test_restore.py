@@ -12,15 +12,15 @@ from typing import Any
 
 import pytest
 
-from raft import life
-from raft.core.types import Configuration, HardState
-from raft.storage import CorruptSnapshot, DiskFull, open_storage
-from raft.storage.backup import BackupEncoder, BackupHead
-from raft.storage.beside import give_to_owner_of
-from raft.storage.snapshots import Snapshots
-from services.lock.replicated.commands import Acquire
-from services.offline import restore
-from services.offline.restore import (
+from mufakat_server.raft import group_identity as life
+from mufakat_server.raft.core.types import Configuration, HardState
+from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, open_storage
+from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
+from mufakat_server.raft.storage.side_directories import give_to_owner_of
+from mufakat_server.raft.storage.snapshots import Snapshots
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.offline import restore
+from mufakat_server.services.offline.restore import (
     NUMBERS_MAX,
     NUMBERS_SINCE_US,
     Leap,
@@ -30,8 +30,8 @@ from services.offline.restore import (
     load_backup,
     write_group,
 )
-from services.queue.bodies import MSG_ID_DIGITS_MAX
-from services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.bodies import MSG_ID_DIGITS_MAX
+from mufakat_server.services.queue.replicated.commands import Enqueue
 from tests.services.backups import PLACE, TAKEN_MS, backup_in
 from tests.services.test_replicated_snapshots import live, restored
 

@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from common.clock import wall_us
-from raft.storage import open_storage
-from raft.storage.incarnation import take_incarnation
-from services.cluster import restoring
-from services.cluster.errors import ClusterError, InTheWay
-from services.cluster.home import Home
-from services.cluster.journal import JOURNAL_NAME, unfinished_restore
-from services.cluster.restoring import abandon_restore, restore_cluster
-from services.offline import restore
-from services.offline.restore import is_empty, life_of
+from mufakat_server.common.clock import wall_us
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.raft.storage.incarnation import take_incarnation
+from mufakat_server.services.launcher import restoring
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.journal import JOURNAL_NAME, unfinished_restore
+from mufakat_server.services.launcher.restoring import abandon_restore, restore_cluster
+from mufakat_server.services.offline import restore
+from mufakat_server.services.offline.restore import is_empty, life_of
 from tests.services.backups import backup_in
 from tests.services.killing import STEPS_MAX, is_killed_at
 from tests.services.test_cli_storage import run, told

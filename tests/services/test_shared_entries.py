@@ -4,12 +4,17 @@ from typing import Any
 
 import pytest
 
-from raft.state_machine import ApplyContext
-from services.lock.replicated.commands import Acquire, ForceRelease, Release, Renew
-from services.queue.replicated.commands import Ack, Configure, Dequeue, Enqueue, Pop
-from services.replicated.envelope import SHARED_SINCE, encode_command, fingerprint, join_commands
-from services.replicated.proposing import propose
-from services.replicated.versions import RaiseVersion
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release, Renew
+from mufakat_server.services.queue.replicated.commands import Ack, Configure, Dequeue, Enqueue, Pop
+from mufakat_server.services.replicated.envelope import (
+    SHARED_SINCE,
+    encode_command,
+    fingerprint,
+    join_commands,
+    propose,
+)
+from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.log import Log
 from tests.services.test_versions import Node
 
@@ -50,7 +55,7 @@ def test_a_request_that_comes_twice_in_one_entry_is_carried_out_once() -> None:
 
 def test_what_one_drops_leaves_its_neighbour_as_much_to_drop(monkeypatch: pytest.MonkeyPatch) -> None:
     """Messages that are past their time, behind one that is not: a consumer meets them."""
-    monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
     log = Log("queue")
     for queue, old in (("many", 3), ("few", 2)):
         log(Configure(queue, message_ttl_ms=10))
@@ -84,7 +89,7 @@ async def test_only_small_commands_share_and_only_once_all_members_know_of_it() 
 
 async def test_what_moves_a_long_line_has_an_entry_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     """Eight locks with ten thousand readers in line each would hold up the nodes for more than a second."""
-    monkeypatch.setattr("services.lock.replicated.machine.SHORT_LINE", 2)
+    monkeypatch.setattr("mufakat_server.services.lock.replicated.machine.SHORT_LINE", 2)
     log = Log("lock")
     log(RaiseVersion(SHARED_SINCE))
     log(Acquire("k", "a"))

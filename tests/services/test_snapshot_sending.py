@@ -2,9 +2,9 @@
 
 import aiohttp
 
-from raft.core.progress import ProgressState
-from services.testing.world import mufakat_world
-from tests.shell.plan import SMALL_SNAPSHOTS
+from mufakat_server.raft.core.progress import ProgressState
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.simulation.plan import SMALL_SNAPSHOTS
 
 
 async def take_locks(url: str, count: int) -> None:

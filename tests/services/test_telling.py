@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
-from common.disk_space import watch_disk
-from services.app import TASKS
-from services.node import data_watch
+from mufakat_server.common.disk_space import watch_disk
+from mufakat_server.services.app import TASKS
+from mufakat_server.services.node import data_watch
 from tests.helpers import eventually, serving
 from tests.services.test_maintenance import node_app, ready
 

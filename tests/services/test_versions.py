@@ -6,33 +6,26 @@ from typing import Any
 
 import pytest
 
-from common.wire import pack, unpack
-from raft.core.ready import Persist
-from raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
-from raft.errors import NotKnownToAll
-from raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
-from raft.storage import UnknownFormat, open_storage
-from services.catalogue import SERVICES
-from services.cluster.backend import NodeProcess
-from services.cluster.probe import GroupTold, Told
-from services.cluster.roster import Roster, Seat
-from services.cluster.status import version_remarks
-from services.cluster.topology import Node as TopologyNode
-from services.lock.replicated.commands import Acquire
-from services.node.ended import advice_for, describe
-from services.offline.disks import loaded_machine
-from services.operations.refusals import from_raft
-from services.replicated.envelope import encode_command, fingerprint
-from services.replicated.limits import SetLimits
-from services.replicated.machine import RAISED_TOPIC, ReplicatedMachine
-from services.replicated.proposing import propose
-from services.replicated.versions import (
-    KNOWN,
-    RaiseVersion,
-    UnknownCommand,
-    UnknownVersion,
-    since,
-)
+from mufakat_server.common.wire import pack, unpack
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.errors import NotKnownToAll
+from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
+from mufakat_server.raft.storage import UnknownFormat, open_storage
+from mufakat_server.services.api.errors import from_raft
+from mufakat_server.services.launcher.backend import NodeProcess
+from mufakat_server.services.launcher.cluster_view import Roster, Seat
+from mufakat_server.services.launcher.probe import GroupTold, Told
+from mufakat_server.services.launcher.status import version_remarks
+from mufakat_server.services.launcher.topology import Node as TopologyNode
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.node.exit_reasons import advice_for, describe
+from mufakat_server.services.offline.disks import loaded_machine
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated.envelope import encode_command, fingerprint, propose
+from mufakat_server.services.replicated.limits import SetLimits
+from mufakat_server.services.replicated.machine import RAISED_TOPIC, ReplicatedMachine
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, since
 from tests.helpers import eventually, serving
 from tests.services.releases import NEXT, EarlierNote, Note, Take, nexts, todays
 from tests.services.test_maintenance import node_app, ready

@@ -1,4 +1,4 @@
-"""Many seeds over all cores, and what they found together: of the cores here, and of whole nodes in tests/shell."""
+"""Many seeds over all cores, and what they found together: of the cores here, and of whole nodes in tests/simulation."""
 
 from __future__ import annotations
 

@@ -10,11 +10,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from raft.core.errors import (
-    ProposalRefused,
-)
-from raft.core.ready import ReadState
-from raft.core.types import Entry, Index, Term
+from mufakat_server.raft.core.errors import ProposalRefused
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.types import Entry, Index, Term
 from tests.sim.machine import encode
 from tests.sim.observer import Violation
 

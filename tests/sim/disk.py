@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
-from raft.core.messages import Message
-from raft.core.ready import Persist
-from raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
 
 #: Data of own and installed snapshots that a node can still stream to others.
 SNAPSHOTS_KEPT = 2

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgpack
 
-from raft.state_machine import ApplyContext
+from mufakat_server.raft.state_machine import ApplyContext
 
 #: Answers kept for retries; old ones go first. Clients give up long before theirs is this old.
 ANSWERS_MAX = 2000

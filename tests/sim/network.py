@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Message
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Message
 
 if TYPE_CHECKING:
     from tests.sim.world import World

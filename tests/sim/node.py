@@ -13,13 +13,13 @@ from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING
 
-from raft.core.config import CoreConfig
-from raft.core.errors import FollowerBehind, ProposalRefused
-from raft.core.messages import Message
-from raft.core.raft import RaftCore
-from raft.core.ready import Persist, Ready
-from raft.core.types import Configuration, Index, Role
-from services.testing.clock import ComputerClock
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.errors import FollowerBehind, ProposalRefused
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.ready import Persist, Ready
+from mufakat_server.raft.core.types import Configuration, Index, Role
+from mufakat_server.services.simulation.clock import ComputerClock
 from tests.sim.disk import DamagedDisk, Write
 from tests.sim.replica import Replica
 from tests.sim.watch import Watch

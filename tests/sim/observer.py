@@ -11,9 +11,9 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
-from raft.core.messages import Message
-from raft.core.ready import Persist, ReadState
-from raft.core.types import Entry, Index, Role, SnapshotMeta, Term
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.ready import Persist, ReadState
+from mufakat_server.raft.core.types import Entry, Index, Role, SnapshotMeta, Term
 
 if TYPE_CHECKING:
     from tests.sim.node import SimNode

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raft.core.errors import ConfigurationRefused, ProposalRefused
-from raft.core.membership import changed, decode_configuration
-from raft.core.quorum import quorum_size
-from raft.core.types import Configuration, EntryKind, NodeId
+from mufakat_server.raft.core.errors import ConfigurationRefused, ProposalRefused
+from mufakat_server.raft.core.membership import changed, decode_configuration
+from mufakat_server.raft.core.quorum import quorum_size
+from mufakat_server.raft.core.types import Configuration, EntryKind, NodeId
 
 if TYPE_CHECKING:
     from tests.sim.node import SimNode

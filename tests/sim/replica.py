@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from raft.core import snapshotting
-from raft.core.raft import RaftCore
-from raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
-from raft.state_machine import ApplyContext
+from mufakat_server.raft.core import snapshotting
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
+from mufakat_server.raft.state_machine import ApplyContext
 from tests.sim.disk import SimDisk
 from tests.sim.machine import SimMachine
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from traceback import format_exc
 
-from raft.core.quorum import quorum_size
+from mufakat_server.raft.core.quorum import quorum_size
 from tests.sim.campaign import Outcome
 from tests.sim.clients import Clients, Operation
 from tests.sim.nemesis import Nemesis

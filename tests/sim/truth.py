@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
-from raft.core.types import Entry, Index, SnapshotMeta, Term
+from mufakat_server.raft.core.types import Entry, Index, SnapshotMeta, Term
 from tests.sim.observer import Observer
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raft.core.raft import RaftCore
-from raft.core.types import Entry, Role
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.types import Entry, Role
 
 if TYPE_CHECKING:
     from tests.sim.node import SimNode

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from raft.core.messages import Message
-from raft.core.ready import ReadState
-from raft.core.types import Configuration, Entry, NodeId, SnapshotMeta
-from services.testing.clock import ComputerClock
+from mufakat_server.raft.core.messages import Message
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.types import Configuration, Entry, NodeId, SnapshotMeta
+from mufakat_server.services.simulation.clock import ComputerClock
 from tests.sim.invariants import INVARIANTS
 from tests.sim.network import SimNetwork
 from tests.sim.node import SimNode

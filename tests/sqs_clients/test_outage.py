@@ -3,7 +3,7 @@
 import pytest
 from botocore.exceptions import ClientError
 
-from raft.errors import NoLeader, OutcomeUnknown
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from tests.services.sqs.hosting import serving_sqs
 
 

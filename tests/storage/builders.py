@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from raft.core.ready import Persist
-from raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
-from raft.storage import Recovered, Storage, open_storage
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.storage import Recovered, Storage, open_storage
 
 SEGMENT_BYTES = 4096
 

@@ -6,8 +6,8 @@
 import errno
 from pathlib import Path
 
-from raft.storage.errors import DataDirectoryInUse
-from raft.storage.storage import SEGMENT_BYTES_DEFAULT, Recovered, Storage, open_storage
+from mufakat_server.raft.storage.errors import DataDirectoryInUse
+from mufakat_server.raft.storage.storage import SEGMENT_BYTES_DEFAULT, Recovered, Storage, open_storage
 
 MEMORY_DIRECTORY = Path("/memory")
 

@@ -10,9 +10,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from zlib import crc32
 
-from raft.core.ready import Persist
-from raft.core.types import Entry, HardState, SnapshotMeta
-from raft.storage import DiskFull, Recovered, Storage
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Entry, HardState, SnapshotMeta
+from mufakat_server.raft.storage import DiskFull, Recovered, Storage
 
 
 @dataclass(frozen=True, slots=True)

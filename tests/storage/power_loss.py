@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raft.storage.errors import DataDirectoryInUse
+from mufakat_server.raft.storage.errors import DataDirectoryInUse
 
 SECTOR_BYTES = 512
 #: Up to so many unsynced pieces every combination is tried; above, chosen and random ones.

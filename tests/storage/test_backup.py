@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from common.parsers import CLUSTER_ID_LENGTH_MAX
-from raft.storage import CorruptSnapshot, UnknownFormat
-from raft.storage.backup import BackupEncoder, BackupHead, backup_chunks, verify_backup
-from raft.storage.record import (
+from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
+from mufakat_server.raft.storage import CorruptSnapshot, UnknownFormat
+from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead, backup_chunks, verify_backup
+from mufakat_server.raft.storage.record import (
     BACKUP_MAGIC,
     FILE_HEADER_BYTES,
     FORMAT_VERSION,

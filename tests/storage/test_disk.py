@@ -9,10 +9,10 @@ from zlib import crc32
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import HardState, SnapshotMeta
-from raft.disk import DiskClosed, DiskQueue
-from raft.storage import DiskFull, Storage
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import HardState, SnapshotMeta
+from mufakat_server.raft.disk import DiskClosed, DiskQueue
+from mufakat_server.raft.storage import DiskFull, Storage
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.storage.builders import indexes, meta, recover, reopen, write_of
 from tests.storage.work import snapshot_file

@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from raft.core.types import HardState
-from raft.storage import CorruptLog, CorruptSnapshot
-from raft.storage.beside import DAMAGED_SUFFIX, put_aside
-from raft.storage.dump import Found, data_directories, dump, verify
-from raft.storage.record import FORMAT_VERSION
+from mufakat_server.raft.core.types import HardState
+from mufakat_server.raft.storage import CorruptLog, CorruptSnapshot
+from mufakat_server.raft.storage.dump import Found, data_directories, dump, verify
+from mufakat_server.raft.storage.record import FORMAT_VERSION
+from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
 from tests.storage.builders import meta, reopen, segments, write_of
 
 

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import EntryKind, HardState, SnapshotMeta
-from raft.storage import Storage, open_storage
-from raft.storage.backup import BackupEncoder, BackupHead
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.storage import Storage, open_storage
+from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
 from tests.storage.builders import SEGMENT_BYTES, entry, indexes, meta, recover, segments, write_of
 
 DIGESTS = {

@@ -10,16 +10,12 @@ from zlib import crc32
 
 import pytest
 
-from raft.core.types import HardState
-from raft.storage import Recovered, StorageError, snapshot_file
-from raft.storage.dump import dump, verify
-from raft.storage.record import (
-    FILE_HEADER_BYTES,
-    MARK,
-    read_record,
-)
-from raft.storage.recovery import segment_name
-from raft.storage.snapshots import snapshot_name
+from mufakat_server.raft.core.types import HardState
+from mufakat_server.raft.storage import Recovered, StorageError, snapshot_file
+from mufakat_server.raft.storage.dump import dump, verify
+from mufakat_server.raft.storage.record import FILE_HEADER_BYTES, MARK, read_record
+from mufakat_server.raft.storage.recovery import segment_name
+from mufakat_server.raft.storage.snapshots import snapshot_name
 from tests.storage.builders import SEGMENT_BYTES, meta, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 

@@ -5,10 +5,16 @@ from pathlib import Path
 
 import pytest
 
-from raft.core.types import Configuration, SnapshotMeta
-from raft.storage import CorruptStorage, open_storage
-from raft.storage.incarnation import INCARNATION_NAME, LIFE_NAME, keep_life, kept_life, take_incarnation
-from raft.storage.record import MalformedBody, decode_meta, encode_meta
+from mufakat_server.raft.core.types import Configuration, SnapshotMeta
+from mufakat_server.raft.storage import CorruptStorage, open_storage
+from mufakat_server.raft.storage.incarnation import (
+    INCARNATION_NAME,
+    LIFE_NAME,
+    keep_life,
+    kept_life,
+    take_incarnation,
+)
+from mufakat_server.raft.storage.record import MalformedBody, decode_meta, encode_meta
 from tests.storage.builders import meta, segments
 
 LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"

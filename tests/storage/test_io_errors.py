@@ -5,12 +5,12 @@ from zlib import crc32
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import HardState
-from raft.storage import DiskFull, Recovered, Storage, open_storage, snapshot_file
-from raft.storage.recovery import LogContents
-from raft.storage.segment import SegmentWriter
-from raft.storage.wal import Wal
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import HardState
+from mufakat_server.raft.storage import DiskFull, Recovered, Storage, open_storage, snapshot_file
+from mufakat_server.raft.storage.recovery import LogContents
+from mufakat_server.raft.storage.segment import SegmentWriter
+from mufakat_server.raft.storage.wal import Wal
 from tests.storage.builders import SEGMENT_BYTES, indexes, meta, write_of
 from tests.storage.memory import MEMORY_DIRECTORY
 from tests.storage.oracle import Oracle, check_recovered

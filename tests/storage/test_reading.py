@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raft.storage import DataDirectoryInUse, open_storage
-from raft.storage.files import RealFiles
-from raft.storage.reading import reading
+from mufakat_server.raft.storage import DataDirectoryInUse, open_storage
+from mufakat_server.raft.storage.files import RealFiles
+from mufakat_server.raft.storage.reading import reading
 from tests.storage.test_dump import filled
 
 

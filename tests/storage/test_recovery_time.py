@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import Entry, EntryKind
-from raft.storage import open_storage
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Entry, EntryKind
+from mufakat_server.raft.storage import open_storage
 
 ENTRIES = 200_000
 #: Processor time, so that a busy machine does not fail the test.

@@ -5,15 +5,9 @@ from zlib import crc32
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import Configuration, SnapshotMeta
-from raft.storage import (
-    CorruptSnapshot,
-    RejectedChunk,
-    Storage,
-    UnknownFormat,
-    snapshot_file,
-)
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, SnapshotMeta
+from mufakat_server.raft.storage import CorruptSnapshot, RejectedChunk, Storage, UnknownFormat, snapshot_file
 from tests.storage.builders import crash, indexes, meta, recover, reopen, segments, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 from tests.storage.work import snapshot_file as file_of

@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import HardState
-from raft.storage import CorruptLog, Recovered, UnknownFormat
-from raft.storage.recovery import SECTOR_BYTES, segment_name
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import HardState
+from mufakat_server.raft.storage import CorruptLog, Recovered, UnknownFormat
+from mufakat_server.raft.storage.recovery import SECTOR_BYTES, segment_name
 from tests.storage.builders import SEGMENT_BYTES, entries, indexes, meta, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 

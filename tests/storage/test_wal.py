@@ -8,20 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from raft.core.ready import Persist
-from raft.core.types import Entry, EntryKind, HardState
-from raft.storage import CorruptLog, DataDirectoryInUse, open_storage
-from tests.storage.builders import (
-    crash,
-    entries,
-    entry,
-    indexes,
-    meta,
-    recover,
-    reopen,
-    segments,
-    write_of,
-)
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Entry, EntryKind, HardState
+from mufakat_server.raft.storage import CorruptLog, DataDirectoryInUse, open_storage
+from tests.storage.builders import crash, entries, entry, indexes, meta, recover, reopen, segments, write_of
 
 
 def test_a_new_directory_is_fresh_and_empty(tmp_path: Path) -> None:
@@ -158,7 +148,7 @@ def test_the_directory_is_private_and_locked_within_the_process(tmp_path: Path) 
 def test_a_second_process_is_refused_until_the_first_dies(tmp_path: Path) -> None:
     """Known bug 64. SIGKILL must free the directory: the lock belongs to the process."""
     script = (
-        "import sys; from pathlib import Path; from raft.storage import open_storage\n"
+        "import sys; from pathlib import Path; from mufakat_server.raft.storage import open_storage\n"
         "storage, _ = open_storage(Path(sys.argv[1])); print('open', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(

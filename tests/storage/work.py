@@ -4,9 +4,9 @@ import random
 from collections.abc import Callable
 from functools import cache
 
-from raft.core.ready import Persist
-from raft.core.types import HardState, SnapshotMeta
-from raft.storage.snapshots import snapshot_name
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import HardState, SnapshotMeta
+from mufakat_server.raft.storage.snapshots import snapshot_name
 from tests.storage.builders import meta, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 from tests.storage.oracle import Oracle, snapshot_chunks

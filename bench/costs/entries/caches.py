@@ -3,7 +3,7 @@
 from functools import partial
 
 from bench.costs.entries.case import Case, Group, Ready
-from services.cache.replicated.commands import (
+from mufakat_server.services.cache.replicated.commands import (
     KEYS_MAX,
     Barrier,
     Change,
@@ -18,11 +18,11 @@ from services.cache.replicated.commands import (
     PutMany,
     ReturnLeases,
 )
-from services.cache.replicated.machine import CacheMachine
-from services.cache.replicated.scripts import SCRIPTS_BYTES_MAX
-from services.cache.replicated.store import COUNTED_MAX
-from services.cache.replicated.tags import TAGS_PER_LINE_MAX
-from services.replicated.withdrawals import WITHDRAWN_PER_ENTRY_MAX
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated.scripts import SCRIPTS_BYTES_MAX
+from mufakat_server.services.cache.replicated.store import COUNTED_MAX
+from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.replicated.cancellations import WITHDRAWN_PER_ENTRY_MAX
 
 MINUTE_MS = 60_000
 #: Lines with as many tags as they may have, each of its own.

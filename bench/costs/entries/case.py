@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
 
-from common.runtime import freeze_garbage
-from raft.proposals import SHARING_MAX
-from raft.state_machine import ApplyContext
-from services.replicated.envelope import Command, encode_command, join_commands
-from services.replicated.machine import ReplicatedMachine, ServiceMachine
-from services.replicated.versions import KNOWN
+from mufakat_server.common.runtime import freeze_garbage
+from mufakat_server.raft.proposals import SHARING_MAX
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.replicated.envelope import Command, encode_command, join_commands
+from mufakat_server.services.replicated.machine import ReplicatedMachine, ServiceMachine
+from mufakat_server.services.replicated.versions import KNOWN
 
 #: Entries that may follow one until nothing is due any more: far more than any case needs.
 FOLLOWING_MAX = 100_000

@@ -3,7 +3,7 @@
 from functools import partial
 
 from bench.costs.entries.case import Case, Group, Ready
-from services.lock.replicated.commands import (
+from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
     CancelWait,
@@ -13,8 +13,8 @@ from services.lock.replicated.commands import (
     Release,
     Renew,
 )
-from services.lock.replicated.machine import LockMachine
-from services.replicated.withdrawals import WITHDRAWN_PER_ENTRY_MAX
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.replicated.cancellations import WITHDRAWN_PER_ENTRY_MAX
 
 #: Owners that wait for one lock, and shared holders of one.
 LINE = 9_999

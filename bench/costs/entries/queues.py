@@ -6,8 +6,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from bench.costs.entries.case import Case, Group, Ready
-from raft.proposals import SHARING_MAX
-from services.queue.replicated.commands import (
+from mufakat_server.raft.proposals import SHARING_MAX
+from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.commands import (
     Ack,
     AckBatch,
     AckThen,
@@ -28,11 +29,10 @@ from services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX
-from services.queue.replicated.machine import QueueMachine
-from services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
-from services.queue.replicated.move_commands import CancelMove, Move, MoveOn, Step
-from services.replicated.withdrawals import WITHDRAWN_PER_ENTRY_MAX
+from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.replicated.cancellations import WITHDRAWN_PER_ENTRY_MAX
 
 #: Messages in a queue: more than any entry may handle, so more of them would change nothing.
 MANY = 5_000
@@ -41,7 +41,7 @@ DAY_MS = 1440 * MINUTE_MS
 #: A date, in milliseconds since 1970.
 DATE_MS = 1_797_796_800_000
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
-#: Messages that one step of all moves takes (`services.queue.node.moving.COUNT_MAX`).
+#: Messages that one step of all moves takes (`services.queue.moves.runner.COUNT_MAX`).
 MOVED = 250
 
 

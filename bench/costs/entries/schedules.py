@@ -1,12 +1,12 @@
 """The most expensive entries of the schedules."""
 
 from bench.costs.entries.case import Case, Group, Ready
-from services.queue.due_times import SharedTimes
-from services.queue.node.firing import AGAIN_MS, FIRED_MAX, MESSAGES_MAX, what_has_come
-from services.queue.replicated.commands import Configure
-from services.queue.replicated.machine import QueueMachine
-from services.queue.replicated.schedule_commands import Fire, Schedule, Unschedule
-from services.queue.replicated.schedules import SCHEDULES_MAX
+from mufakat_server.services.queue.replicated.commands import Configure
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.schedules.commands import Fire, Schedule, Unschedule
+from mufakat_server.services.queue.schedules.due_times import SharedTimes
+from mufakat_server.services.queue.schedules.runner import AGAIN_MS, FIRED_MAX, MESSAGES_MAX, what_has_come
+from mufakat_server.services.queue.schedules.state import SCHEDULES_MAX
 
 #: Monday, 2026-12-21T06:30:00Z
 NOW_MS = 1_797_834_600_000

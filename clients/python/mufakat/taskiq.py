@@ -20,14 +20,7 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from taskiq import (
-    AckableMessage,
-    AsyncBroker,
-    AsyncResultBackend,
-    BrokerMessage,
-    ResultGetError,
-    TaskiqResult,
-)
+from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessage, ResultGetError, TaskiqResult
 from taskiq.depends.progress_tracker import TaskProgress
 
 from mufakat._adapters import acknowledge, as_bytes, as_value, pause_after

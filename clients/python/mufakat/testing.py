@@ -27,7 +27,7 @@ import subprocess
 import sys
 import sysconfig
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -38,10 +38,7 @@ from random import randrange
 from secrets import token_hex
 from tempfile import mkdtemp
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
-
-if TYPE_CHECKING:
-    from services.testing.cluster import SimulatedCluster
+from typing import Any, Literal, Protocol, TypeVar
 
 #: The distribution that the nodes come from.
 SERVER = "mufakat-server"
@@ -64,6 +61,8 @@ POLL_SECONDS = 0.01
 LOG_LINES = 8
 
 Found = TypeVar("Found")
+#: `SimulatedCluster.datetime` hides the class in that protocol.
+_Moment = datetime
 
 
 class ClusterFailed(RuntimeError):
@@ -353,6 +352,63 @@ def cluster(nodes: Literal[1, 3] = 3) -> Cluster:
     return Cluster(nodes)
 
 
+class SimulatedCluster(Protocol):
+    """Nodes that run in this process on virtual time. `simulated_cluster` returns one."""
+
+    #: The names of the nodes: `node1`, `node2` and so on.
+    nodes: tuple[str, ...]
+    #: A subclass of `datetime.datetime`. Its `now()` returns the virtual time.
+    datetime: Any
+    #: Injects faults into disks, clocks and single links. See `services/simulation/world.py`.
+    world: Any
+
+    @property
+    def addresses(self) -> list[str]:
+        """The addresses for `mufakat.connect`. They work only inside `run`."""
+
+    def run(self, work: Coroutine[Any, Any, Found], *, within: float = ...) -> Found:
+        """Runs a coroutine, like `asyncio.run`. Tasks that it leaves behind continue in the next `run`.
+
+        Raises:
+            ClusterFailed: it has not finished after `within` virtual seconds. The message shows where it waits.
+        """
+
+    async def sleep_until(self, moment: _Moment) -> None:
+        """Advances the virtual time to `moment`. Raises ValueError if that moment has passed."""
+
+    async def kill(self, node: str) -> None:
+        """Ends a node at once, like a power cut. The node keeps its stored data."""
+
+    async def stop(self, node: str) -> None:
+        """Shuts a node down gracefully. The node transfers its leaderships first."""
+
+    async def start(self, node: str) -> None:
+        """Starts a node that was killed or stopped, and waits until it responds."""
+
+    async def freeze(self, node: str) -> None:
+        """Pauses a node, like SIGSTOP. Its connections stay open."""
+
+    async def thaw(self, node: str) -> None:
+        """Resumes a frozen node."""
+
+    async def cut(self, node: str) -> None:
+        """Partitions a node from the other nodes. Applications still reach it."""
+
+    async def mend(self) -> None:
+        """Removes all partitions."""
+
+    async def leader(self, group: str) -> str:
+        """Waits until `lock`, `queue` or `cache` has a leader, and returns the leader's name.
+
+        Raises:
+            ClusterFailed: too few nodes are running to elect a leader.
+            ValueError: the group does not exist.
+        """
+
+    async def kill_leader(self, group: str) -> Failover:
+        """Kills the leader of a group and waits for the next leader. Raises the same errors as `leader`."""
+
+
 def simulated_cluster(
     nodes: Literal[1, 3] = 3, *, seed: int = 0, now: datetime | None = None
 ) -> AbstractContextManager[SimulatedCluster]:
@@ -370,7 +426,6 @@ def simulated_cluster(
             exit, where something failed of which no `run` was told.
     """
     try:
-        # Its packages have other names in a checkout than where it is installed.
         (found,) = metadata.entry_points(group="mufakat.testing", name="simulated_cluster")
         open_cluster: Callable[..., AbstractContextManager[SimulatedCluster]] = found.load()
     except (ValueError, ImportError) as error:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from mufakat_cli.ended import TOKEN_WANTED, Ended, InTheWay, NoCluster, NotKnown, Wrong
+from mufakat_cli.errors import TOKEN_WANTED, Ended, InTheWay, NoCluster, NotKnown, Wrong
 from mufakat_cli.showing import Number, note, print_json
 
 if TYPE_CHECKING:

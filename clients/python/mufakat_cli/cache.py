@@ -6,7 +6,7 @@ import click
 
 from mufakat_cli.asking import Cluster, asks
 from mufakat_cli.commands import Verbs
-from mufakat_cli.ended import Nothing
+from mufakat_cli.errors import Nothing
 from mufakat_cli.showing import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
 from mufakat_cli.values import HELP, Seconds, value_of
 

@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, cast
 import click
 
 from mufakat_cli import COMMANDS
-from mufakat_cli.ended import Ended
+from mufakat_cli.errors import Ended
 
 #: The entry points in which another distribution registers its commands, a click group. There is one: the server's.
 GROUP = "mufakat.commands"

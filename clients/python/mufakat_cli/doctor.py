@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mufakat_cli.asking import GROUP, Cluster, asks
-from mufakat_cli.ended import Ended
+from mufakat_cli.errors import Ended
 from mufakat_cli.showing import visible
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 import click
 
 from mufakat_cli.asking import Cluster
-from mufakat_cli.ended import NoCluster
+from mufakat_cli.errors import NoCluster
 from mufakat_cli.showing import console, draw, print_json, visible
 
 if TYPE_CHECKING:

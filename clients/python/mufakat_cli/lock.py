@@ -20,7 +20,7 @@ import click
 
 from mufakat_cli.asking import PAGE_MAX, Cluster, asks, reaches
 from mufakat_cli.commands import Verbs
-from mufakat_cli.ended import Ended, InTheWay, NoCluster, Nothing
+from mufakat_cli.errors import Ended, InTheWay, NoCluster, Nothing
 from mufakat_cli.periods import Period, period_of
 from mufakat_cli.showing import NONE, draw, note, print_table, seconds, visible
 from mufakat_cli.values import Seconds, command_of

@@ -3,7 +3,7 @@
 import click
 
 from mufakat_cli.asking import Cluster, asks
-from mufakat_cli.ended import InTheWay, Nothing
+from mufakat_cli.errors import InTheWay, Nothing
 from mufakat_cli.showing import NONE, print_table
 
 

@@ -15,7 +15,7 @@ import click
 
 from mufakat_cli.asking import Cluster, asks, reaches
 from mufakat_cli.commands import Verbs
-from mufakat_cli.ended import Ended, InTheWay, Nothing, paused
+from mufakat_cli.errors import Ended, InTheWay, Nothing, paused
 from mufakat_cli.moves import MOVES
 from mufakat_cli.schedules import COMMANDS
 from mufakat_cli.showing import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible

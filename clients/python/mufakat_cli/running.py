@@ -40,7 +40,7 @@ from mufakat import (
 )
 from mufakat.messages import END_SECONDS, RETRY
 from mufakat_cli.asking import ended_by
-from mufakat_cli.ended import Ended, Wrong, paused
+from mufakat_cli.errors import Ended, Wrong, paused
 from mufakat_cli.guard import HANDED_ON
 from mufakat_cli.guarded import Guarded
 from mufakat_cli.periods import Period

@@ -5,7 +5,7 @@ from typing import Any
 import click
 
 from mufakat_cli.asking import Cluster, asks
-from mufakat_cli.ended import Nothing
+from mufakat_cli.errors import Nothing
 from mufakat_cli.showing import NONE, print_table, seconds
 from mufakat_cli.values import HELP, Seconds, value_of
 

@@ -19,7 +19,7 @@ from mufakat._link import NodeLost, Unreachable
 from mufakat._nodes import open_session
 from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
 from mufakat_cli.asking import Here
-from mufakat_cli.ended import TOKEN_WANTED, Ended, NoCluster
+from mufakat_cli.errors import TOKEN_WANTED, Ended, NoCluster
 
 #: A node that takes longer is shown as away.
 ANSWER_SECONDS = 2.0

@@ -9,7 +9,7 @@ to live later. With that precision there are never more than some 2,000 buckets.
 
 import heapq
 
-from services.cache.replicated.long_order import Texts, add_text, discard_text, pop_last_text
+from mufakat_server.services.cache.replicated.long_order import Texts, add_text, discard_text, pop_last_text
 
 #: Finest bucket: 2**4 ms.
 _WIDTH_BITS_MIN = 4

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from services.cache.replicated.deadlines import Deadlines, sweep_time_ms
+from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
 #: Maximum number of node boots, besides the last one, that are told of a lease. Further ones learn only that the key
 #: is being filled.

@@ -5,7 +5,7 @@ so all nodes must reckon with the same numbers. How many lines a node answers fr
 (`held.py`).
 """
 
-from services.replicated.limits import Limit
+from mufakat_server.services.replicated.limits import Limit
 
 #: Bytes that a line takes beside its texts and its value: record, deadline, and its places in the tables. Measured.
 LINE_OVERHEAD_BYTES = 350

@@ -17,9 +17,9 @@ from typing import Any
 
 import msgspec
 
-from services.cache.replicated.directory import Directories, Directory
-from services.cache.replicated.limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
-from services.replicated.limits import text_bytes
+from mufakat_server.services.cache.replicated.directory import Directories, Directory
+from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
+from mufakat_server.services.replicated.limits import text_bytes
 
 
 class Line(msgspec.Struct, frozen=True, gc=False):

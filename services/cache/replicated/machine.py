@@ -12,8 +12,8 @@ from operator import itemgetter
 from sys import intern
 from typing import Any
 
-from raft.state_machine import ApplyContext
-from services.cache.replicated.commands import (
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.commands import (
     KEEP_EXPIRY,
     KEEP_VALUE,
     TRANSIENT,
@@ -29,11 +29,11 @@ from services.cache.replicated.commands import (
     PutMany,
     ReturnLeases,
 )
-from services.cache.replicated.directory import I, M
-from services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
-from services.cache.replicated.line import Answered, Line
-from services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
-from services.cache.replicated.store import LEASE_TOLD_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
+from mufakat_server.services.cache.replicated.directory import I, M
+from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
+from mufakat_server.services.cache.replicated.line import Answered, Line
+from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
+from mufakat_server.services.cache.replicated.store import LEASE_TOLD_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
 
 #: Range of a number that `Incr` counts in.
 INTEGER_MIN = -(2**63)

@@ -7,8 +7,8 @@ find something to evict.
 
 from collections.abc import Iterable, Mapping
 
-from services.cache.replicated.limits import TAG_OVERHEAD_BYTES
-from services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.limits import TAG_OVERHEAD_BYTES
+from mufakat_server.services.cache.replicated.line import Line
 
 #: Pinned lines may take one part in so many of `lines_max` and of `bytes_max`.
 PINNED_SHARE = 2

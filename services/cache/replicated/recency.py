@@ -2,9 +2,9 @@
 
 from bisect import bisect_right
 
-from common.large_dict import PART_MASK, TextDict
-from services.cache.replicated.line import Line
-from services.cache.replicated.long_order import PIECE_MAX, LongOrder
+from mufakat_server.common.large_dict import PART_MASK, TextDict
+from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.long_order import PIECE_MAX, LongOrder
 
 
 class RecentLines(LongOrder[Line]):

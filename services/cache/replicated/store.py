@@ -22,16 +22,16 @@ from math import inf
 from operator import attrgetter
 from typing import Any
 
-from common.large_dict import PART_MASK
-from common.runs import in_order
-from common.sorted_set import SortedSet
-from raft.state_machine import ApplyContext
-from services.cache.replicated.deadlines import Deadlines, sweep_time_ms
-from services.cache.replicated.directory import Directories, State
-from services.cache.replicated.fill_leases import FillLease, FillLeases
-from services.cache.replicated.last_commits import LastCommits
-from services.cache.replicated.limits import LIMITS, TAG_OVERHEAD_BYTES
-from services.cache.replicated.line import (
+from mufakat_server.common.large_dict import PART_MASK
+from mufakat_server.common.merge_sort import in_order
+from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
+from mufakat_server.services.cache.replicated.directory import Directories, State
+from mufakat_server.services.cache.replicated.fill_leases import FillLease, FillLeases
+from mufakat_server.services.cache.replicated.last_commits import LastCommits
+from mufakat_server.services.cache.replicated.limits import LIMITS, TAG_OVERHEAD_BYTES
+from mufakat_server.services.cache.replicated.line import (
     Invalidated,
     Line,
     Statistics,
@@ -39,14 +39,14 @@ from services.cache.replicated.line import (
     decode_lines,
     encode_lines,
 )
-from services.cache.replicated.long_order import Texts
-from services.cache.replicated.pinned import PinnedLines
-from services.cache.replicated.recency import RecentLines
-from services.cache.replicated.removals import REMOVALS_SINCE, Removals
-from services.cache.replicated.scripts import Scripts
-from services.cache.replicated.tags import Tags
-from services.replicated.limits import Limits
-from services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.cache.replicated.long_order import Texts
+from mufakat_server.services.cache.replicated.pinned import PinnedLines
+from mufakat_server.services.cache.replicated.recency import RecentLines
+from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, Removals
+from mufakat_server.services.cache.replicated.scripts import Scripts
+from mufakat_server.services.cache.replicated.tags import Tags
+from mufakat_server.services.replicated.limits import Limits
+from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: Lines that have expired, lines whose tag was invalidated, and leases that have ended: so many of each kind one
 #: entry sweeps away.

@@ -13,9 +13,9 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from common.large_dict import PART_MASK, TextDict
-from services.cache.replicated.line import Line
-from services.cache.replicated.long_order import Texts, add_text, discard_text, pop_last_text
+from mufakat_server.common.large_dict import PART_MASK, TextDict
+from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.long_order import Texts, add_text, discard_text, pop_last_text
 
 #: Tags of one line.
 TAGS_PER_LINE_MAX = 16

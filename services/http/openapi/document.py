@@ -7,14 +7,14 @@ from typing import Any
 
 from aiohttp import ETag, hdrs, web
 
-from common.json import encode
-from common.web import JSON_CONTENT_TYPE
-from services.http.openapi.operations import TOKEN, http_operations, shared_responses, stream_operation
-from services.http.openapi.schemas import Schemas
-from services.operations.operation import Text
-from services.operations.refusals import REFUSALS, refusal_as
-from services.operations.table import Table
-from services.version import VERSION
+from mufakat_server.common.json import encode
+from mufakat_server.common.web import JSON_CONTENT_TYPE
+from mufakat_server.services.api.errors import REFUSALS, refusal_as
+from mufakat_server.services.api.operation import Text
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.http.openapi.operations import TOKEN, http_operations, shared_responses, stream_operation
+from mufakat_server.services.http.openapi.schemas import Schemas
+from mufakat_server.services.version import VERSION
 
 PATH = "/openapi.json"
 

@@ -9,8 +9,12 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from services.http.events import LAST_EVENT_ID
-from services.http.openapi.schemas import (
+from mufakat_server.services.api.answers import NotKept
+from mufakat_server.services.api.errors import ALWAYS, REFUSALS, refusal_as
+from mufakat_server.services.api.operation import GET, Kind, Operation, Text
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.http.events import LAST_EVENT_ID
+from mufakat_server.services.http.openapi.schemas import (
     Schema,
     Schemas,
     aliases_in,
@@ -20,10 +24,6 @@ from services.http.openapi.schemas import (
     plain,
     ref_to,
 )
-from services.operations.answers import NotKept
-from services.operations.operation import GET, Kind, Operation, Text
-from services.operations.refusals import ALWAYS, REFUSALS, refusal_as
-from services.operations.table import Table
 
 #: The name under which the document has tokens.
 TOKEN = "token"

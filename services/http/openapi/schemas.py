@@ -12,7 +12,7 @@ import msgspec
 from msgspec import NODEFAULT, UNSET, Raw, Struct
 from msgspec.inspect import CollectionType, DictType, Metadata, StructType, Type, UnionType, type_info
 
-from services.operations.vocabulary import ALIASES, are_one
+from mufakat_server.common.names import ALIASES, are_one
 
 Schema = dict[str, Any]
 
@@ -99,16 +99,16 @@ class Schemas:
 
 
 def name_of(kind: type[Struct]) -> str:
-    """`LockAcquireBody`: the struct's name with its service's before it; what all services share has none."""
-    family = _service(kind).capitalize().replace("Operations", "")
+    """Returns the struct's name in the document, such as `LockAcquireBody`. Generated clients depend on these names."""
+    service = _service(kind)
+    family = "" if service == "api" else service.capitalize()
     return kind.__name__ if kind.__name__.startswith(family) else f"{family}{kind.__name__}"
 
 
 def _service(kind: type[Struct]) -> str:
-    """The package of `services` that defines it."""
-    # An installed server has `services` inside another package (`server_wheel.py`).
-    depth = __name__.split(".").index("services") + 1
-    return kind.__module__.split(".")[depth]
+    """Returns the name of the service that defines the struct, or `node` for an operation that every node has."""
+    package = kind.__module__.removeprefix("mufakat_server.services.").partition(".")[0]
+    return "node" if package == "operations" else package
 
 
 def ref_to(kind: type[Struct]) -> Schema:

@@ -12,10 +12,10 @@ import msgspec
 from aiohttp import hdrs
 from msgspec import Meta, Raw, Struct
 
-from common.api_error import ApiError, bad_request
-from common.json import encode
-from common.unreadable import refusal_of
-from services.operations.call import CREDIT_MAX
+from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.common.json import encode
+from mufakat_server.common.parse_errors import refusal_of
+from mufakat_server.services.api.call import CREDIT_MAX
 
 #: The answer that is about the socket itself: its first frame, and what is wrong with a frame as a whole.
 SOCKET_ID = 0

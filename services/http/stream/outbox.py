@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import WSMsgType, web
 
-from services.http.stream.frames import frame_of
-from services.operations.call import CREDIT_MAX
+from mufakat_server.services.api.call import CREDIT_MAX
+from mufakat_server.services.http.stream.frames import frame_of
 
 #: What may wait for a client that does not read, in bytes. One more answer may pass this.
 UNREAD_BYTES_MAX = 8 * 1024 * 1024

@@ -17,12 +17,12 @@ from typing import Any
 import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 
-from common.api_error import ApiError
-from common.keepalive import break_on_silence
-from common.tls import Tls
-from services.http.stream.frames import SOCKET_ID, refusal_to
-from services.http.stream.stream import CLOSE_SECONDS_MAX, SILENCE_MS
-from services.operations.refusals import refused
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.keepalive import break_on_silence
+from mufakat_server.common.tls import Tls
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.http.stream.frames import SOCKET_ID, refusal_to
+from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, SILENCE_MS
 
 #: How long the other node may take to answer.
 CONNECT_SECONDS_MAX = 2.0

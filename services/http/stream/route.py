@@ -11,17 +11,17 @@ from collections.abc import Mapping
 from aiohttp import hdrs, web
 from msgspec import Struct
 
-from common.api_error import ApiError, bad_request
-from services.http.guard import check_right, role_of
-from services.http.stream.outbox import UNREAD_BYTES_MAX
-from services.http.stream.relay import Relays, vouched_for
-from services.http.stream.stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
-from services.node.elsewhere import elsewhere, nodes_of, site_of
-from services.node.host import Host
-from services.operations.operation import Kind, Operation
-from services.operations.refusals import refused
-from services.operations.table import Table
-from services.version import VERSION
+from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.api.operation import Kind, Operation
+from mufakat_server.services.api.other_nodes import elsewhere, nodes_of, site_of
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.http.guard import check_right, role_of
+from mufakat_server.services.http.stream.outbox import UNREAD_BYTES_MAX
+from mufakat_server.services.http.stream.relay import Relays, vouched_for
+from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.version import VERSION
 
 PATH = "/stream"
 #: What a client may offer as subprotocol. A browser that offers any, such as its token (`services.http.guard`), wants

@@ -19,15 +19,18 @@ from typing import Annotated, Any, ClassVar
 from aiohttp import WSCloseCode, WSMsgType, web
 from msgspec import Meta, Struct
 
-from common.api_error import ApiError, bad_request, internal_error
-from common.keepalive import set_tcp_options
-from common.logs import SparseLog, get_logger
-from common.web import decode_body, has_hung_up
-from raft.errors import NoLeader, NoQuorum
-from raft.gate import Asker, Share
-from raft.node import RaftNode
-from raft.slices import in_turns
-from services.http.stream.frames import (
+from mufakat_server.common.api_error import ApiError, bad_request, internal_error
+from mufakat_server.common.keepalive import set_tcp_options
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.web import decode_body, has_hung_up
+from mufakat_server.raft.errors import NoLeader, NoQuorum
+from mufakat_server.raft.flow_control import Asker, Share
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.yielding import in_turns
+from mufakat_server.services.api.call import CREDIT_MAX, Call
+from mufakat_server.services.api.errors import from_raft, refused
+from mufakat_server.services.api.operation import Kind, Operation, Text
+from mufakat_server.services.http.stream.frames import (
     GOES_ON,
     ID_MAX,
     SOCKET_ID,
@@ -36,12 +39,9 @@ from services.http.stream.frames import (
     refusal_to,
     requests_in,
 )
-from services.http.stream.outbox import Credit, Outbox
-from services.node.host import Host
-from services.operations.call import CREDIT_MAX, Call
-from services.operations.operation import Kind, Operation, Text
-from services.operations.refusals import from_raft, refused
-from services.replicated.envelope import Command
+from mufakat_server.services.http.stream.outbox import Credit, Outbox
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.replicated.envelope import Command
 
 #: Requests of one stream that may be under way.
 REQUESTS_MAX = 10_000

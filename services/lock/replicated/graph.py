@@ -16,9 +16,9 @@ letting it in could close a cycle that nobody has seen.
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from common.large_dict import TextDict
-from services.lock.replicated.records import Hold, Lock, Waiter
-from services.lock.replicated.tables import LockTables
+from mufakat_server.common.large_dict import TextDict
+from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
+from mufakat_server.services.lock.replicated.tables import LockTables
 
 #: Holders and places that one search looks at: a full line behind as many readers as a key may have, and as much
 #: again.

@@ -4,8 +4,8 @@ The rule of the file: what decides answers is the same on every node of the grou
 `services.replicated.limits`) and can be changed; a constant cannot.
 """
 
-from services.lock.replicated.records import Hold, Waiter
-from services.replicated.limits import Limit, text_bytes
+from mufakat_server.services.lock.replicated.records import Hold, Waiter
+from mufakat_server.services.replicated.limits import Limit, text_bytes
 
 #: Bytes that a hold with a ttl takes beside its texts: record, lock, expiry and their places in the tables. Measured.
 HOLD_OVERHEAD_BYTES = 512

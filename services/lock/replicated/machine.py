@@ -32,10 +32,11 @@ from itertools import islice
 from sys import maxsize
 from typing import Any
 
-from common.large_dict import PART_MASK
-from raft.state_machine import ApplyContext
-from services.lock.replicated import drawing, queries
-from services.lock.replicated.commands import (
+from mufakat_server.common.large_dict import PART_MASK
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.lock.replicated import graph_view as drawing
+from mufakat_server.services.lock.replicated import queries
+from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
     CancelWait,
@@ -45,15 +46,15 @@ from services.lock.replicated.commands import (
     Release,
     Renew,
 )
-from services.lock.replicated.limits import LOCKS_MAX, PERIODS_SHARE
-from services.lock.replicated.lines import STEPS_PER_ENTRY_MAX, TOLD_TOPIC, Told, done, granted
-from services.lock.replicated.places import full, new_place, refuse_deadlock
-from services.lock.replicated.queries import Answer
-from services.lock.replicated.records import Hold, Listener, Lock, Waiter
-from services.lock.replicated.several import SeveralLocks
-from services.lock.replicated.tables import LockTables
-from services.replicated.idempotency import CANCELLED
-from services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.lock.replicated.limits import LOCKS_MAX, PERIODS_SHARE
+from mufakat_server.services.lock.replicated.multi_lock import SeveralLocks
+from mufakat_server.services.lock.replicated.queries import Answer
+from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
+from mufakat_server.services.lock.replicated.tables import LockTables
+from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, TOLD_TOPIC, Told, done, granted
+from mufakat_server.services.lock.replicated.waiters import full, new_place, refuse_deadlock
+from mufakat_server.services.replicated.idempotency import CANCELLED
+from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: Requests that one `DropWaiters` ends.
 DROPPED_PER_ENTRY_MAX = 1_000

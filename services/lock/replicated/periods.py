@@ -7,8 +7,8 @@ these: names that were used once go, and no entry has much to do.
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from common.large_dict import NumberDict, TextDict
-from services.replicated.limits import text_bytes
+from mufakat_server.common.large_dict import NumberDict, TextDict
+from mufakat_server.services.replicated.limits import text_bytes
 
 #: How long a period is known to be done, if none follows: longer than a year, for what is done once in each.
 KEPT_MS = 400 * 24 * 3600 * 1000

@@ -7,7 +7,7 @@ Plain functions of holds and locks; they change nothing. Expiry times and deadli
 from itertools import islice
 from typing import Any
 
-from services.lock.replicated.records import MODES, Hold, Lock, Waiter
+from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 
 #: Holders that a refusal or a row of a list shows; `holder_count` tells how many there are. Refusals are kept with
 #: their idempotency keys, so they have to stay small.

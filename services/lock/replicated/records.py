@@ -14,7 +14,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.lock.replicated.commands import Acquire
+from mufakat_server.services.lock.replicated.commands import Acquire
 
 #: What the modes are called, by whether they are exclusive.
 MODES = {True: "exclusive", False: "shared"}

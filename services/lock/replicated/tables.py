@@ -13,12 +13,12 @@ from typing import Any
 
 from msgspec.structs import astuple, replace
 
-from common.large_dict import PART_BITS, PART_MASK, NumberDict, TextDict
-from common.sorted_set import SortedSet
-from services.lock.replicated.commands import Acquire
-from services.lock.replicated.limits import hold_bytes, waiter_bytes
-from services.lock.replicated.periods import DonePeriods
-from services.lock.replicated.records import Hold, Listener, Lock, Waiter
+from mufakat_server.common.large_dict import PART_BITS, PART_MASK, NumberDict, TextDict
+from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.lock.replicated.limits import hold_bytes, waiter_bytes
+from mufakat_server.services.lock.replicated.periods import DonePeriods
+from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 
 #: Layout of the snapshot records; with version 1, a place in line had one request.
 SNAPSHOT_VERSION = 2

@@ -15,10 +15,10 @@ setting that is changed holds at once for what is there already, however much th
 
 from collections.abc import Iterator
 
-from services.queue.replicated.limits import FORGET_EVERY_MS, IDLE_MS
-from services.queue.replicated.messages import Message
-from services.queue.replicated.state import Queue, QueueSettings
-from services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS, IDLE_MS
+from mufakat_server.services.queue.replicated.messages import Message
+from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
+from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Before every cluster time: at once.
 AT_ONCE_MS = 1

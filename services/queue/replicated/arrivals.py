@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Any
 
-from raft.state_machine import ApplyContext
-from services.queue.replicated.commands import More, NewFields
-from services.queue.replicated.dedup import Recent, dedup_id_bytes
-from services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
-from services.queue.replicated.messages import Details, new_message
-from services.queue.replicated.room import Room
-from services.queue.replicated.store import QueueStore
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.capacity import Room
+from mufakat_server.services.queue.replicated.commands import More, NewFields
+from mufakat_server.services.queue.replicated.dedup import Recent, dedup_id_bytes
+from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.messages import Details, new_message
+from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 

@@ -12,16 +12,14 @@ from typing import Any
 
 import msgspec
 
-from common.sorted_set import SortedSet
-from raft.state_machine import ApplyContext
-from services.queue.replicated.commands import NewFields
-from services.queue.replicated.deadlines import DeadlineCalendar
-from services.queue.replicated.dedup import Recent
-from services.queue.replicated.limits import (
-    DUE_PER_ENTRY_MAX,
-    MESSAGE_OVERHEAD_BYTES,
-)
-from services.queue.replicated.messages import (
+from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.moves.state import Moves
+from mufakat_server.services.queue.replicated.commands import NewFields
+from mufakat_server.services.queue.replicated.deadlines import DeadlineCalendar
+from mufakat_server.services.queue.replicated.dedup import Recent
+from mufakat_server.services.queue.replicated.limits import DUE_PER_ENTRY_MAX, MESSAGE_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.messages import (
     DATED_MS,
     DEAD,
     IN_FLIGHT,
@@ -33,10 +31,9 @@ from services.queue.replicated.messages import (
     MessageTable,
     new_message,
 )
-from services.queue.replicated.moves import Moves
-from services.queue.replicated.schedules import Schedules
-from services.queue.replicated.state import Queue, QueueSettings, labels_bytes
-from services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.queue.replicated.state import Queue, QueueSettings, labels_bytes
+from mufakat_server.services.queue.schedules.state import Schedules
+from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: From this version of the log on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
 REQUEUE_SINCE = 8

@@ -11,7 +11,7 @@ Nothing in here is replicated: it follows from the messages and the cluster time
 
 from typing import Generic, TypeVar
 
-from common.sorted_set import SortedSet
+from mufakat_server.common.sorted_set import SortedSet
 
 #: A bucket spans 1,024 ms.
 BUCKET_BITS = 10

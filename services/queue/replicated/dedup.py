@@ -13,10 +13,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from common.sorted_set import SortedSet
-from services.queue.replicated.limits import DEDUP_HOLDERS_CHECKED_MAX, DEDUP_ID_OVERHEAD_BYTES
-from services.queue.replicated.spread import SpreadTable
-from services.replicated.limits import text_bytes
+from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.services.queue.replicated.limits import DEDUP_HOLDERS_CHECKED_MAX, DEDUP_ID_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.sharded_table import SpreadTable
+from mufakat_server.services.replicated.limits import text_bytes
 
 
 class Recent(Struct, frozen=True, gc=False):

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from itertools import islice, takewhile
 from typing import Any
 
-from raft.state_machine import ApplyContext
-from services.queue.replicated.commands import ChangeDelay, NewFields, ReachDate
-from services.queue.replicated.limits import DUE_ALONE_MAX
-from services.queue.replicated.messages import DATED_MS, DELAYED
-from services.queue.replicated.room import Room
-from services.queue.replicated.store import QueueStore
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.capacity import Room
+from mufakat_server.services.queue.replicated.commands import ChangeDelay, NewFields, ReachDate
+from mufakat_server.services.queue.replicated.limits import DUE_ALONE_MAX
+from mufakat_server.services.queue.replicated.messages import DATED_MS, DELAYED
+from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 

@@ -5,7 +5,7 @@ apply the same entry differently. `LIMITS` are replicated and can be changed (se
 what an operator may tune for one queue is replicated with `/queue/config`, and the rest are constants.
 """
 
-from services.replicated.limits import Limit
+from mufakat_server.services.replicated.limits import Limit
 
 # Limits of the group
 

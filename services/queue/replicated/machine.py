@@ -15,10 +15,13 @@ from typing import Any
 
 import msgspec
 
-from raft.state_machine import ApplyContext
-from services.queue.replicated import aging, commands, delays, firing, moving, snapshots, sweeps
-from services.queue.replicated.arrivals import PLAIN, Arrivals
-from services.queue.replicated.limits import (
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.moves import apply as moving
+from mufakat_server.services.queue.replicated import aging, commands, delays, snapshots, sweeps
+from mufakat_server.services.queue.replicated.arrivals import PLAIN, Arrivals
+from mufakat_server.services.queue.replicated.capacity import Room, too_many_in_flight
+from mufakat_server.services.queue.replicated.delivery_results import nothing_for, with_content, without_content
+from mufakat_server.services.queue.replicated.limits import (
     DELIVERY_BYTES_MAX,
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
@@ -29,7 +32,7 @@ from services.queue.replicated.limits import (
     OLD_PER_ENTRY_MAX,
     SHARED_DELIVERIES_MAX,
 )
-from services.queue.replicated.messages import (
+from mufakat_server.services.queue.replicated.messages import (
     CANCELLED_MS,
     DEAD,
     IN_FLIGHT,
@@ -38,12 +41,11 @@ from services.queue.replicated.messages import (
     Message,
     new_message,
 )
-from services.queue.replicated.room import Room, too_many_in_flight
-from services.queue.replicated.state import Queue, merged
-from services.queue.replicated.store import QueueStore
-from services.queue.replicated.telling import nothing_for, with_content, without_content
-from services.replicated.limits import Limits
-from services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.queue.replicated.state import Queue, merged
+from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.schedules import apply as firing
+from mufakat_server.services.replicated.limits import Limits
+from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 

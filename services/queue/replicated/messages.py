@@ -19,14 +19,14 @@ from enum import IntEnum
 
 import msgspec
 
-from services.queue.replicated.limits import (
+from mufakat_server.services.queue.replicated.limits import (
     CONSUMERS_MAX,
     DEDUP_ID_OVERHEAD_BYTES,
     DETAILS_OVERHEAD_BYTES,
     GROUP_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
 )
-from services.replicated.limits import text_bytes
+from mufakat_server.services.replicated.limits import text_bytes
 
 #: Ids of one segment share all bits above these: 1,024 messages, about 10 us to copy.
 SEGMENT_BITS = 10

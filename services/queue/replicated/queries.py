@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from services.queue.replicated.limits import DELIVERY_BYTES_MAX
-from services.queue.replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
-from services.queue.replicated.state import Queue, QueueCounters, QueueSettings, rising
-from services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX
+from mufakat_server.services.queue.replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
+from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings, rising
+from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Ids that one look passes: also those of messages that are gone from the middle of an order.
 LOOKED_AT_MAX = 10_000

@@ -25,13 +25,13 @@ from typing import Any
 
 import msgspec
 
-from services.queue.replicated.dedup import Recent
-from services.queue.replicated.fifo import FrozenFifo
-from services.queue.replicated.limits import FORGET_EVERY_MS
-from services.queue.replicated.messages import NO_DETAILS, Details, Message, MessageTable
-from services.queue.replicated.reinstating import Reinstating
-from services.queue.replicated.state import Queue, QueueCounters, QueueSettings
-from services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.replicated.dedup import Recent
+from mufakat_server.services.queue.replicated.fifo import FrozenFifo
+from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS
+from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message, MessageTable
+from mufakat_server.services.queue.replicated.restoring import Reinstating
+from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings
+from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Messages in one record, and their bytes after which a record takes up no more: under a millisecond each.
 MESSAGES_PER_RECORD = 256

@@ -13,11 +13,10 @@ from heapq import heappop, heappush
 
 import msgspec
 
-from common.sorted_set import SortedSet
-from services.queue.replicated.dedup import DedupIds
-from services.queue.replicated.fifo import Fifo
-from services.queue.replicated.groups import Groups
-from services.queue.replicated.limits import (
+from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.services.queue.replicated.dedup import DedupIds
+from mufakat_server.services.queue.replicated.fifo import Fifo
+from mufakat_server.services.queue.replicated.limits import (
     BYTES_DEFAULT,
     DEAD_BYTES_MAX_DEFAULT,
     DEAD_MAX_DEFAULT,
@@ -31,8 +30,9 @@ from services.queue.replicated.limits import (
     RETRY_MS_MAX_DEFAULT,
     VISIBILITY_MS_DEFAULT,
 )
-from services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
-from services.replicated.limits import text_bytes
+from mufakat_server.services.queue.replicated.message_groups import Groups
+from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from mufakat_server.services.replicated.limits import text_bytes
 
 #: So often the pause between two deliveries grows at most.
 GROWTHS_MAX = 1_000

@@ -4,9 +4,9 @@ All of it is made of the few changes of `QueueContents`. Pure: time is an argume
 """
 
 
-from raft.state_machine import ApplyContext
-from services.queue.replicated.contents import REQUEUE_SINCE, QueueContents
-from services.queue.replicated.messages import (
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE, QueueContents
+from mufakat_server.services.queue.replicated.messages import (
     DEAD,
     DELAYED,
     IN_FLIGHT,
@@ -17,7 +17,7 @@ from services.queue.replicated.messages import (
     Failure,
     Message,
 )
-from services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.state import Queue
 
 #: From this version of the log on, dead letters say how their last delivery ended.
 FAILURES_SINCE = 7

@@ -10,13 +10,17 @@ from typing import Any
 
 import msgspec
 
-from raft.state_machine import ApplyContext
-from services.queue.replicated.commands import Delete, Purge, Redrive
-from services.queue.replicated.limits import LOOKED_AT_PER_ENTRY_MAX, SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
-from services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
-from services.queue.replicated.state import Queue, QueueCounters, QueueSettings
-from services.queue.replicated.store import QueueStore
-from services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.commands import Delete, Purge, Redrive
+from mufakat_server.services.queue.replicated.limits import (
+    LOOKED_AT_PER_ENTRY_MAX,
+    SWEEP_PER_ENTRY_MAX,
+    SWEPT_PER_ENTRY_MAX,
+)
+from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
+from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings
+from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 

@@ -2,16 +2,16 @@
 
 from typing import Any
 
-from services.http.guard import role_of_token
-from services.redis.channels import Channels
-from services.redis.commands.keeping import KEEPING, forget
-from services.redis.numbers import integer
-from services.redis.patterns import glob
-from services.redis.replies import OK, REDIS_VERSION, RedisError
-from services.redis.sentinel import Sentinel, run_id
-from services.redis.session import Session
-from services.redis.table import COMMANDS, Arguments, Command, connection
-from services.version import VERSION
+from mufakat_server.services.http.guard import role_of_token
+from mufakat_server.services.redis.channels import Channels
+from mufakat_server.services.redis.commands.client_tracking import KEEPING, forget
+from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.patterns import glob
+from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError
+from mufakat_server.services.redis.sentinel import Sentinel, run_id
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, connection
+from mufakat_server.services.version import VERSION
 
 CLIENT_NAME_BYTES_MAX = 256
 

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Any
 
-from services.redis.channels import Channels, check_channels, check_patterns
-from services.redis.replies import Push, RedisError, Several
-from services.redis.sentinel import Sentinel, run_id
-from services.redis.session import Session
-from services.redis.table import Arguments, connection
+from mufakat_server.services.redis.channels import Channels, check_channels, check_patterns
+from mufakat_server.services.redis.replies import Push, RedisError, Several
+from mufakat_server.services.redis.sentinel import Sentinel, run_id
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.table import Arguments, connection
 
 
 @connection("sentinel", -2, is_queued=False)

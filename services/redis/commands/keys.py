@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from services.redis.drafts import Draft
-from services.redis.expiries import LONGEST_MS
-from services.redis.numbers import integer, options
-from services.redis.replies import OK, RedisError
-from services.redis.table import ALL_KEYS, Arguments, data
+from mufakat_server.services.redis.expiries import LONGEST_MS
+from mufakat_server.services.redis.numbers import integer, options
+from mufakat_server.services.redis.replies import OK, RedisError
+from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
 
 
 @data("exists", -2, ALL_KEYS)

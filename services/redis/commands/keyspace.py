@@ -11,15 +11,15 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from services.cache.node.coherence import Coherence
-from services.cache.reading import existing_keys
-from services.cache.replicated.commands import KEYS_MAX
-from services.redis.drafts import Draft
-from services.redis.numbers import integer, one_of, options
-from services.redis.patterns import beginning_of, glob
-from services.redis.replies import OK, RedisError
-from services.redis.session import Session
-from services.redis.table import Arguments, connection
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.reading import existing_keys
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.redis.numbers import integer, one_of, options
+from mufakat_server.services.redis.patterns import beginning_of, glob
+from mufakat_server.services.redis.replies import OK, RedisError
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.table import Arguments, connection
 
 #: Maximum number of keys that `KEYS` returns.
 KEYS_ANSWERED_MAX = 100_000

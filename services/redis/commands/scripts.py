@@ -2,12 +2,12 @@
 
 from typing import Any
 
-from services.cache.replicated.scripts import digest_of
-from services.redis.drafts import Draft
-from services.redis.numbers import integer
-from services.redis.replies import OK, RedisError
-from services.redis.scripts.symfony import find_replaced
-from services.redis.table import NO_KEYS, Arguments, data
+from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.replies import OK, RedisError
+from mufakat_server.services.redis.scripts.symfony import find_replaced
+from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
 _HELP = (
     "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

@@ -2,14 +2,14 @@
 
 from typing import Any
 
-from services.cache.replicated.commands import KEEP_EXPIRY
-from services.redis.drafts import Draft
-from services.redis.errors import not_an_integer
-from services.redis.expiries import EXPIRIES, ttl_ms_of
-from services.redis.numbers import decimal, integer, one_of, options, sum_text
-from services.redis.replies import OK, RedisError
-from services.redis.table import ALL_KEYS, Arguments, data
-from services.redis.values import whole_number
+from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY
+from mufakat_server.services.redis.errors import not_an_integer
+from mufakat_server.services.redis.expiries import EXPIRIES, ttl_ms_of
+from mufakat_server.services.redis.numbers import decimal, integer, one_of, options, sum_text
+from mufakat_server.services.redis.replies import OK, RedisError
+from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
+from mufakat_server.services.redis.values import whole_number
 
 #: As Redis has it: bytes that a value may have after `SETRANGE`. The store has bounds of its own.
 _OFFSET_MAX = 512 << 20

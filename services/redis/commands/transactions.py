@@ -3,14 +3,14 @@
 from functools import partial
 from typing import Any
 
-from services.cache import GROUP
-from services.cache.reading import read_rows
-from services.cache.replicated.commands import KEYS_MAX
-from services.redis.drafts import Draft, name_of
-from services.redis.replies import NO_ARRAY, OK, RedisError
-from services.redis.session import Session, run_one
-from services.redis.table import Arguments, Command, connection
-from services.redis.watches import Watch, Watches
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.reading import read_rows
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
+from mufakat_server.services.redis.session import Session, run_one
+from mufakat_server.services.redis.staging import Draft, name_of
+from mufakat_server.services.redis.table import Arguments, Command, connection
+from mufakat_server.services.redis.watches import Watch, Watches
 
 
 def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None, draft: Draft) -> Any:

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from services.redis.drafts import Draft
-from services.redis.missing import sentence_for
-from services.redis.replies import RedisError
-from services.redis.table import COMMANDS
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.table import COMMANDS
+from mufakat_server.services.redis.unsupported import sentence_for
 
 #: A script cannot call another one.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})

@@ -11,10 +11,10 @@ from typing import Any
 
 from lupa.lua51 import LuaError, LuaRuntime
 
-from services.cache.replicated.scripts import digest_of
-from services.redis.drafts import Draft
-from services.redis.replies import REDIS_VERSION, RedisError, encode
-from services.redis.scripts.calls import call
+from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, encode
+from mufakat_server.services.redis.scripts.calls import call
+from mufakat_server.services.redis.staging import Draft
 
 #: Maximum processor time that the scripts of one command, or of one transaction, take together.
 TIME_MS_MAX = 15

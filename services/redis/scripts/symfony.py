@@ -15,11 +15,11 @@ from typing import Any
 
 import msgspec
 
-from common.json import encode
-from services.cache.replicated.scripts import digest_of
-from services.redis.drafts import Draft
-from services.redis.expiries import ttl_ms_of
-from services.redis.replies import RedisError
+from mufakat_server.common.json import encode
+from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.redis.expiries import ttl_ms_of
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.staging import Draft
 
 #: Gets the keys and the arguments of the script.
 Replaced = Callable[[Draft, list[bytes], list[bytes]], Any]

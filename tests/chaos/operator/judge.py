@@ -14,8 +14,8 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from raft.storage import StorageError
-from raft.storage.backup import verify_backup
+from mufakat_server.raft.storage import StorageError
+from mufakat_server.raft.storage.backup import verify_backup
 from tests.chaos.operator.world import GROUPS, TOPOLOGY, Command, World, wait
 from tests.cluster.tools import call
 

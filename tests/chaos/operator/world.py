@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from services.cluster.topology import TOPOLOGIES, Topology
+from mufakat_server.services.launcher.topology import TOPOLOGIES, Topology
 from tests.chaos.operator.clients import Clients
 from tests.cluster.tools import free_port_offset
 
@@ -140,7 +140,7 @@ class World:
         """
         began = time.monotonic()
         process = subprocess.Popen(
-            [sys.executable, "-m", "services.cli", *arguments],
+            [sys.executable, "-m", "mufakat_server.services.cli", *arguments],
             env={"PATH": "/usr/bin:/bin", "MUFAKAT_HOME": str(home or self.home), **(environ or {})},
             cwd=self.folder,
             stdin=subprocess.DEVNULL,
@@ -183,7 +183,7 @@ class World:
     def status(self) -> tuple[int, dict[str, Any]]:
         """The exit code of `status --json` and what it told. Not noted: it is asked all the time."""
         done = subprocess.run(
-            [sys.executable, "-m", "services.cli", "status", "--json"],
+            [sys.executable, "-m", "mufakat_server.services.cli", "status", "--json"],
             env={"PATH": "/usr/bin:/bin", "MUFAKAT_HOME": str(self.home)},
             capture_output=True,
             text=True,

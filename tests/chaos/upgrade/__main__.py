@@ -21,9 +21,9 @@ from functools import partial
 from pathlib import Path
 
 import mufakat
-from common.runtime import Background
-from services.cluster.topology import Node
-from services.cluster.waiting import wait_ready
+from mufakat_server.common.runtime import Background
+from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.launcher.waiting import wait_ready
 from tests.chaos.upgrade import programs
 from tests.chaos.upgrade.jobs import JOURNAL_VARIABLE
 from tests.chaos.upgrade.judge import DEAD, UNDONE, Judge

@@ -9,8 +9,8 @@ from typing import Any
 
 import aiohttp
 
-from services.node.beginnings import note_beginnings
-from services.testing.world import World, logs_told_to
+from mufakat_server.services.simulation.world import World, logs_told_to
+from mufakat_server.services.version0.detection import note_beginnings
 from tests.released.data.store import STATE
 
 ROOT = Path(__file__).parent

@@ -7,11 +7,11 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from raft.state_machine import EARLIEST_VERSION
-from services.catalogue import SERVICES
-from services.offline.restore import load_backup
-from services.replicated.versions import KNOWN
-from services.testing.world import World
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.services.offline.restore import load_backup
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.simulation.world import World
 from tests.released.data.opening import ROOT, asked, opened, running, unpacked, versions
 
 pytestmark = pytest.mark.long

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
-from services.catalogue import SERVICES
-from services.replicated.envelope import encode_command
-from services.replicated.machine import ReplicatedMachine
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.released.data.histories import Judged, read
 
 ROOT = Path(__file__).parent

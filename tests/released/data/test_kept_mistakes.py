@@ -2,12 +2,12 @@
 
 import pytest
 
-from raft.state_machine import EARLIEST_VERSION, ApplyContext
-from services.catalogue import SERVICES
-from services.queue.replicated.commands import Configure, Enqueue, Pop
-from services.queue.replicated.move_commands import Move, MoveOn, Step
-from services.replicated.envelope import encode_command
-from services.replicated.versions import RaiseVersion
+from mufakat_server.raft.state_machine import EARLIEST_VERSION, ApplyContext
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.versions import RaiseVersion
 
 
 @pytest.mark.parametrize(("version", "is_delivered"), [(7, False), (8, True)])

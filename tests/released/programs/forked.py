@@ -13,7 +13,7 @@ from mufakat_cli import COMMANDS
 from tests.released.programs.shell import MUFAKAT
 
 #: What commands import.
-IMPORTED = ["aiohttp", "services.cli.main", *(f"mufakat_cli.{name}" for name in COMMANDS)]
+IMPORTED = ["aiohttp", "mufakat_server.services.cli.main", *(f"mufakat_cli.{name}" for name in COMMANDS)]
 SECONDS_MAX = 120
 
 

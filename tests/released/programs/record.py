@@ -18,14 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.released.programs import lists
-from tests.released.programs.playing import (
-    FOLDER,
-    name_of,
-    needs_only_a_loop,
-    play,
-    programs_of,
-    recording_of,
-)
+from tests.released.programs.playing import FOLDER, name_of, needs_only_a_loop, play, programs_of, recording_of
 from tests.released.programs.shell import Shell
 from tests.released.programs.told import Line, write
 

@@ -15,8 +15,8 @@ from click.testing import CliRunner
 
 from mufakat.testing import simulated_cluster
 from mufakat_cli.commands import All, installed_server
-from services.catalogue import OPERATIONS
-from services.http.openapi.document import document
+from mufakat_server.services.http.openapi.document import document
+from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.cluster.tools import free_port_offset
 from tests.released.programs import lists
 from tests.released.programs.corrected import CORRECTED, UNUSED

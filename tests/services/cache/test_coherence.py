@@ -2,10 +2,10 @@
 
 import pytest
 
-from common.metrics import Metrics
-from services.cache.node import coherence
-from services.cache.node.coherence import Coherence
-from services.cache.replicated.commands import Delete, Put
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.cache.local import coherence
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.replicated.commands import Delete, Put
 from tests.services.cluster import Replica, SharedLog
 
 RECENT_MS = Replica.removal_unknown_ms(None)

@@ -12,15 +12,15 @@ from typing import Any
 
 import pytest
 
-from common.metrics import Metrics
-from raft.state_machine import ApplyContext
-from services.cache.node import invalidations
-from services.cache.node.coherence import Coherence
-from services.cache.node.invalidations import Invalidations
-from services.cache.replicated import store
-from services.cache.replicated.commands import Delete, Fill, Incr, Invalidate, Put
-from services.cache.replicated.machine import CacheMachine
-from services.cache.replicated.tags import Tags
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.local import invalidations
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.invalidations import Invalidations
+from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated.commands import Delete, Fill, Incr, Invalidate, Put
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated.tags import Tags
 from tests.services.cache.tools import NODES
 
 KEYS = ("a", "b", "c")

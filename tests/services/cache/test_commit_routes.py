@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.cache.replicated.commands import KEYS_MAX, Commit
-from services.replicated.versions import RaiseVersion
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit
+from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.cache.tools import NODES
 
 

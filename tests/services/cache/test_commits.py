@@ -3,8 +3,8 @@
 
 import pytest
 
-from common.wire import pack, unpack
-from services.cache.replicated.commands import (
+from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.cache.replicated.commands import (
     KEEP_EXPIRY,
     KEEP_VALUE,
     Change,
@@ -14,12 +14,12 @@ from services.cache.replicated.commands import (
     Invalidate,
     Put,
 )
-from services.cache.replicated.limits import LINE_OVERHEAD_BYTES
-from services.cache.replicated.line import Answered
-from services.cache.replicated.machine import ANSWER_TOPIC, CacheMachine
-from services.cache.replicated.scripts import FLUSH, SCRIPTS_BYTES_MAX, Scripts, digest_of
-from services.replicated.limits import SetLimits
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
+from mufakat_server.services.cache.replicated.line import Answered
+from mufakat_server.services.cache.replicated.machine import ANSWER_TOPIC, CacheMachine
+from mufakat_server.services.cache.replicated.scripts import FLUSH, SCRIPTS_BYTES_MAX, Scripts, digest_of
+from mufakat_server.services.replicated.limits import SetLimits
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import steps_of
 from tests.services.cache.tools import Log, copy, observable
 from tests.services.log import Log as GroupLog

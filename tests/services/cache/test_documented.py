@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from services.cache import bodies, watching
-from services.cache.node import changes
-from services.cache.replicated import commands, tags
-from services.cache.replicated.directory import TRANSITIONS, Event, State
-from services.http import events
+from mufakat_server.services.cache import bodies, watching
+from mufakat_server.services.cache.local import changes
+from mufakat_server.services.cache.replicated import commands, tags
+from mufakat_server.services.cache.replicated.directory import TRANSITIONS, Event, State
+from mufakat_server.services.http import events
 
 DOCS = Path(__file__).parents[3] / "docs"
 TEXT = (DOCS / "http-api.md").read_text().partition("\n## Cache\n")[2]

@@ -3,9 +3,9 @@ is remembered, and what old entries mean."""
 
 from itertools import permutations
 
-from services.cache.replicated import fill_leases
-from services.cache.replicated.commands import Delete, Fill, Invalidate, Put, ReturnLeases
-from services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated import fill_leases
+from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put, ReturnLeases
+from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import Log, observable
 
 

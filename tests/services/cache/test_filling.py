@@ -3,13 +3,13 @@
 import asyncio
 from typing import Any
 
-from common.config import load_settings
-from raft.errors import NoLeader
-from services.cache.node import filling
-from services.cache.node.filling import FillLines
-from services.cache.replicated.commands import Fill
-from services.replicated.envelope import encode_command
-from services.replicated.limits import SetLimits
+from mufakat_server.common.config import load_settings
+from mufakat_server.raft.errors import NoLeader
+from mufakat_server.services.cache.local import filling
+from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.replicated.commands import Fill
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.limits import SetLimits
 from tests.helpers import eventually
 from tests.services.cache.tools import MISS
 from tests.services.cluster import Cluster

@@ -4,7 +4,7 @@ import asyncio
 
 import aiohttp
 
-from services.testing.world import mufakat_world
+from mufakat_server.services.simulation.world import mufakat_world
 
 
 def test_a_retry_elsewhere_keeps_its_lease_though_the_first_node_has_just_started():

@@ -7,12 +7,12 @@ from typing import Any
 
 from aiohttp import web
 
-from common.web import has_hung_up
-from raft.errors import NoLeader, Stopping
-from services.cache.node.filling import FillLines
-from services.cache.replicated.commands import Fill
-from services.http import routes
-from services.replicated import withdrawals
+from mufakat_server.common.web import has_hung_up
+from mufakat_server.raft.errors import NoLeader, Stopping
+from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.replicated.commands import Fill
+from mufakat_server.services.http import routes
+from mufakat_server.services.replicated import cancellations as withdrawals
 from tests.helpers import eventually
 from tests.services.cluster import Cluster
 

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from raft import gate
-from raft.errors import NoLeader
-from raft.gate import ALONE_MAX
-from services.cache.writing import SHARED_BYTES_MAX, GroupCommit
+from mufakat_server.raft import flow_control as gate
+from mufakat_server.raft.errors import NoLeader
+from mufakat_server.raft.flow_control import ALONE_MAX
+from mufakat_server.services.cache.writing import SHARED_BYTES_MAX, GroupCommit
 from tests.services.cache.tools import NODES
 from tests.services.over_stream import OverStream
 

@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 
-from common.config import Settings, SettingsError
-from common.metrics import Metrics
-from common.parsers import CACHE_POLICIES
-from services.cache import operations as routes
-from services.cache.node.coherence import Coherence
-from services.cache.node.held import HeldLine, HeldLines, make_held_lines
-from services.cache.replicated.commands import Fill, Put
-from services.node.host import Host
+from mufakat_server.common.config import Settings, SettingsError
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.parsers import CACHE_POLICIES
+from mufakat_server.services.cache import operations as routes
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.held import HeldLine, HeldLines, make_held_lines
+from mufakat_server.services.cache.replicated.commands import Fill, Put
+from mufakat_server.services.node.context import Host
 from tests.services.cluster import Replica, SharedLog
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from bench.costs.hit_ratio import RATIO_MIN, ideal, ours, trace
-from common.parsers import CACHE_POLICIES
+from mufakat_server.common.parsers import CACHE_POLICIES
 
 
 @pytest.mark.parametrize("policy", CACHE_POLICIES)

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from common.metrics import Metrics
-from services.cache.node import invalidations
-from services.cache.node.invalidations import Invalidations
-from services.cache.replicated import store
-from services.cache.replicated.commands import Delete, Fill, FillMany, Invalidate, Put, PutMany
-from services.cache.replicated.line import Answered
-from services.cache.replicated.machine import ANSWER_TOPIC, CacheMachine
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.cache.local import invalidations
+from mufakat_server.services.cache.local.invalidations import Invalidations
+from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated.commands import Delete, Fill, FillMany, Invalidate, Put, PutMany
+from mufakat_server.services.cache.replicated.line import Answered
+from mufakat_server.services.cache.replicated.machine import ANSWER_TOPIC, CacheMachine
 from tests.services.cache.tools import Log
 
 

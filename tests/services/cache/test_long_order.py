@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from services.cache.replicated import long_order, recency
-from services.cache.replicated.directory import Directories
-from services.cache.replicated.line import Line
-from services.cache.replicated.long_order import LongOrder, add_text, discard_text, pop_last_text
-from services.cache.replicated.recency import RecentLines
+from mufakat_server.services.cache.replicated import long_order, recency
+from mufakat_server.services.cache.replicated.directory import Directories
+from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.long_order import LongOrder, add_text, discard_text, pop_last_text
+from mufakat_server.services.cache.replicated.recency import RecentLines
 
 
 @pytest.fixture(autouse=True)

@@ -2,13 +2,13 @@
 
 import pytest
 
-from services.cache.replicated.commands import Delete, Fill, Incr, Put, PutMany
-from services.cache.replicated.directory import Directories, Event, IllegalTransition, next_state
-from services.cache.replicated.limits import LINE_OVERHEAD_BYTES
-from services.cache.replicated.machine import CacheMachine
-from services.cache.replicated.store import SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY
-from services.replicated.envelope import fingerprint
-from services.replicated.versions import BOUNDED_SINCE
+from mufakat_server.services.cache.replicated.commands import Delete, Fill, Incr, Put, PutMany
+from mufakat_server.services.cache.replicated.directory import Directories, Event, IllegalTransition, next_state
+from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated.store import SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY
+from mufakat_server.services.replicated.envelope import fingerprint
+from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 from tests.services.cache.tools import Log, observable
 
 

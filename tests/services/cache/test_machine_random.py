@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from services.cache.replicated import store
-from services.cache.replicated.commands import (
+from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated.commands import (
     KEEP_EXPIRY,
     KEEP_VALUE,
     Change,
@@ -22,7 +22,7 @@ from services.cache.replicated.commands import (
     PutMany,
     ReturnLeases,
 )
-from services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated.machine import CacheMachine
 from tests.services.cache.tools import NODES, Log, copy, lines_of, observable
 
 LINES_MAX = 4

@@ -3,9 +3,9 @@
 
 import pytest
 
-from services.cache import reading
-from services.cache.replicated.tags import TAGS_PER_LINE_MAX
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.cache import reading
+from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.cache.tools import MISS, NODES
 
 

@@ -2,9 +2,9 @@
 
 
 
-from services.cache.replicated import store
-from services.cache.replicated.commands import Invalidate
-from services.replicated.versions import RaiseVersion
+from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated.commands import Invalidate
+from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.cache.tools import MISS, NODES
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from services.cache.replicated import store
-from services.cache.replicated.commands import Delete, Fill, Invalidate, Put
-from services.cache.replicated.store import INVALIDATED_TOPIC
+from mufakat_server.services.cache.replicated import store
+from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put
+from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
 from tests.services.cache.tools import Log
 
 

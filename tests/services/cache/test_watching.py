@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 from aiohttp import ClientResponse
 
-from common.metric_families import Counter
-from raft.errors import NoLeader, NoQuorum, Stopping, StorageFailed
-from services.cache import watching
-from services.cache.node import changes
-from services.cache.node.changes import LAST_NUMBER, Change, Changes, Gap
-from services.http import events
+from mufakat_server.common.metric_families import Counter
+from mufakat_server.raft.errors import NoLeader, NoQuorum, Stopping, StorageFailed
+from mufakat_server.services.cache import watching
+from mufakat_server.services.cache.local import changes
+from mufakat_server.services.cache.local.changes import LAST_NUMBER, Change, Changes, Gap
+from mufakat_server.services.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.services.cluster import Cluster
 from tests.services.over_stream import Over, as_it_is

@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from common.wire import pack, unpack
-from services.cache.replicated.directory import STATES
-from services.cache.replicated.line import Line, Transition
-from services.cache.replicated.machine import CacheMachine
-from services.cache.replicated.store import LEASE_ENDED_TOPIC, TRANSITION_TOPIC
+from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.cache.replicated.directory import STATES
+from mufakat_server.services.cache.replicated.line import Line, Transition
+from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, TRANSITION_TOPIC
 from tests.services.log import MachineLog
 
 #: What a get answers about an absent key.

@@ -2,7 +2,7 @@
 
 from itertools import count
 
-from services.lock.replicated.commands import (
+from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
     CancelWait,
@@ -10,8 +10,8 @@ from services.lock.replicated.commands import (
     ForceRelease,
     Release,
 )
-from services.lock.replicated.lines import TOLD_TOPIC, Told
-from services.lock.replicated.machine import LockMachine
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told
 from tests.services.log import Log, MachineLog
 
 

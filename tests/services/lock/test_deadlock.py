@@ -2,8 +2,9 @@
 
 import pytest
 
-from services.lock.replicated import graph, lines
-from services.lock.replicated.places import STEPS_PER_WORK
+from mufakat_server.services.lock.replicated import graph
+from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated.waiters import STEPS_PER_WORK
 from tests.helpers import steps_of
 from tests.services.lock.driving import Driver
 

@@ -4,9 +4,10 @@ import random
 
 import pytest
 
-from services.lock.replicated import drawing, lines
-from services.lock.replicated.commands import Acquire
-from services.lock.replicated.tables import LockTables
+from mufakat_server.services.lock.replicated import graph_view as drawing
+from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.lock.replicated.tables import LockTables
 from tests.services.lock.driving import Driver
 from tests.services.lock.test_machine_random import Comparison, crowded
 from tests.services.lock.test_routes import in_line, started

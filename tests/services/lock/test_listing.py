@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from services.lock import listing
-from services.lock.bodies import ListQuery
-from services.lock.replicated.commands import Acquire
+from mufakat_server.services.lock import listing
+from mufakat_server.services.lock.bodies import ListQuery
+from mufakat_server.services.lock.replicated.commands import Acquire
 from tests.helpers import eventually, steps_of
 from tests.services.lock.driving import Driver
 

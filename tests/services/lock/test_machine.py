@@ -4,14 +4,14 @@ import tracemalloc
 
 import pytest
 
-from raft.state_machine import ApplyContext
-from services.lock.replicated import lines
-from services.lock.replicated import machine as machine_module
-from services.lock.replicated.commands import Acquire, AcquireMany
-from services.lock.replicated.lines import STEPS_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
-from services.lock.replicated.machine import LockMachine
-from services.replicated.envelope import encode_command
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.lock.replicated import machine as machine_module
+from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services.lock.driving import Driver, copied
 
 NOT_HELD = {"ok": False, "reason": "not_held"}

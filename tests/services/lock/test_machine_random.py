@@ -9,8 +9,9 @@ import random
 import pytest
 from msgspec.structs import astuple, replace
 
-from services.lock.replicated import lines, periods
-from services.lock.replicated.commands import (
+from mufakat_server.services.lock.replicated import periods
+from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
     CancelWait,
@@ -20,7 +21,7 @@ from services.lock.replicated.commands import (
     Release,
     Renew,
 )
-from services.lock.replicated.records import Hold, Waiter
+from mufakat_server.services.lock.replicated.records import Hold, Waiter
 from tests.services.lock.driving import Driver, copied, everything
 from tests.services.lock.twin import TwinLocks
 

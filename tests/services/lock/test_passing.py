@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 import pytest
 from msgspec.structs import replace
 
-from raft.state_machine import ApplyContext
-from services.lock.replicated import graph
-from services.lock.replicated.commands import Acquire, AcquireMany, Release
-from services.lock.replicated.machine import LockMachine
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.lock.replicated import graph
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.lock.driving import Driver, LockLog, copied, everything
 from tests.services.lock.test_machine_random import Comparison
 from tests.services.lock.test_several import held

@@ -5,11 +5,11 @@
 
 import pytest
 
-from common.wire import unpack
-from services.lock.replicated.commands import Acquire, Release
-from services.lock.replicated.limits import PERIODS_SHARE
-from services.lock.replicated.periods import KEPT_MS
-from services.replicated.envelope import encode_command
+from mufakat_server.common.wire import unpack
+from mufakat_server.services.lock.replicated.commands import Acquire, Release
+from mufakat_server.services.lock.replicated.limits import PERIODS_SHARE
+from mufakat_server.services.lock.replicated.periods import KEPT_MS
+from mufakat_server.services.replicated.envelope import encode_command
 from tests.services.lock.driving import Driver, LockLog, copied, everything
 
 DONE = {"ok": False, "reason": "done"}

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.lock.replicated.commands import Acquire, CancelWait, Release
+from mufakat_server.services.lock.replicated.commands import Acquire, CancelWait, Release
 from tests.services.lock.driving import LockLog
 
 K, K2 = "K", "K2"

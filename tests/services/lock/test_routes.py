@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from services.lock.replicated.commands import Acquire
-from services.replicated.limits import SetLimits
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.replicated.limits import SetLimits
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import eventually
 from tests.services.cluster import Cluster
 

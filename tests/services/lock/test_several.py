@@ -6,8 +6,8 @@ from itertools import count
 
 import pytest
 
-from services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, Release
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, Release
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.lock.driving import Driver, LockLog, copied
 from tests.services.lock.test_routes import in_line, started
 

@@ -3,9 +3,9 @@ here is what must happen in each case."""
 
 import pytest
 
-from common.wire import pack
-from services.lock.replicated.commands import Acquire
-from services.replicated.envelope import encode_command
+from mufakat_server.common.wire import pack
+from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.replicated.envelope import encode_command
 from tests.services.lock.driving import Driver, copied
 
 

@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from common.runtime import Background
-from raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
-from raft.node import CLOSED_TOPIC
-from raft.replica import RESTORED_TOPIC
-from raft.state_machine import ApplyContext
-from services.lock.node.waiting import LockWaits
-from services.lock.replicated.commands import Acquire, DropWaiters, Release
-from services.lock.replicated.machine import LockMachine
-from services.replicated.envelope import encode_command
-from services.replicated.machine import ReplicatedMachine
+from mufakat_server.common.runtime import Background
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.lock.local.waiting import LockWaits
+from mufakat_server.services.lock.replicated.commands import Acquire, DropWaiters, Release
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services import calls
 from tests.services.calls import LoneCall
 

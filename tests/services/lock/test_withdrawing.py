@@ -9,17 +9,17 @@ from typing import Any
 
 import pytest
 
-from common.runtime import Background
-from raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
-from raft.state_machine import EARLIEST_VERSION
-from services.catalogue import SERVICES
-from services.lock.node.absent import LOOK_S, RETRY_S, absent_nodes, clear_lines
-from services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
-from services.lock.replicated.machine import LockMachine
-from services.replicated import withdrawals as withdrawals_module
-from services.replicated.machine import ReplicatedMachine
-from services.replicated.versions import RaiseVersion
-from services.replicated.withdrawals import Withdrawals
+from mufakat_server.common.runtime import Background
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.services.lock.local.absent_nodes import LOOK_S, RETRY_S, absent_nodes, clear_lines
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated import cancellations as withdrawals_module
+from mufakat_server.services.replicated.cancellations import Withdrawals
+from mufakat_server.services.replicated.machine import ReplicatedMachine
+from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.helpers import eventually
 
 BODY = {"key": "k", "client_id": "b", "wait": 60}

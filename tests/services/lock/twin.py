@@ -1,7 +1,7 @@
 """The lock machine's dumb twin: two lists, no index, every question answered by looking at everything."""
 
-from services.lock.replicated import periods
-from services.lock.replicated.commands import (
+from mufakat_server.services.lock.replicated import periods
+from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
     CancelWait,

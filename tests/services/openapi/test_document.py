@@ -9,14 +9,14 @@ from aiohttp import web
 from jsonschema import Draft202012Validator
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
-from common.config import load_settings
-from common.metrics import Metrics
-from services.catalogue import OPERATIONS
-from services.http.application import application
-from services.http.openapi.document import document
-from services.http.openapi.schemas import ref_to
-from services.node.host import Host
-from services.operations.operation import GET
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.api.operation import GET
+from mufakat_server.services.http.openapi.document import document
+from mufakat_server.services.http.openapi.schemas import ref_to
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.web_app import application
 from tests.helpers import serving
 
 

@@ -6,9 +6,9 @@ from urllib.parse import urlencode
 
 import pytest
 
-from services.catalogue import OPERATIONS
-from services.http.openapi.operations import NEXT, links_of
-from services.operations.operation import GET
+from mufakat_server.services.api.operation import GET
+from mufakat_server.services.http.openapi.operations import NEXT, links_of
+from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.cluster.tools import ask
 from tests.services.openapi.run import TOKEN, node, run
 

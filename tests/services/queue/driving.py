@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from raft.state_machine import ApplyContext
-from services.queue.replicated.machine import QueueMachine
-from services.replicated.versions import KNOWN
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.replicated.versions import KNOWN
 from tests.services.log import MachineLog
 
 

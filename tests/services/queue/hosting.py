@@ -5,15 +5,15 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from common.config import Settings
-from common.metrics import Metrics
-from services.catalogue import OPERATIONS
-from services.http.application import application
-from services.node.host import Host
-from services.queue.node.waiting import WaitingRoom
-from services.queue.operations import attach
-from services.replicated.envelope import encode_command
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.common.config import Settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.operations import attach
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.web_app import application
 from tests.helpers import serving
 from tests.services.cluster import Replica, SharedLog
 from tests.services.over_stream import Over, as_it_is

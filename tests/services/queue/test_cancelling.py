@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Cancel,
     Configure,

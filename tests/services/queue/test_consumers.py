@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from services.queue.replicated import messages
-from services.queue.replicated.commands import Dequeue, Enqueue, Extend
-from services.replicated.envelope import encode_command
-from services.replicated.versions import RaiseVersion
+from mufakat_server.services.queue.replicated import messages
+from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.helpers import eventually
 from tests.services.queue.driving import Driver
 from tests.services.queue.hosting import Queues, queues

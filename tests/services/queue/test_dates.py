@@ -10,11 +10,11 @@ from aiohttp import ClientSession
 
 import mufakat
 from mufakat.testing import simulated_cluster
-from services.queue.replicated import delays
-from services.queue.replicated.commands import Dequeue, Enqueue, ReachDate
-from services.replicated.machine import machine_of
-from services.replicated.versions import KNOWN
-from services.testing.cluster import SimulatedCluster
+from mufakat_server.services.queue.replicated import delays
+from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, ReachDate
+from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.services.queue.driving import Driver
 
 EVENING = datetime(2026, 12, 20, 20, tzinfo=UTC)

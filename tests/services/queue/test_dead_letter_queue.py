@@ -1,8 +1,8 @@
 """Dead letters that go to another queue."""
 
-from services.queue.replicated import queries
-from services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue, Redrive, Reject
-from services.queue.replicated.limits import IDLE_MS
+from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue, Redrive, Reject
+from mufakat_server.services.queue.replicated.limits import IDLE_MS
 from tests.services.queue.driving import Driver
 
 

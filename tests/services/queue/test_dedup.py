@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Cancel,
     Configure,
@@ -105,7 +105,7 @@ def test_an_id_is_taken_for_a_window_whatever_becomes_of_its_message(is_restarte
 def test_ids_that_are_taken_for_a_window_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Until then duplicates are recognised; a queue that is deleted gives its share back."""
     queue = Driver()
-    monkeypatch.setattr("services.queue.replicated.room.DEDUP_BYTES_MAX", 2 * (300 + len("order-1")))
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.capacity.DEDUP_BYTES_MAX", 2 * (300 + len("order-1")))
     queue(once(until_done=False))
     queue(Enqueue("q", b"", dedup_id="order-2"))
 

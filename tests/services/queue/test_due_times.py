@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from services.queue.due_times import BadCron, BadZone, Cron, DueTimes, Every, moment_of
+from mufakat_server.services.queue.schedules.due_times import BadCron, BadZone, Cron, DueTimes, Every, moment_of
 
 BERLIN = "Europe/Berlin"
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.queue.replicated.commands import Configure, Dequeue, Enqueue, GiveBack, Nack
-from services.queue.replicated.state import QueueSettings
+from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, GiveBack, Nack
+from mufakat_server.services.queue.replicated.state import QueueSettings
 from tests.services.queue.driving import Driver
 from tests.services.queue.hosting import Queues, queues
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.queue.replicated.arrivals import FIFO_SINCE
-from services.queue.replicated.commands import Cancel, Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.arrivals import FIFO_SINCE
+from mufakat_server.services.queue.replicated.commands import Cancel, Dequeue, Enqueue, EnqueueBatch
 from tests.services.queue.driving import Driver
 
 QUEUE = "orders.fifo"

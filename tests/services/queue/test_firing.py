@@ -6,9 +6,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from services.queue.replicated import commands, firing
-from services.queue.replicated.schedule_commands import Fire, Firing, Schedule, Unschedule
-from services.queue.replicated.schedules import Scheduled
+from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.schedules import apply as firing
+from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
+from mufakat_server.services.queue.schedules.state import Scheduled
 from tests.services.queue.driving import Driver
 
 WEEKLY = Schedule("report", "jobs", b'{"n":1}', 5, 0, 0, "0 8 * * MON", "Europe/Berlin", 0, "last", 100, 200)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Cancel,
     Configure,
@@ -18,8 +18,8 @@ from services.queue.replicated.commands import (
     Nack,
     Reject,
 )
-from services.replicated.limits import text_bytes
-from services.replicated.versions import KNOWN
+from mufakat_server.services.replicated.limits import text_bytes
+from mufakat_server.services.replicated.versions import KNOWN
 from tests.helpers import steps_of
 from tests.services.queue.driving import Driver
 from tests.services.queue.hosting import Queues, queues

@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from services.queue import listing
-from services.queue.answers import Totals
-from services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue import listing
+from mufakat_server.services.queue.answers import Totals
+from mufakat_server.services.queue.replicated.commands import Enqueue
 from tests.helpers import steps_of
 from tests.services.over_stream import Over
 from tests.services.queue.driving import Driver

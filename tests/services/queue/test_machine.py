@@ -2,8 +2,8 @@
 
 import pytest
 
-from raft.state_machine import ApplyContext
-from services.queue.replicated.commands import (
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.commands import (
     Ack,
     Configure,
     Delete,
@@ -17,10 +17,10 @@ from services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from services.queue.replicated.limits import IDLE_MS
-from services.queue.replicated.machine import QueueMachine
-from services.queue.replicated.messages import DEAD, DELAYED, READY
-from services.queue.replicated.state import QueueSettings
+from mufakat_server.services.queue.replicated.limits import IDLE_MS
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
+from mufakat_server.services.queue.replicated.state import QueueSettings
 from tests.services.queue.driving import Driver
 
 HOUR_MS = 3_600_000
@@ -129,7 +129,7 @@ class TestWhatOneEntryDoes:
 
     def test_it_delivers_a_bounded_number_of_bytes(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
         """What does not fit stays ready; one message always fits."""
-        monkeypatch.setattr("services.queue.replicated.machine.DELIVERY_BYTES_MAX", 10)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DELIVERY_BYTES_MAX", 10)
         for payload in (b"x" * 50, b"y" * 6, b"z" * 6, b"!" * 6):
             queue(Enqueue("q", payload))
 
@@ -140,7 +140,7 @@ class TestWhatOneEntryDoes:
         self, queue: Driver, monkeypatch: pytest.MonkeyPatch, ttl_ms: int, most: int, dropped: int
     ) -> None:
         """Else a node would apply any number of such entries in one turn, and be taken for dead meanwhile."""
-        monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", most)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", most)
         for _ in range(5):
             queue(Enqueue("q", b"old", ttl_ms=ttl_ms))
         queue(Configure("q", message_ttl_ms=10))
@@ -154,7 +154,7 @@ class TestWhatOneEntryDoes:
         self, queue: Driver, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """`next_due_ms` is in the past until it is."""
-        monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
         ids = bury(queue, 8)
         queue(Configure("q", max_dead=1))
         left = []
@@ -172,7 +172,7 @@ class TestWhatOneEntryDoes:
         put(queue, 20)
         queue.advance(1_000)
         queue(Enqueue("q", b"new"))
-        monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
 
         queue(Configure("q", message_ttl_ms=1_000))
         steps = []
@@ -231,8 +231,8 @@ class TestSweeps:
 
     @pytest.fixture(autouse=True)
     def few(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
-        monkeypatch.setattr("services.queue.replicated.sweeps.LOOKED_AT_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.LOOKED_AT_PER_ENTRY_MAX", 3)
 
     def test_a_redrive(self, queue: Driver) -> None:
         bury(queue, 3)
@@ -311,7 +311,7 @@ class TestQueuesThatNobodyUses:
 
     def test_many_go_by_several_entries(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
         """On a replica that is restored in between, too."""
-        monkeypatch.setattr("services.queue.replicated.machine.FORGOTTEN_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.FORGOTTEN_PER_ENTRY_MAX", 2)
         for name in "abcde":
             queue(Enqueue(name, b"1"))
             queue(Pop(name))

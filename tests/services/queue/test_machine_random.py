@@ -7,9 +7,12 @@ from typing import Any
 
 import pytest
 
-from services.queue.replicated import commands, groups, queries, reinstating, spread
-from services.queue.replicated.delays import DATES_TOPIC
-from services.queue.replicated.messages import State
+from mufakat_server.services.queue.replicated import commands, queries
+from mufakat_server.services.queue.replicated import message_groups as groups
+from mufakat_server.services.queue.replicated import restoring as reinstating
+from mufakat_server.services.queue.replicated import sharded_table as spread
+from mufakat_server.services.queue.replicated.delays import DATES_TOPIC
+from mufakat_server.services.queue.replicated.messages import State
 from tests.services.queue.driving import Driver
 from tests.services.queue.twin import TwinQueues
 

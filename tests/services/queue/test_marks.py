@@ -1,7 +1,7 @@
 """What messages and queues are marked with: headers, the time of the first delivery, labels."""
 
-from services.queue.replicated import queries
-from services.queue.replicated.commands import (
+from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.replicated.commands import (
     Configure,
     Delete,
     Dequeue,
@@ -11,7 +11,7 @@ from services.queue.replicated.commands import (
     Pop,
     Redrive,
 )
-from services.queue.replicated.limits import LABEL_BYTES_PER_QUEUE_MAX
+from mufakat_server.services.queue.replicated.limits import LABEL_BYTES_PER_QUEUE_MAX
 from tests.services.queue.driving import Driver
 
 
@@ -96,7 +96,7 @@ def test_labels_have_an_end(monkeypatch) -> None:
 
     assert label("q", a=long)
     assert not label("q", b="")
-    monkeypatch.setattr("services.queue.replicated.room.LABEL_BYTES_MAX", LABEL_BYTES_PER_QUEUE_MAX + 300)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.capacity.LABEL_BYTES_MAX", LABEL_BYTES_PER_QUEUE_MAX + 300)
     assert not label("other", a="x" * 300)
     assert "other" not in queue.machine.store.queues, "a refusal changes nothing"
     assert label("q", a=long[1:])

@@ -1,20 +1,20 @@
-"""services/queue/node/measuring.py: the numbers of queues that a scrape is told, however many queues there are."""
+"""services/queue/local/metrics.py: the numbers of queues that a scrape is told, however many queues there are."""
 
 from collections.abc import Collection
 from typing import Any
 
-from common.metrics import Metrics
-from raft.state_machine import ApplyContext
-from services.queue.node.measuring import (
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.local.metrics import (
     OTHER_QUEUES,
     QUEUE_LABELS_MAX,
     QUEUES_COUNTED_MAX,
     Deliveries,
     measure,
 )
-from services.queue.node.waiting import WaitingRoom
-from services.queue.replicated.commands import Delete, Dequeue, Enqueue
-from services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.replicated.commands import Delete, Dequeue, Enqueue
+from mufakat_server.services.queue.replicated.machine import QueueMachine
 
 
 class Nobody:

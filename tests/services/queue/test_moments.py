@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.node.outside import SYSTEM
+from mufakat_server.services.node.environment import SYSTEM
 from tests.services.queue.hosting import Queues, queues
 
 #: 2026-12-20T20:00:00Z

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.queue.node.moving import COUNT_MAX, Pace
-from services.queue.replicated.move_commands import Move, MoveOn, Step
-from services.queue.replicated.moves import Moving
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.moves.runner import COUNT_MAX, Pace
+from mufakat_server.services.queue.moves.state import Moving
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.queue.hosting import Queues, queues
 
 

@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
-from services.queue.replicated import commands, moves
-from services.queue.replicated.move_commands import CancelMove, Move, MoveOn, Step
-from services.queue.replicated.moves import Moving
+from mufakat_server.services.queue.moves import state as moves
+from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.moves.state import Moving
+from mufakat_server.services.queue.replicated import commands
 from tests.services.queue.driving import Driver
 
 

@@ -5,12 +5,12 @@ import random
 
 import pytest
 
-from common import sorted_set
-from common.sorted_set import SortedSet
-from services.queue.replicated import deadlines, fifo
-from services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
-from services.queue.replicated.fifo import CHUNK_IDS, Fifo
-from services.queue.replicated.spread import SMALL_MAX, SpreadTable
+from mufakat_server.common import sorted_set
+from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.services.queue.replicated import deadlines, fifo
+from mufakat_server.services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
+from mufakat_server.services.queue.replicated.fifo import CHUNK_IDS, Fifo
+from mufakat_server.services.queue.replicated.sharded_table import SMALL_MAX, SpreadTable
 
 
 def drained(fifo: Fifo) -> list[int]:

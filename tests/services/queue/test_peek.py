@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from common.sorted_set import SortedSet
-from services.queue.replicated import queries
-from services.queue.replicated.commands import Configure, Dequeue, Enqueue, Nack
+from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, Nack
 from tests.services.queue.driving import Driver
 from tests.services.queue.test_machine_random import QUEUES, note_deliveries, random_command
 from tests.services.queue.twin import TwinQueues

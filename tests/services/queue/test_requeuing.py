@@ -4,9 +4,17 @@ from collections.abc import Callable
 
 import pytest
 
-from services.queue.replicated import queries
-from services.queue.replicated.commands import Ack, Cancel, Configure, Dequeue, Enqueue, Redrive, Reject
-from services.queue.replicated.contents import REQUEUE_SINCE
+from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.replicated.commands import (
+    Ack,
+    Cancel,
+    Configure,
+    Dequeue,
+    Enqueue,
+    Redrive,
+    Reject,
+)
+from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
 from tests.services.queue.driving import Driver
 from tests.services.queue.test_moving import begin, go_on, put, ready
 

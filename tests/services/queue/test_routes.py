@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from raft.errors import OutcomeUnknown
-from services.queue.replicated.commands import Configure, Enqueue, Redrive
-from services.replicated.envelope import encode_command
-from services.replicated.versions import RaiseVersion
+from mufakat_server.raft.errors import OutcomeUnknown
+from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Redrive
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.queue.hosting import Queues, queues
 
 NOTHING = {"ok": False, "reason": "empty", "msg_id": None, "payload": None}
@@ -288,7 +288,7 @@ async def test_a_redrive_that_is_sent_again_tells_of_all_that_it_moved(
 ) -> None:
     """The answer was lost after the second entry of five: by the key, the same request ends with the same count, and
     so does a third; another request with the key is refused."""
-    monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"messages": [{"value": n} for n in range(9)]})
     for message in (await served.ok("deq", {"max": 9}))["messages"]:
         await served.ok("reject", {"msg_id": message["msg_id"]})
@@ -316,7 +316,7 @@ async def test_a_redrive_that_is_sent_again_tells_of_all_that_it_moved(
 
 async def test_a_queue_is_purged_and_deleted(served: Queues, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that is not with consumers, or one state; a queue with deliveries only by force."""
-    monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"queue": "q", "messages": [{"value": n, "delay": n % 2} for n in range(9)]})
     await served.ok("deq", {"queue": "q"})
 

@@ -9,14 +9,15 @@ from zoneinfo import ZoneInfo
 import pytest
 import pytest_asyncio
 
-from services.node.outside import SYSTEM
-from services.queue import due_times, schedule_operations
-from services.queue.due_times import BadZone, SharedTimes
-from services.queue.node.firing import AGAIN_MS, MADE_UP_MAX, put_right, what_has_come
-from services.queue.replicated.commands import Configure, Pop
-from services.queue.replicated.schedule_commands import Fire, Schedule
-from services.queue.replicated.schedules import Schedules
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.node.environment import SYSTEM
+from mufakat_server.services.queue.replicated.commands import Configure, Pop
+from mufakat_server.services.queue.schedules import due_times
+from mufakat_server.services.queue.schedules import operations as schedule_operations
+from mufakat_server.services.queue.schedules.commands import Fire, Schedule
+from mufakat_server.services.queue.schedules.due_times import BadZone, SharedTimes
+from mufakat_server.services.queue.schedules.runner import AGAIN_MS, MADE_UP_MAX, put_right, what_has_come
+from mufakat_server.services.queue.schedules.state import Schedules
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.queue.driving import Driver
 from tests.services.queue.hosting import Queues, queues
 

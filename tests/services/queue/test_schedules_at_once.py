@@ -4,10 +4,11 @@ import asyncio
 
 import pytest
 
-from services.queue.due_times import SharedTimes
-from services.queue.node import firing
-from services.queue.node.consuming import store_of
-from services.queue.node.firing import (
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.schedules import runner as firing
+from mufakat_server.services.queue.schedules.commands import Fire, Schedule
+from mufakat_server.services.queue.schedules.due_times import SharedTimes
+from mufakat_server.services.queue.schedules.runner import (
     AGAIN_MS,
     CLOCK_SET_MS,
     MESSAGES_MAX,
@@ -15,12 +16,11 @@ from services.queue.node.firing import (
     Keeping,
     what_has_come,
 )
-from services.queue.replicated.schedule_commands import Fire, Schedule
-from services.replicated.machine import machine_of
-from services.replicated.proposing import propose
-from services.replicated.versions import KNOWN
-from services.testing.node import Node
-from services.testing.world import World, mufakat_world
+from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.simulation.node import Node
+from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.services.queue.driving import Driver
 
 #: Monday, 2026-12-21T06:30:00Z

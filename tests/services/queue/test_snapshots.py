@@ -2,9 +2,9 @@
 
 import pytest
 
-from services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch
-from services.queue.replicated.machine import QueueMachine
-from services.queue.replicated.messages import Message, MessageTable
+from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.replicated.messages import Message, MessageTable
 from tests.services.queue.driving import Driver
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from services.queue.replicated.commands import Configure, Dequeue, Enqueue, GiveBack, Nack
-from services.queue.replicated.store import UNANSWERED_SINCE
+from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, GiveBack, Nack
+from mufakat_server.services.queue.replicated.store import UNANSWERED_SINCE
 from tests.services.queue.driving import Driver
 
 

@@ -6,8 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from common.api_error import ApiError
-from services.queue.node.waiting import WaitingRoom
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.services.queue.local.waiting import WaitingRoom
 from tests.services.queue.hosting import LoneNode
 
 
@@ -96,7 +96,7 @@ async def test_a_sleeper_that_is_woken_and_cancelled_in_one_turn_ends(node: Lone
 
 async def test_too_many_waiting_consumers_are_refused(room: WaitingRoom, monkeypatch: pytest.MonkeyPatch) -> None:
     """429 with `quota`; the line is as before."""
-    monkeypatch.setattr("services.queue.node.waiting.WAITING_MAX", 1)
+    monkeypatch.setattr("mufakat_server.services.queue.local.waiting.WAITING_MAX", 1)
 
     with room.place("q"), pytest.raises(ApiError) as refused, room.place("q"):
         pass

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from raft.errors import Stopping
-from services.queue.node.consuming import RECHECK_S, consume
-from services.queue.replicated.commands import Configure, Dequeue, Enqueue
-from services.replicated.envelope import encode_command, fingerprint
+from mufakat_server.raft.errors import Stopping
+from mufakat_server.services.queue.local.consuming import RECHECK_S, consume
+from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue
+from mufakat_server.services.replicated.envelope import encode_command, fingerprint
 from tests.helpers import eventually
 from tests.services.calls import LoneCall
 from tests.services.queue.hosting import Queues, queues
@@ -189,7 +189,7 @@ async def test_a_consumer_notices_a_machine_that_a_snapshot_replaced(
     served: Queues, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A snapshot that is installed on this node brings no events: who waits looks by itself."""
-    monkeypatch.setattr("services.queue.node.consuming.RECHECK_S", 0.02)
+    monkeypatch.setattr("mufakat_server.services.queue.local.consuming.RECHECK_S", 0.02)
     async with queues() as other:
         await other.ok("push", {"queue": "q", "payload": 1})
         chunks = list(other.node.machine.snapshot())
@@ -223,8 +223,8 @@ async def test_a_message_is_found_however_much_there_is_to_drop_before_it(
     served: Queues, monkeypatch: pytest.MonkeyPatch, put: Any, path: str, field: str, wait: float, headers: Any
 ) -> None:
     """One entry drops a bounded number of messages. What it does not come to is no empty queue."""
-    monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
-    monkeypatch.setattr("services.queue.node.consuming.RECHECK_S", 3_600)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.local.consuming.RECHECK_S", 3_600)
     await put(served)
 
     got = await asyncio.wait_for(served.ok(path, {"queue": "q", "wait": wait}, headers=headers), 5)
@@ -236,8 +236,8 @@ async def test_one_request_drops_so_many_messages_and_no_more(
     served: Queues, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is told to come again, and not that the queue is empty. Who comes again gets further."""
-    monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
-    monkeypatch.setattr("services.queue.node.consuming.ASKED_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.local.consuming.ASKED_MAX", 2)
     await put_behind_old_ones(served)
     key = {"Idempotency-Key": "k"}
 
@@ -254,7 +254,7 @@ async def test_that_nothing_was_there_is_kept(
     served: Queues, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     """Another try of the same request may come later than the answer: it must not take a message for nobody."""
-    monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     key = {"Idempotency-Key": "k"}
     await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": "old", "ttl": 1}] * 12})
     served.node.log.time_ms += 60_000

@@ -7,7 +7,7 @@ from collections import Counter
 from itertools import takewhile
 from typing import Any
 
-from services.queue.replicated import commands
+from mufakat_server.services.queue.replicated import commands
 
 
 class TwinQueues:

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from raft.errors import NoLeader, NoQuorum
-from services.cache.replicated.commands import KEYS_MAX, Commit, Put
-from services.redis.batches import Batches
-from services.replicated.limits import SetLimits
+from mufakat_server.raft.errors import NoLeader, NoQuorum
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Put
+from mufakat_server.services.redis.batches import Batches
+from mufakat_server.services.replicated.limits import SetLimits
 from tests.helpers import eventually
 from tests.services.redis.tools import Pushed, Refused, redis_cluster, said
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from raft.errors import OutcomeUnknown
-from services.operations.refusals import REFUSALS
-from services.redis.errors import CODES
+from mufakat_server.raft.errors import OutcomeUnknown
+from mufakat_server.services.api.errors import REFUSALS
+from mufakat_server.services.redis.errors import CODES
 from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
 

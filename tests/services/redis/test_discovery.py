@@ -2,9 +2,9 @@
 
 import pytest
 
-from raft.errors import Stopping
-from services.node.leaderless import LEADERLESS_SECONDS
-from services.redis.sentinel import Sentinel
+from mufakat_server.raft.errors import Stopping
+from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
+from mufakat_server.services.redis.sentinel import Sentinel
 from tests.services.redis.tools import Pushed, Refused
 
 SITE = {"node1": ("a.example", 6380), "node2": ("b.example", 6381), "node3": ("c.example", 6382)}

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from raft.errors import OutcomeUnknown
-from services.redis import requests
-from services.redis.commands import keyspace
+from mufakat_server.raft.errors import OutcomeUnknown
+from mufakat_server.services.redis import requests
+from mufakat_server.services.redis.commands import keyspace
 from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
 

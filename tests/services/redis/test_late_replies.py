@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from services.cache.replicated.commands import Put
+from mufakat_server.services.cache.replicated.commands import Put
 from tests.services.redis.tools import Refused
 
 LOCK = ("SET", "lock", "A", "NX", "PX", 1000)

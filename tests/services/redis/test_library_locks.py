@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from redis.lock import Lock
 
-from services.redis.scripts.symfony import plain_digest_of
+from mufakat_server.services.redis.scripts.symfony import plain_digest_of
 from tests.services.redis.tools import Refused
 
 # Symfony

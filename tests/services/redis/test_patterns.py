@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from services.redis.patterns import beginning_of, glob
+from mufakat_server.services.redis.patterns import beginning_of, glob
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE, ProtocolError, Requests
+from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE, ProtocolError, Requests
 from tests.services.redis.tools import said
 
 

@@ -5,8 +5,8 @@ import gc
 
 import pytest
 
-from services.cache.replicated.commands import Put
-from services.redis.scripts import lua
+from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.redis.scripts import lua
 from tests.services.redis.tools import Refused
 
 #: A script, which gets the keys "a" and "b" and the arguments "x" and "7", and its reply.

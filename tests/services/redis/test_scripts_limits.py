@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from services.redis.scripts import lua
+from mufakat_server.services.redis.scripts import lua
 
 #: A clock of the process that shows the work of other threads, so that the one of the thread is always read, too.
 CLOCK = b"local now = 0; local os = {clock = function() now = now + 1 return now end} "

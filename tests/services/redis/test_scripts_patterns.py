@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from services.redis.scripts import lua
+from mufakat_server.services.redis.scripts import lua
 
 #: The results of all functions for one case, as text.
 DESCRIBE = r"""

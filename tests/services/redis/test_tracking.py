@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from raft.errors import NoLeader
-from services.node.leaderless import LEADERLESS_TOPIC
-from services.redis import tracking
-from services.redis.commands.keeping import forget as forget_all
-from services.redis.tracking import Tracking
+from mufakat_server.raft.errors import NoLeader
+from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.redis import tracking
+from mufakat_server.services.redis.commands.client_tracking import forget as forget_all
+from mufakat_server.services.redis.tracking import Tracking
 from tests.helpers import eventually
 from tests.services.redis.tools import Pushed, Refused, said
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from services.cache.replicated import removals
-from services.cache.replicated.commands import Delete, Fill, Put
-from services.redis.watches import Watches
+from mufakat_server.services.cache.replicated import removals
+from mufakat_server.services.cache.replicated.commands import Delete, Fill, Put
+from mufakat_server.services.redis.watches import Watches
 from tests.helpers import eventually
 from tests.services.redis.tools import Refused
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from services.redis.values import from_json, to_json
+from mufakat_server.services.redis.values import from_json, to_json
 
 
 def test_what_a_client_of_redis_writes_comes_back_byte_for_byte():

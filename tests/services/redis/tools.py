@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from services.redis.listener import RedisListener
-from services.replicated.versions import KNOWN, RaiseVersion
+from mufakat_server.services.redis.listener import RedisListener
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Cluster, serving_cluster
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from services.sqs.checksums import md5_of_attributes, md5_of_text
-from services.sqs.errors import SqsError
-from services.sqs.shapes import MessageAttributeValue
-from services.sqs.texts import check_text
+from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.shapes import MessageAttributeValue
+from mufakat_server.services.sqs.texts import check_text
 
 
 def test_the_sum_of_a_body_is_of_its_bytes():

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from services.sqs import shapes
-from services.sqs.errors import SqsError
-from services.sqs.json_protocol import JsonRequest
+from mufakat_server.services.sqs import shapes
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.json_protocol import JsonRequest
 from tests.services.sqs.requests import MODEL, parsed, serialized
 
 #: Of each kind in the model, a value that a client gives.

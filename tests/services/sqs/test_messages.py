@@ -8,8 +8,8 @@ from uuid import UUID
 import pytest
 import pytest_asyncio
 
-from services.queue.node.waiting import WaitingRoom
-from services.queue.replicated import delays
+from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.replicated import delays
 from tests.helpers import eventually
 from tests.services.sqs.hosting import Sqs, serving_sqs
 

@@ -7,8 +7,8 @@ import pytest
 import pytest_asyncio
 from botocore.model import OperationModel, ServiceModel
 
-from services.sqs.errors import ERRORS
-from services.sqs.table import OPERATIONS
+from mufakat_server.services.sqs.errors import ERRORS
+from mufakat_server.services.sqs.table import OPERATIONS
 from tests.services.sqs.hosting import Sqs, ask, client_of, serving_sqs
 
 MODEL: ServiceModel = client_of(1).meta.service_model

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.queue.replicated.commands import Delete
-from services.queue.replicated.move_commands import MoveOn, Step
-from services.sqs.addresses import arn_of
+from mufakat_server.services.queue.moves.commands import MoveOn, Step
+from mufakat_server.services.queue.replicated.commands import Delete
+from mufakat_server.services.sqs.addresses import arn_of
 from tests.services.sqs.hosting import Sqs, ask, client_of, serving_sqs
 
 DEAD = {"SourceArn": arn_of("dead")}

@@ -4,10 +4,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from services.sqs import shapes
-from services.sqs.errors import SqsError
-from services.sqs.query_protocol import PARAMETERS_MAX, QueryRequest
-from services.sqs.shapes import MessageAttributeValue
+from mufakat_server.services.sqs import shapes
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.query_protocol import PARAMETERS_MAX, QueryRequest
+from mufakat_server.services.sqs.shapes import MessageAttributeValue
 
 NAMESPACE = "{http://queue.amazonaws.com/doc/2012-11-05/}"
 

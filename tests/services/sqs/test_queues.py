@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.queue.replicated.commands import Delete, EnqueueBatch
-from services.replicated.envelope import encode_command
-from services.sqs.attributes import CHOICES, NUMBERS, TEXTS
+from mufakat_server.services.queue.replicated.commands import Delete, EnqueueBatch
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.sqs.attributes import CHOICES, NUMBERS, TEXTS
 from tests.helpers import eventually
 from tests.services.sqs.hosting import Sqs, ask, client_of, serving_sqs
 
@@ -87,7 +87,7 @@ async def test_a_queue_that_was_deleted_meanwhile_does_not_come_back(sqs: Sqs) -
 
 async def test_a_queue_is_deleted_whoever_sends_to_it_meanwhile(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
     """As above. A large queue takes several entries, and messages come between them."""
-    monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 1)
     url = await sqs.queue()
     for _ in range(3):
         await sqs.send_message(QueueUrl=url, MessageBody="1")

@@ -11,16 +11,17 @@ from botocore.auth import SigV4Auth
 from botocore.config import Config
 from botocore.credentials import Credentials
 
-from common.config import load_settings
-from common.metrics import Metrics
-from raft.errors import NoLeader, OutcomeUnknown, Overloaded
-from services.catalogue import OPERATIONS as ALL_OPERATIONS
-from services.http.application import DIRECT_WAY, application
-from services.node.host import Host
-from services.operations.refusals import refused
-from services.sqs import shapes
-from services.sqs.errors import SqsError
-from services.sqs.table import OPERATIONS, Row
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Overloaded
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.http.routes import DIRECT_WAY
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.operations.catalogue import OPERATIONS as ALL_OPERATIONS
+from mufakat_server.services.sqs import shapes
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.table import OPERATIONS, Row
+from mufakat_server.services.web_app import application
 from tests.helpers import NodeServer, eventually
 from tests.services.sqs.requests import parsed, serialized
 

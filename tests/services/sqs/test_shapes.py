@@ -7,8 +7,8 @@ import msgspec
 import pytest
 from botocore.session import get_session
 
-from services.sqs import shapes
-from services.sqs.errors import ERRORS
+from mufakat_server.services.sqs import shapes
+from mufakat_server.services.sqs.errors import ERRORS
 
 MODEL = get_session().get_service_model("sqs")
 SCALARS = {"string": str, "blob": bytes, "boolean": bool, "integer": shapes.Integer, "long": shapes.Long}

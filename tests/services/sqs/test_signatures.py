@@ -8,8 +8,8 @@ from botocore.auth import SigV4Auth
 from botocore.credentials import Credentials
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from services.sqs.errors import SqsError
-from services.sqs.signatures import CLOCKS_APART_SECONDS_MAX, Signed, signer
+from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.signatures import CLOCKS_APART_SECONDS_MAX, Signed, signer
 from tests.services.sqs.requests import ADDRESS, serialized
 
 TOKENS = [("client", "token-of-client"), ("client", "next-token-of-client"), ("admin", "token-of-admin")]

@@ -15,9 +15,9 @@ from typing import Any
 
 from aiohttp import WSMsgType
 
-from services.catalogue import OPERATIONS
-from services.http.stream.frames import ID_MAX
-from services.operations.call import CREDIT_MAX
+from mufakat_server.services.api.call import CREDIT_MAX
+from mufakat_server.services.http.stream.frames import ID_MAX
+from mufakat_server.services.operations.catalogue import OPERATIONS
 
 #: One that never answers would join the node's group and take its majority.
 LEFT_OUT = ("admin.change_members",)

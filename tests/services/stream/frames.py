@@ -29,13 +29,13 @@ from aiohttp import ClientWebSocketResponse, WSMsgType
 from aiohttp.test_utils import TestClient
 from structlog.testing import capture_logs
 
-from services.catalogue import OPERATIONS
-from services.http.routes import HOST
-from services.http.stream import stream
-from services.http.stream.frames import GOES_ON, ID_MAX, SOCKET_ID
-from services.node.host import Host
-from services.operations.refusals import ALWAYS, REFUSALS
-from services.queue.node.waiting import WaitingRoom
+from mufakat_server.services.api.errors import ALWAYS, REFUSALS
+from mufakat_server.services.http.routes import HOST
+from mufakat_server.services.http.stream import stream
+from mufakat_server.services.http.stream.frames import GOES_ON, ID_MAX, SOCKET_ID
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.queue.local.waiting import WaitingRoom
 from tests.helpers import eventually, serving
 from tests.services.stream import drawn
 from tests.services.test_maintenance import node_app, ready

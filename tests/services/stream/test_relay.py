@@ -7,11 +7,11 @@ import pytest
 from aiohttp import WSMsgType, WSServerHandshakeError
 from aiohttp.test_utils import make_mocked_request
 
-from services.http.application import STREAMS
-from services.http.guard import TOKEN_SUBPROTOCOL
-from services.http.stream import relay
-from services.http.stream.relay import VOUCHED_HEADER, vouched, vouched_for
-from services.http.stream.route import SUBPROTOCOL
+from mufakat_server.services.http.guard import TOKEN_SUBPROTOCOL
+from mufakat_server.services.http.stream import relay
+from mufakat_server.services.http.stream.relay import VOUCHED_HEADER, vouched, vouched_for
+from mufakat_server.services.http.stream.route import SUBPROTOCOL
+from mufakat_server.services.web_app import STREAMS
 from tests.helpers import eventually
 from tests.services.stream.toys import Served, toy_node
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from aiohttp import ClientWebSocketResponse, WSMsgType, WSServerHandshakeError
 
-from common.json import LEVELS_MAX
-from services.http.guard import TOKEN_SUBPROTOCOL
-from services.http.stream import outbox, stream
-from services.http.stream.route import SUBPROTOCOL
+from mufakat_server.common.json import LEVELS_MAX
+from mufakat_server.services.http.guard import TOKEN_SUBPROTOCOL
+from mufakat_server.services.http.stream import outbox, stream
+from mufakat_server.services.http.stream.route import SUBPROTOCOL
 from tests.helpers import eventually, programs_of
 from tests.services.stream.toys import toy_node
 

@@ -11,14 +11,14 @@ from aiohttp import ClientWebSocketResponse
 from aiohttp.test_utils import TestClient
 from msgspec import Struct
 
-from common.config import load_settings
-from common.metrics import Metrics
-from services.http.application import STREAMS, application
-from services.node.host import Host
-from services.operations.answers import Answer
-from services.operations.call import Call
-from services.operations.operation import Event, Operations, get, post
-from services.operations.table import Table
+from mufakat_server.common.config import load_settings
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.services.api.answers import Answer
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.operation import Event, Operations, get, post
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.web_app import STREAMS, application
 from tests.helpers import serving
 
 toys = Operations("lock")

@@ -1,9 +1,9 @@
 """Terms, votes and leaders."""
 
-from raft.core.messages import Message, RequestVote, RequestVoteReply
-from raft.core.quorum import quorum_size
-from raft.core.ready import Persist
-from raft.core.types import Configuration, HardState, Index, NodeId, Role, Term
+from mufakat_server.raft.core.messages import Message, RequestVote, RequestVoteReply
+from mufakat_server.raft.core.quorum import quorum_size
+from mufakat_server.raft.core.ready import Persist
+from mufakat_server.raft.core.types import Configuration, HardState, Index, NodeId, Role, Term
 from tests.sim.disk import SimDisk
 from tests.sim.node import SimNode
 from tests.sim.observer import Observer

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Message
-from raft.core.quorum import quorum_size
-from raft.core.ready import ReadState
-from raft.core.types import Entry, EntryKind, Index, NodeId, Role, Term
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Message
+from mufakat_server.raft.core.quorum import quorum_size
+from mufakat_server.raft.core.ready import ReadState
+from mufakat_server.raft.core.types import Entry, EntryKind, Index, NodeId, Role, Term
 from tests.sim.node import SimNode
 from tests.sim.observer import Observer
 

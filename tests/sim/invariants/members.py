@@ -1,7 +1,7 @@
 """Configurations."""
 
-from raft.core.membership import decode_configuration
-from raft.core.types import Configuration, Entry, EntryKind, Index, Role, Term
+from mufakat_server.raft.core.membership import decode_configuration
+from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Index, Role, Term
 from tests.sim.node import SimNode
 from tests.sim.observer import Observer
 

@@ -1,6 +1,6 @@
 """What nodes tell each other of their logs, and what leaders make of it."""
 
-from raft.core.messages import (
+from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
@@ -9,7 +9,7 @@ from raft.core.messages import (
     RequestVote,
     sequence_before,
 )
-from raft.core.types import Role
+from mufakat_server.raft.core.types import Role
 from tests.sim.node import SimNode
 from tests.sim.observer import Observer
 

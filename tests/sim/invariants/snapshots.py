@@ -1,7 +1,7 @@
 """Snapshots."""
 
-from raft.core.membership import decode_configuration
-from raft.core.types import Configuration, EntryKind, SnapshotMeta
+from mufakat_server.raft.core.membership import decode_configuration
+from mufakat_server.raft.core.types import Configuration, EntryKind, SnapshotMeta
 from tests.sim.node import SimNode
 from tests.sim.observer import Observer
 

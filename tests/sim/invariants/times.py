@@ -1,7 +1,7 @@
 """Cluster time, and the read leases."""
 
-from raft.core import election, leases
-from raft.core.types import Configuration, Entry, Index, Role, Term
+from mufakat_server.raft.core import election, leases
+from mufakat_server.raft.core.types import Configuration, Entry, Index, Role, Term
 from tests.sim.node import SimNode
 from tests.sim.observer import Observer
 

@@ -83,7 +83,7 @@ def planted(bug: Bug) -> Iterator[None]:
 
 def _function(bug: Bug) -> FunctionType:
     module, _, path = bug.where.partition(":")
-    found = import_module(module)
+    found = import_module(module if module.startswith(("tests.", "mufakat")) else f"mufakat_server.{module}")
     for part in path.split("."):
         found = inspect.getattr_static(found, part)
     if isinstance(found, property):

@@ -27,17 +27,25 @@ SNAPSHOT_EVERY = 150
 SCRIPT_DIGEST_EVERY = 100
 #: Limits of every group, with values that are low enough to be reached.
 COMMON_LIMITS = {"idempotency_keys_max": (3,), "idempotency_bytes_max": (2_000,)}
+#: Names of modules in the releases up to `34a1b20`, which have no package `mufakat_server`.
+OLD_NAMES = {"services.operations.catalogue": "services.catalogue"}
+
+
+def product_module(name: str) -> Any:
+    """Imports a module of the server from the checkout at the start of the path."""
+    has_package = Path(sys.path[0], "mufakat_server", "__init__.py").exists()
+    return import_module(f"mufakat_server.{name}" if has_package else OLD_NAMES.get(name, name))
 
 
 class Recorder:
     """Builds one log with the state machine and the encoder of the release."""
 
     def __init__(self, group: str, name: str, begins: int = 1, seed: int = 0) -> None:
-        service = import_module("services.catalogue").SERVICES[group]
-        wrapper = import_module("services.replicated.machine").ReplicatedMachine
+        service = product_module("services.operations.catalogue").SERVICES[group]
+        wrapper = product_module("services.replicated.machine").ReplicatedMachine
         self._group = group
-        self._envelope = import_module("services.replicated.envelope")
-        self._context = import_module("raft.state_machine").ApplyContext
+        self._envelope = product_module("services.replicated.envelope")
+        self._context = product_module("raft.state_machine").ApplyContext
         self.machine = wrapper(service.machine) if begins == 1 else service.replicated(begins)
         self.commands: dict[str, Any] = self.machine._commands
         self.log = Log(name, begins, [], {})
@@ -138,7 +146,7 @@ class Recorder:
 
 def record(group: str, seed: int = 0) -> Recording:
     """All logs of one group, by the release that is on the path."""
-    known = import_module("services.replicated.versions").KNOWN
+    known = product_module("services.replicated.versions").KNOWN
     rising = Recorder(group, "rising", seed=seed)
     for version in range(2, known + 1):
         rising.add_random(EARLIER_ENTRIES)
@@ -148,7 +156,7 @@ def record(group: str, seed: int = 0) -> Recording:
     scripted.raise_version(known)
     scripted.add_script()
     logs = [rising.log, scripted.log]
-    if hasattr(import_module("raft.state_machine"), "EARLIEST_VERSION"):
+    if hasattr(product_module("services.operations.catalogue").SERVICES[group], "replicated"):
         earliest = Recorder(group, "earliest", begins=0, seed=seed)
         earliest.add_random(2 * EARLIER_ENTRIES)
         earliest.raise_version(known)
@@ -160,7 +168,7 @@ def record(group: str, seed: int = 0) -> Recording:
 def main(release: str, checkout: Path) -> None:
     sys.path[:0] = [str(checkout), str(checkout / "clients" / "python")]
     for package in ("common", "raft", "services"):
-        assert Path(import_module(package).__path__[0]).parent == checkout, f"{package} is not from the checkout"
+        assert Path(product_module(package).__path__[0]).parent == checkout, f"{package} is not from the checkout"
     for group in WORKLOADS:
         path = path_of(release, group)
         write(path, record(group))

@@ -8,22 +8,13 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from raft.state_machine import ApplyContext
-from services.catalogue import SERVICES
-from services.replicated.envelope import SHARED, encode_command, fingerprint, unpack_command
-from services.replicated.limits import SetLimits
-from services.replicated.machine import ReplicatedMachine
-from services.replicated.versions import KNOWN, RaiseVersion
-from tests.released.data.logs.recording import (
-    Entry,
-    Log,
-    Recording,
-    apply,
-    path_of,
-    read,
-    state_digest,
-    with_tuples,
-)
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated.envelope import SHARED, encode_command, fingerprint, unpack_command
+from mufakat_server.services.replicated.limits import SetLimits
+from mufakat_server.services.replicated.machine import ReplicatedMachine
+from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
+from tests.released.data.logs.recording import Entry, Log, Recording, apply, path_of, read, state_digest, with_tuples
 
 RELEASES = ("a6f0564", "34a1b20")
 #: The logs of each group. `rising` is random and passes through all versions from 1 on. `earliest` is random and

@@ -1,0 +1,58 @@
+"""What a node says of the other nodes of its site."""
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.config import Settings
+from mufakat_server.common.parsers import join_address
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.api.operation import Operation
+from mufakat_server.services.node.context import Host
+
+if TYPE_CHECKING:
+    from mufakat_server.raft.status import NodeStatus
+
+
+def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
+    """Where clients reach each group. Nobody needs to say so of the groups that this node carries."""
+    members = tuple(settings.address_of(node) for node in settings.cluster)
+    return {**dict.fromkeys(settings.groups, members), **settings.site}
+
+
+def members_of(here: Host, statuses: Iterable["NodeStatus"]) -> dict[str, str | None]:
+    """Id to address of every member of this node's groups; before a group knows any, of the settings' nodes."""
+    settings = here.settings
+    addresses = {node_id: settings.address_of(node_id) for node_id in settings.cluster}
+    members: set[str] = set()
+    for each in statuses:
+        addresses = {**dict(each.addresses), **addresses}
+        members |= {*each.core.voters, *each.core.learners}
+    return {node_id: addresses.get(node_id) for node_id in sorted(members or settings.cluster)}
+
+
+def nodes_of(here: Host) -> Mapping[str, str]:
+    """Where this node reaches each node of the site that it knows, by id; itself is among them."""
+    settings = here.settings
+    members = members_of(here, [node.status() for node in here.nodes.values()])
+    return {
+        settings.node_id: settings.address_of(settings.node_id),
+        **{node_id: address for node_id, address in members.items() if address is not None},
+        **{node_id: join_address(*address) for node_id, address in settings.site_nodes.items()},
+    }
+
+
+def elsewhere(here: Host, operation: Operation, beginning: str) -> ApiError:
+    """The refusal of an operation of another group, with where it is carried out as far as this node knows."""
+    carried = ", ".join(f"`{group}`" for group in here.settings.groups)
+    addresses = here.settings.site.get(operation.group, ())
+    where = f"ask {', '.join(addresses)}" if addresses else f"ask a node of `{operation.group}`"
+    facts = {"addresses": list(addresses)} if addresses else {}
+    return refused(
+        "no_such_route",
+        f"{beginning} of the group `{operation.group}`, and this node carries {carried}; {where}.",
+        operation=operation.name,
+        group=operation.group,
+        groups=list(here.settings.groups),
+        **facts,
+    )

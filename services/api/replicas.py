@@ -1,0 +1,22 @@
+"""Finds the replica of a group on this node, and rejects requests for a group with damaged data."""
+
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.node.damaged import DamagedGroup
+
+
+class GroupNodes(dict[str, RaftNode]):
+    """The replicas on this node by group. Asking for one that is damaged says so."""
+
+    def __init__(self, damaged: dict[str, DamagedGroup]) -> None:
+        super().__init__()
+        self.damaged = damaged
+
+    def __missing__(self, group: str) -> RaftNode:
+        found = self.damaged.get(group)
+        if found is None:
+            raise KeyError(group)
+        raise refused(
+            "storage_failed",
+            f"This node's data of the group {group} is damaged and it takes no part in it; use another node.",
+        )

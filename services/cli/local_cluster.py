@@ -1,0 +1,28 @@
+"""The cluster that runs on this machine, told to the commands for data (`mufakat_cli.asking`)."""
+
+from mufakat_cli.asking import Here
+from mufakat_server.common.parsers import join_address
+from mufakat_server.services.launcher.calls import Calls
+from mufakat_server.services.launcher.errors import NoCluster
+from mufakat_server.services.launcher.home import DOWN
+from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.probe import Told
+
+
+def find_here() -> Here | None:
+    """Where the nodes are reached that `mufakat up` started; None where no cluster is up. Only those that say that
+    they are of this cluster: nobody else is to get its token."""
+    surroundings = Surroundings.of_this_shell()
+    cluster = surroundings.home.cluster()
+    if cluster is None or cluster.state == DOWN or cluster.record is None:
+        return None
+    backend = surroundings.backend(cluster)
+    calls = Calls(backend)
+    told = calls.told_by_all(backend.topology.nodes)
+    addresses = [calls.address(node) for node in backend.topology.nodes if isinstance(told[node.id], Told)]
+    if not addresses:
+        home = surroundings.home.root
+        raise NoCluster(f"The cluster in {home} is up, but none of its nodes answers. `mufakat status` says why.")
+    access = calls.access
+    scheme = "https://" if access.is_encrypted else ""
+    return Here(tuple(scheme + join_address(*each) for each in addresses), access.token, access.ca or None)

@@ -1,0 +1,149 @@
+"""A private authority and a certificate for each node, to try TLS with or to keep in a network of your own.
+
+    FOLDER/ca.pem, ca.key         the authority; made once, and kept by those who call again
+    FOLDER/node1.pem, node1.key   a node's certificate, by which clients and the other nodes know it
+
+The rule of the file: one call more makes new certificates of the same authority, and nodes that run take them over.
+Keys are for their owner's eyes only.
+
+Importing this needs the package `cryptography`, which a node can do without.
+"""
+
+import datetime
+import ipaddress
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from mufakat_server.common.clock import wall_us
+from mufakat_server.services.launcher.errors import ClusterError, UsageError
+from mufakat_server.services.launcher.home import write_file
+
+#: What the files of the authority are called, as those of a node by its id.
+AUTHORITY = "ca"
+#: How long the authority lasts, days.
+AUTHORITY_DAYS = 3_650
+#: How far clocks of this network may be behind the one here.
+CLOCK_MINUTES = 10
+#: By these every node is reached on its own machine.
+HERE = ("localhost", "127.0.0.1", "::1")
+
+
+class Signer(NamedTuple):
+    """Who signs."""
+
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+
+
+def make_certificates(folder: Path, nodes: Mapping[str, Sequence[str]], days: int) -> None:
+    """Make a certificate for each of these nodes, which lasts so many days.
+
+    Args:
+        nodes: id to the names and addresses at which it is reached, beside its id and `HERE`.
+    """
+    if any(node.lower() == AUTHORITY for node in nodes):
+        raise UsageError(f"The files of the authority are called `{AUTHORITY}`; it is made without being named.")
+    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    authority = _kept_authority(folder) or _new_authority(folder)
+    for node, names in nodes.items():
+        made = _signed(node, tuple(dict.fromkeys((node, *HERE, *names))), authority, days)
+        _write(folder / node, made)
+
+
+def _kept_authority(folder: Path) -> Signer | None:
+    try:
+        certificate = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
+        key = load_pem_private_key((folder / "ca.key").read_bytes(), None)
+    except FileNotFoundError:
+        return None
+    except (ValueError, TypeError) as error:
+        problem = f"The authority in {folder} (ca.pem, ca.key) cannot be read; name another folder."
+        raise ClusterError(problem) from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+        raise ClusterError(f"The authority in {folder} was not made by this command; name another folder.")
+    return Signer(certificate, key)
+
+
+def _new_authority(folder: Path) -> Signer:
+    left = [name for name in ("ca.pem", "ca.key") if (folder / name).exists()]
+    if left:
+        raise UsageError(f"{folder} has {left[0]} without its other half. Bring that back, or name another folder.")
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Mufakat, a private authority")])
+    certificate = (
+        _begun(name, name, key, AUTHORITY_DAYS)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_usage(is_authority=True), critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    authority = Signer(certificate, key)
+    _write(folder / AUTHORITY, authority)
+    return authority
+
+
+def _signed(node: str, names: Sequence[str], authority: Signer, days: int) -> Signer:
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, node)])
+    issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
+    both = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+    certificate = (
+        _begun(subject, authority.certificate.subject, key, days)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_usage(is_authority=False), critical=True)
+        .add_extension(both, critical=False)
+        .add_extension(issuer_key, critical=False)
+        .add_extension(x509.SubjectAlternativeName([_general(name) for name in names]), critical=False)
+        .sign(authority.key, hashes.SHA256())
+    )
+    return Signer(certificate, key)
+
+
+def _begun(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int
+) -> x509.CertificateBuilder:
+    """What every certificate says."""
+    now = datetime.datetime.fromtimestamp(wall_us() // 1_000_000, datetime.UTC)
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - datetime.timedelta(minutes=CLOCK_MINUTES))
+        .not_valid_after(now + datetime.timedelta(days=days))
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _usage(*, is_authority: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not is_authority,
+        key_cert_sign=is_authority,
+        crl_sign=is_authority,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+
+
+def _general(name: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(name))
+    except ValueError:
+        return x509.DNSName(name)
+
+
+def _write(path: Path, made: Signer) -> None:
+    key = made.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    write_file(path.with_name(f"{path.name}.key"), key.decode(), mode=0o600)
+    write_file(path.with_name(f"{path.name}.pem"), made.certificate.public_bytes(Encoding.PEM).decode())

@@ -1,0 +1,291 @@
+"""Docker mode: one container for each node.
+
+The compose files say what the containers are, so that `docker compose up` alone gives the same cluster. Compose
+brings the cluster up and down. To look at one node, or to start, stop or kill it, we call its container directly,
+because compose may also start or stop what depends on it. Only the engine records which container runs.
+"""
+
+import json
+import os
+from collections.abc import Generator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from mufakat_cli.version import VARIABLE as VERSION_VARIABLE
+from mufakat_server.common.config import REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.raft.storage.cluster import CLUSTER_NAME
+from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
+from mufakat_server.services.launcher.compose_files import address, compose_files, port_variable, volume_prefix
+from mufakat_server.services.launcher.engine import (
+    IMAGE_DEFAULT,
+    IMAGE_VARIABLE,
+    REVISION_VARIABLE,
+    Engine,
+    ImageNotBuilt,
+    call_docker,
+    check_finished,
+    follow_docker,
+    revision,
+    run_logged,
+)
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError
+from mufakat_server.services.launcher.home import Cluster, Home
+from mufakat_server.services.launcher.redis_ports import redis_port
+from mufakat_server.services.launcher.settings import ID_VARIABLE, SECRET_VARIABLE
+from mufakat_server.services.launcher.topology import REDIS_PORT, TOPOLOGIES, Node
+from mufakat_server.services.launcher.wiping import holds_anything
+from mufakat_server.services.version import VERSION
+
+#: Compose's name for our containers, networks and volumes; docker/.env has it for people who call compose themselves.
+PROJECT_DEFAULT = "mufakat"
+
+#: Settings that name files with certificates and keys, and where containers see the folder with these.
+CERTIFICATE_VARIABLES = tuple(
+    f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA")
+)
+CERTIFICATES_SEEN_IN = "/certs"
+
+#: Tells the nodes at which port of their containers they serve Redis's clients; 0: at none.
+CONTAINER_REDIS_VARIABLE = "MUFAKAT_CONTAINER_REDIS_PORT"
+
+#: What the command shows while compose works.
+DOING = {
+    "build": "Building the image",
+    "up": "Making the containers",
+    "down": "Ending the containers",
+}
+
+#: What runs beside the nodes where `COMPOSE_PROFILES` names it. Compose ends it only if it is named then, too.
+MONITORING = "monitoring"
+
+#: Volumes of a project that are no node's of a cluster here. `data` is that of docker-compose.host.yml, whose cluster
+#: is on several machines: a trial on this one must not take its data along.
+OTHER_VOLUMES = frozenset({"certs", "prometheus", "data"})
+
+#: The label that every container of a project has, and the label that names its service.
+PROJECT_LABEL = "com.docker.compose.project"
+SERVICE_LABEL = "com.docker.compose.service"
+
+#: Exit codes of a process that ended on a request to stop: its own 0, and 128 + SIGTERM.
+STOPPED_EXIT_CODES = (0, 143)
+
+
+class DockerBackend(Backend):
+    """The nodes of one topology as containers of one compose project."""
+
+    mode = "docker"
+
+    def __init__(
+        self, home: Home, cluster: Cluster, engine: Engine, *, environ: Mapping[str, str] = os.environ
+    ) -> None:
+        super().__init__(home, cluster, environ)
+        assert cluster.record is not None
+        self._port_offset = cluster.record.port_offset
+        self._engine = engine
+        self._project = environ.get("COMPOSE_PROJECT_NAME") or PROJECT_DEFAULT
+        #: The address of this machine on which the engine publishes client ports.
+        self.publish = environ.get("MUFAKAT_PUBLISH") or "127.0.0.1"
+        self.host = "127.0.0.1" if self.publish == "0.0.0.0" else self.publish
+
+    def _compose(self, *arguments: str, profile: str = "") -> int:
+        files = compose_files(self._home, self.topology, self._port_offset)
+        named = (each for file in files for each in ("-f", str(file)))
+        command = (*self._engine.compose, "-p", self._project, *named, *arguments)
+        return run_logged(
+            command,
+            DOING[arguments[0]],
+            log_path=self._home.root / f"compose-{arguments[0]}.log",
+            environ={**self.compose_environ(), **({"COMPOSE_PROFILES": profile} if profile else {})},
+        )
+
+    def compose_environ(self) -> dict[str, str]:
+        """The caller's environment, and the variables that the compose files need."""
+        ports = {port_variable(node): str(node.client_port) for node in self.topology.nodes}
+        redis_ports = {
+            port_variable(node, REDIS_PORT_VARIABLE_PREFIX): redis_port(self.cluster, node)
+            for node in self.topology.members("cache")
+        }
+        return {
+            **self._environ,
+            **self.cluster.settings,
+            **_mounted(self.cluster.settings),
+            **ports,
+            # Compose must publish some port: 0 is any free one, and behind it nobody listens.
+            **{variable: str(port) for variable, port in redis_ports.items()},
+            CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
+            ID_VARIABLE: self.cluster.id,
+            "MUFAKAT_PUBLISH": self.publish,
+            SECRET_VARIABLE: self._home.cluster_secret(self._environ),
+            VERSION_VARIABLE: VERSION,
+            REVISION_VARIABLE: revision(self._environ),
+        }
+
+    def _containers(self) -> dict[str, dict[str, Any]]:
+        """What the engine says about each node's container, by node id."""
+        ids = call_docker(
+            "ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={PROJECT_LABEL}={self._project}"
+        ).split()
+        if not ids:
+            return {}
+        found = json.loads(call_docker("inspect", *ids))
+        return {container["Config"]["Labels"][SERVICE_LABEL]: container for container in found}
+
+    def _container_id(self, node: Node) -> str:
+        container = self._containers().get(node.id)
+        if container is None:
+            raise ClusterError(
+                f"The container of {node.id} is gone; it was removed by other means. "
+                "`mufakat down` and `mufakat up` make it anew; what it stored is kept."
+            )
+        return str(container["Id"])
+
+    def prepare(self) -> None:
+        """Check that nothing of ours or of others is in the way, then build the image, if no finished one is named.
+        Raises ImageNotBuilt if that fails."""
+        existing = self._containers()
+        if existing:
+            raise InTheWay(
+                f"Containers of the compose project {self._project!r} exist already "
+                f"({', '.join(sorted(existing))}) and were not started by this command. Remove them "
+                f"with `{' '.join(self._engine.compose)} -p {self._project} down` in docker/ first."
+            )
+        check_ports(self.publish, [(node.client_port, node) for node in self.topology.nodes])
+        if finished := self._environ.get(IMAGE_VARIABLE):
+            check_finished(finished)
+        elif self._compose("build"):
+            raise ImageNotBuilt(
+                "The image could not be built; the lines above say why. If the base image cannot be "
+                "fetched, name one that is here: MUFAKAT_BASE_IMAGE=NAME (Debian or alike, with "
+                "Python 3.11 and venv)."
+            )
+        self._check_volumes()
+
+    def _check_volumes(self) -> None:
+        """Check that a new cluster does not begin on what another one has stored: its nodes would refuse that. What
+        says no cluster is of the release fc3f489, which kept no `cluster.json` while a cluster was down."""
+        if self._home.cluster() is None and (volumes := self._volumes()) and self._say_cluster(volumes):
+            raise InTheWay(
+                f"Volumes of another cluster are here, and {self._home.root} describes none. Set MUFAKAT_HOME to the "
+                f"folder of that cluster; or delete what it stored: `docker volume rm {' '.join(volumes)}`."
+            )
+
+    def _say_cluster(self, volumes: Sequence[str]) -> bool:
+        """Whether what is stored in one of them says of which cluster it is."""
+        mounts = [part for each in volumes for part in ("--volume", f"{each}:/stored/{each}:ro")]
+        image = self._environ.get(IMAGE_VARIABLE) or IMAGE_DEFAULT
+        find = ("find", "/stored", "-maxdepth", "2", "-name", CLUSTER_NAME)
+        return bool(call_docker("run", "--rm", "--network", "none", *mounts, image, *find).strip())
+
+    def start_all(self) -> None:
+        if self._compose("up", "--detach", "--no-build"):
+            raise ClusterError(
+                "The containers could not be started; the lines above say why. `mufakat down` removes "
+                "what was made."
+            )
+
+    def is_running(self) -> bool:
+        return bool(self._containers())
+
+    def end_leftovers(self) -> list[str]:
+        # Containers that we did not start are in the way (`prepare`): we do not know whose they are.
+        return []
+
+    def end_all(self) -> None:
+        self._down()
+
+    def wipe(self) -> None:
+        self._down("--volumes")
+        # Compose knows nothing of nodes that were added and removed again.
+        if left := [name for name in self._volumes() if self._is_here(name)]:
+            call_docker("volume", "rm", *left)
+
+    def _is_here(self, volume: str) -> bool:
+        """Whether a node's volume is of this topology."""
+        name = volume.removeprefix(f"{self._project}_")
+        others = [prefix for other in TOPOLOGIES if other != self.topology.name and (prefix := volume_prefix(other))]
+        return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
+
+    def has_data(self) -> bool:
+        # The data of local mode has the same cluster id.
+        return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
+
+    def _volumes(self) -> list[str]:
+        """The volumes of the nodes of any topology."""
+        listed = call_docker("volume", "ls", "--quiet", "--filter", f"label={PROJECT_LABEL}={self._project}").split()
+        return [name for name in listed if name.removeprefix(f"{self._project}_") not in OTHER_VOLUMES]
+
+    def _down(self, *arguments: str) -> None:
+        if self._compose("down", "--timeout", str(int(STOP_GRACE_SECONDS)), *arguments, profile=MONITORING):
+            raise ClusterError("The containers could not all be removed; the lines above say why.")
+
+    def processes(self) -> dict[str, NodeProcess]:
+        containers = self._containers()
+        return {node.id: container_process(containers.get(node.id)) for node in self.topology.nodes}
+
+    def process_of(self, node: Node) -> NodeProcess:
+        return self.processes().get(node.id) or NodeProcess(None, "elsewhere")
+
+    def start(self, node: Node) -> None:
+        if node.id in self.topology.added and node.id not in self._containers():
+            if self._compose("up", "--detach", "--no-build", "--no-deps", node.id):
+                raise ClusterError(f"The container of {node.id} could not be started; the lines above say why.")
+        else:
+            call_docker("start", self._container_id(node))
+
+    def stop(self, *nodes: Node) -> set[str]:
+        # Its long name is --time, and since Docker 28 --timeout.
+        call_docker("stop", "-t", str(int(STOP_GRACE_SECONDS)), *map(self._container_id, nodes))
+        containers = self._containers()
+        return {node.id for node in nodes if container_process(containers.get(node.id)).state != "stopped"}
+
+    def dismiss(self, node: Node) -> None:
+        # An interrupted command may not have come to make it, or has removed it already.
+        if node.id in self._containers():
+            self.stop(node)
+            call_docker("rm", self._container_id(node))
+
+    def address_among_nodes(self, node: Node) -> str:
+        return address(node, self._port_offset)
+
+    def is_own(self, node: Node, data_dir: str) -> bool:
+        # Every container has the same name for its volume.
+        return True
+
+    def says_cluster(self, node: Node) -> bool:
+        container = self._containers().get(node.id)
+        environ = container["Config"]["Env"] or () if container else ()
+        return any(each.startswith(f"{ID_VARIABLE}=") for each in environ)
+
+    def kill(self, node: Node) -> None:
+        call_docker("kill", self._container_id(node))
+
+    def log_tail(self, node: Node, lines: int) -> list[str]:
+        return call_docker("logs", "--tail", str(lines), self._container_id(node), with_errors=True).splitlines()
+
+    def followed(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+        return follow_docker("logs", "--tail", str(lines), "--follow", self._container_id(node))
+
+
+def _mounted(settings: Mapping[str, str]) -> dict[str, str]:
+    """What the compose files need to show the nodes the certificates that lie on this machine."""
+    files = {variable: Path(settings[variable]) for variable in CERTIFICATE_VARIABLES if variable in settings}
+    if not files:
+        return {}
+    folder, *others = sorted({str(file.parent) for file in files.values()})
+    if others:
+        raise UsageError(f"Containers see one folder with certificates, not {folder} and {others[0]}: use one.")
+    seen = {variable: f"{CERTIFICATES_SEEN_IN}/{file.name}" for variable, file in files.items()}
+    return {"MUFAKAT_CERTS": folder, **seen}
+
+
+def container_process(container: dict[str, Any] | None) -> NodeProcess:
+    """The state of a node's process, from what `docker inspect` says about its container; None if it has no
+    container."""
+    if container is None:
+        return NodeProcess(None, "stopped")
+    state = container["State"]
+    if state["Running"]:
+        return NodeProcess(int(state["Pid"]), "running")
+    # A container that was made but not started has not died.
+    was_stopped = state["Status"] == "created" or state["ExitCode"] in STOPPED_EXIT_CODES
+    return NodeProcess(None, "stopped" if was_stopped else "dead")

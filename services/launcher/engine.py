@@ -1,0 +1,225 @@
+"""The Docker engine's command line: is there one, one call to it, and the image of the nodes.
+
+Two generations of compose are in use, and this works with both: the plugin (`docker compose`) and the older program
+(`docker-compose`, 1.28 or newer).
+
+The image is built from the repository. If MUFAKAT_IMAGE names a finished one, from a registry or loaded from a file,
+nothing is built.
+"""
+
+import contextlib
+import os
+import queue
+import shutil
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Generator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from mufakat_server.services.launcher.errors import ClusterError
+from mufakat_server.services.launcher.printing import ProgressLine
+
+#: How long an engine may take to answer.
+DETECT_TIMEOUT_SECONDS = 10.0
+
+#: How long a call that only looks at containers, starts them or ends them may take.
+CALL_TIMEOUT_SECONDS = 60.0
+
+#: How often the progress of a longer command is shown, and how long it may take to end after an interruption.
+PROGRESS_SECONDS = 0.5
+INTERRUPTED_SECONDS_MAX = 20.0
+
+#: How many lines of its output are shown if a command fails.
+FAILURE_LINES = 20
+
+#: How many lines of a command that is followed may wait to be shown; beyond that the command waits.
+LINES_WAITING_MAX = 10_000
+
+#: The folder of the Dockerfile and the compose files; they come with the repository, not with an installed
+#: package.
+COMPOSE_FOLDER = Path(__file__).resolve().parents[2] / "docker"
+
+IMAGE_VARIABLE = "MUFAKAT_IMAGE"
+#: The one that is built, as the compose files name it.
+IMAGE_DEFAULT = "mufakat:local"
+#: The commit that the image is built from; a label tells it (docker/Dockerfile).
+REVISION_VARIABLE = "MUFAKAT_REVISION"
+#: How long git may take to name it.
+GIT_SECONDS_MAX = 5.0
+
+
+class ImageNotBuilt(ClusterError):
+    """The image cannot be built here; local mode may still work."""
+
+
+@dataclass(frozen=True, slots=True)
+class Engine:
+    """A Docker engine that answers, with its compose command."""
+
+    version: str
+    #: How compose is called: ("docker", "compose") or ("docker-compose",).
+    compose: tuple[str, ...]
+
+    def describe(self) -> str:
+        """One phrase for people."""
+        return f"a Docker engine answers (version {self.version}, with `{' '.join(self.compose)}`)"
+
+
+def _output(command: Sequence[str], timeout_seconds: float) -> str | None:
+    """What a command printed; None if it failed, hung or is not there."""
+    try:
+        done = _run(command, timeout_seconds)
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+    return done.stdout.strip() if done.returncode == 0 else None
+
+
+def _run(command: Sequence[str], timeout_seconds: float) -> "subprocess.CompletedProcess[str]":
+    return subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout_seconds, check=False
+    )
+
+
+def detect_engine() -> Engine | str:
+    """Look for an engine, a compose command and our compose files; else a phrase that continues "because ..."."""
+    if not (COMPOSE_FOLDER / "docker-compose.yml").is_file():
+        return "the compose files are not here (they come with the repository, not with the package)"
+    if shutil.which("docker") is None:
+        return "there is no `docker` command"
+    version = _output(("docker", "version", "--format", "{{.Server.Version}}"), DETECT_TIMEOUT_SECONDS)
+    if not version:
+        return "no Docker engine answers"
+    if _output(("docker", "compose", "version", "--short"), DETECT_TIMEOUT_SECONDS):
+        return Engine(version, ("docker", "compose"))
+    # Not asked for its version: on a busy machine that alone takes it many seconds.
+    if shutil.which("docker-compose"):
+        return Engine(version, ("docker-compose",))
+    return "a Docker engine answers but there is neither `docker compose` nor `docker-compose`"
+
+
+def call_docker(*arguments: str, with_errors: bool = False) -> str:
+    """Run one short `docker` command and return what it printed; with `with_errors`, both of its outputs."""
+    try:
+        done = _run(("docker", *arguments), CALL_TIMEOUT_SECONDS)
+    except OSError as error:
+        raise ClusterError(f"`docker` cannot be run: {error}.") from error
+    except subprocess.TimeoutExpired:
+        raise ClusterError(
+            f"`docker {arguments[0]}` did not end within {CALL_TIMEOUT_SECONDS:.0f} s. Is the engine "
+            "well? `docker info` tells."
+        ) from None
+    if done.returncode:
+        last_line = (done.stderr.strip() or done.stdout.strip() or "it said nothing").splitlines()[-1]
+        raise ClusterError(f"`docker {' '.join(arguments)}` failed: {last_line}")
+    return done.stdout + done.stderr if with_errors else done.stdout
+
+
+def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
+    """What a `docker` command prints while it runs, output and errors: each time the lines that came since. Closing
+    this ends the command."""
+    lines: queue.Queue[str | None] = queue.Queue(LINES_WAITING_MAX)
+    try:
+        process = subprocess.Popen(
+            ("docker", *arguments),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+            # Ctrl-C is for us; we end it.
+            start_new_session=True,
+        )
+    except OSError as error:
+        raise ClusterError(f"`docker` cannot be run: {error}.") from error
+
+    def read() -> None:
+        assert process.stdout is not None
+        for line in process.stdout:
+            lines.put(line.removesuffix("\n"))
+        lines.put(None)
+
+    threading.Thread(target=read, daemon=True).start()
+    try:
+        while True:
+            found = [lines.get_nowait() for _ in range(lines.qsize())]
+            yield [line for line in found if line is not None]
+            if None in found:
+                return
+    finally:
+        process.kill()
+        process.wait()
+
+
+def run_logged(
+    command: Sequence[str], what: str, *, log_path: Path, environ: Mapping[str, str] = os.environ
+) -> int:
+    """Run a command that may take minutes and print much; returns its exit code. Its output goes to `log_path`, and a
+    progress line says that `what` goes on. If it fails, this prints the end of its output, and says where the rest
+    is."""
+    progress = ProgressLine()
+    try:
+        log_path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        with open(log_path, "wb") as log:
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT, env=dict(environ)
+            )
+            exit_code = _await_end(process, what, progress)
+    except OSError as error:
+        raise ClusterError(f"`{command[0]}` cannot be run, or its output not be kept: {error}.") from error
+    finally:
+        progress.clear()
+    if exit_code:
+        _print_end(log_path)
+    return exit_code
+
+
+def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: ProgressLine) -> int:
+    began = time.monotonic()
+    try:
+        while True:
+            progress.update(f"{what} ({time.monotonic() - began:.0f} s)")
+            try:
+                return process.wait(PROGRESS_SECONDS)
+            except subprocess.TimeoutExpired:
+                continue
+    except BaseException:
+        # We were interrupted. So was the command, and it may have something to undo.
+        process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(INTERRUPTED_SECONDS_MAX)
+        process.kill()
+        process.wait()
+        raise
+
+
+def _print_end(log_path: Path) -> None:
+    lines = log_path.read_bytes().decode("utf-8", "replace").splitlines()
+    shown = [line for line in lines if line.strip()][-FAILURE_LINES:]
+    for line in shown or ("(it said nothing)",):
+        print(f"  {line}", file=sys.stderr)
+    print(f"These are its last lines; {log_path} has all of them.", file=sys.stderr, flush=True)
+
+
+def check_finished(name: str) -> None:
+    """Check that the engine has a finished image, or fetch it."""
+    try:
+        call_docker("image", "inspect", "--format", "{{.Id}}", name)
+    except ClusterError:
+        try:
+            call_docker("pull", "--quiet", name)
+        except ClusterError as error:
+            raise ClusterError(
+                f"The image {name} is not here ({IMAGE_VARIABLE}), and could not be fetched: {error} Load it with "
+                f"`docker load`, or unset {IMAGE_VARIABLE} to build one."
+            ) from error
+
+
+def revision(environ: Mapping[str, str] = os.environ, *, folder: Path = COMPOSE_FOLDER) -> str:
+    """The commit of the repository, `-modified` behind it if files differ from it; "unknown" where git cannot say."""
+    if given := environ.get(REVISION_VARIABLE, ""):
+        return given
+    command = ("git", "-C", str(folder), "describe", "--always", "--abbrev=40", "--exclude=*", "--dirty=-modified")
+    return _output(command, GIT_SECONDS_MAX) or "unknown"

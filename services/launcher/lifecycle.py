@@ -1,0 +1,318 @@
+"""Bringing a cluster up and taking it down, and finding the one that is up."""
+
+import contextlib
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from mufakat_server.services import process_file
+from mufakat_server.services.launcher.backend import Backend
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.containers import DockerBackend
+from mufakat_server.services.launcher.engine import Engine, ImageNotBuilt, detect_engine
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay
+from mufakat_server.services.launcher.home import DOWN, STARTING, UP, Cluster, Home, Record, new_cluster
+from mufakat_server.services.launcher.journal import remove_journal, restores_into, unfinished_restore
+from mufakat_server.services.launcher.local import SERVE_COMMAND, LocalBackend
+from mufakat_server.services.launcher.printing import echo
+from mufakat_server.services.launcher.redis_ports import with_free_redis_ports
+from mufakat_server.services.launcher.settings import TOKENS_VARIABLE, settle
+from mufakat_server.services.launcher.topology import TOPOLOGIES
+from mufakat_server.services.launcher.waiting import let_end, wait_ready
+from mufakat_server.services.launcher.wiping import wipe_nodes
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What the caller of `up` asked for. None: as the cluster ran last."""
+
+    #: If it never ran: the first of `TOPOLOGIES`.
+    topology: str | None = None
+    #: "local" or "docker"; if it never ran: the one that is possible.
+    mode: str | None = None
+    port_offset: int | None = None
+
+    def record(self, last: Record | None, mode: str, *, stored: str = "") -> Record:
+        """How the cluster shall run, in that mode.
+
+        Args:
+            stored: the topology that has data, if it is exactly one.
+        """
+        topology = self.topology or (last.topology if last else stored or next(iter(TOPOLOGIES)))
+        offset = self.port_offset if self.port_offset is not None else last.port_offset if last else 0
+        return Record(mode, topology, offset)
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """What the commands use around them; tests bring their own."""
+
+    home: Home
+    environ: Mapping[str, str]
+    detect: Callable[[], Engine | str] = detect_engine
+    #: The command that starts a node's process in local mode.
+    serve_command: tuple[str, ...] = SERVE_COMMAND
+
+    @classmethod
+    def of_this_shell(cls) -> "Surroundings":
+        return cls(Home.from_environ(os.environ), os.environ)
+
+    def backend(self, cluster: Cluster) -> Backend:
+        """The backend with which a cluster runs, or ran last."""
+        record = cluster.record
+        assert record is not None
+        if not cluster.id and (tokens := self.environ.get(TOKENS_VARIABLE)):
+            # Its nodes have them from the environment, like the commands of their release.
+            cluster = replace(cluster, settings={TOKENS_VARIABLE: tokens, **cluster.settings})
+        if record.mode == "local":
+            return LocalBackend(self.home, cluster, environ=self.environ, command=self.serve_command)
+        engine = self.detect()
+        if isinstance(engine, str):
+            raise ClusterError(f"The cluster runs in containers, but {engine}.")
+        return DockerBackend(self.home, cluster, engine, environ=self.environ)
+
+    def require_backend(self) -> Backend:
+        """The cluster that is up."""
+        return self.backend(self.home.require_cluster())
+
+    def settled(self, cluster: Cluster) -> Cluster:
+        """The cluster as its nodes shall be started: with its settings. The environment must not differ from them."""
+        unfinished = unfinished_restore(self.home.root)
+        if unfinished is not None:
+            raise ClusterError(unfinished)
+        settled = settle(cluster, self.environ, self.home.cluster_path)
+        if not settled.id:
+            settled = replace(settled, id=self.home.begin().id)
+        if not cluster.id:
+            self.home.keep(settled)
+        if cluster.state != DOWN and not self.home.kept_secret() and self.backend(cluster).is_running():
+            raise ClusterError(
+                f"The secret of this cluster is gone from {self.home.root}, and nodes run that use it. "
+                "Bring `cluster_secret` back, or `mufakat down` and `mufakat up`: then another one is made."
+            )
+        self.home.cluster_secret(self.environ)
+        return settled
+
+
+def choose_mode(surroundings: Surroundings, asked: str | None, last: str | None = None) -> str:
+    """Which mode to use; this also prints it, with the reason.
+
+    Args:
+        asked: the mode that the caller asked for.
+        last: the mode in which the cluster ran before: its data is there.
+    """
+    wanted, why = asked or last, "as asked" if asked else "as before"
+    if wanted == "local":
+        check_processes_possible()
+        echo(f"Mode: local, {why}.")
+        return "local"
+    engine = surroundings.detect()
+    if not isinstance(engine, str):
+        echo(f"Mode: docker, {why if wanted else 'because ' + engine.describe()}.")
+        return "docker"
+    if wanted == "docker":
+        raise ClusterError(
+            f"Docker mode cannot be used: {engine}. Local mode needs no Docker: "
+            "`mufakat up --mode local` (`make up MODE=local`)."
+        )
+    check_processes_possible()
+    echo(f"Mode: local, because {engine}.")
+    return "local"
+
+
+def check_processes_possible() -> None:
+    """Check that a node can be a process of this system."""
+    if not process_file.is_possible():
+        raise ClusterError(
+            "Nodes run as processes on Linux and macOS only. On Windows, use Docker (`cd docker`, then "
+            "`docker compose up --build`), or do all of this in WSL."
+        )
+
+
+def up(surroundings: Surroundings, request: Request) -> Backend:
+    """Bring a cluster up and wait until all of it is ready."""
+    home = surroundings.home
+    with home.exclusive():
+        cluster = surroundings.settled(home.cluster() or home.begin())
+        if cluster.record is None or cluster.state == DOWN:
+            backend = _up_anew(surroundings, cluster, request)
+        else:
+            backend = _up_again(surroundings, cluster, request)
+        backend = surroundings.backend(replace(backend.cluster, state=UP))
+    nodes = [node for node in backend.topology.nodes if backend.process_of(node).is_running]
+    seconds, found = wait_ready(backend, nodes)
+    ids = {node.id for node in nodes}
+    removed = [seat.node.id for seat in found.seats if seat.is_removed and seat.node.id in ids]
+    echo(f"All {len(nodes) - len(removed)} nodes are ready ({seconds:.1f} s).")
+    if removed:
+        echo(f"{', '.join(removed)}: no member any more. `mufakat member add` takes it back, `mufakat stop` ends it.")
+    return backend
+
+
+def _up_anew(surroundings: Surroundings, cluster: Cluster, request: Request) -> Backend:
+    mode = choose_mode(surroundings, request.mode, cluster.record.mode if cluster.record else None)
+    backend = _prepared(surroundings, cluster, request, mode)
+    _warn_of_other_data(surroundings.home, cluster, backend)
+    _start(surroundings.home, backend)
+    return backend
+
+
+def _prepared(surroundings: Surroundings, cluster: Cluster, request: Request, mode: str) -> Backend:
+    """The backend of the cluster as it shall run, after a check that nothing is in its way."""
+    record = request.record(cluster.record, mode, stored=surroundings.home.stored_topology())
+    wanted = replace(cluster, record=record, state=STARTING)
+    backend = surroundings.backend(wanted)
+    for name in backend.end_leftovers():
+        echo(f"{name} ran still from before and was stopped.")
+    if mode != "local":
+        end_unknown(surroundings.home, surroundings.environ)
+    try:
+        backend.prepare()
+    except ImageNotBuilt as error:
+        if request.mode or cluster.record:
+            raise
+        echo(f"{error}\nMode: local after all, because the image could not be built.")
+        return _prepared(surroundings, cluster, replace(request, mode="local"), "local")
+    backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
+    return backend
+
+
+def _start(home: Home, backend: Backend) -> None:
+    """Start the nodes that do not run. Before the first one starts, write down that they are being started, and after
+    the last that they were started. So `down` finds what an interrupted `up` left behind, and the next `up`
+    continues."""
+    home.keep(replace(backend.cluster, state=STARTING))
+    echo(f"Starting {len(backend.topology.nodes)} nodes ({backend.topology.name} topology).")
+    backend.start_all()
+    home.keep(replace(backend.cluster, state=UP))
+
+
+def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
+    """Warn if the cluster will not find what was stored before."""
+    folder = home.root / backend.topology.name
+    if backend.mode == "docker" and any(folder.glob("*/data/*/")):
+        echo(
+            f"Note: what local mode stored, in {folder}, is not in the containers. For that cluster: `mufakat down`, "
+            f"then `mufakat up --mode local --topology {backend.topology.name}`."
+        )
+    last = cluster.record
+    if backend.mode == "local" and last and last.mode == "docker" and last.topology == backend.topology.name:
+        echo(
+            "Note: this cluster ran in containers before, and what it stored there is not here. For that cluster: "
+            f"`mufakat down`, then `mufakat up --mode docker --topology {backend.topology.name}`."
+        )
+
+
+def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) -> Backend:
+    """`up` if a cluster is recorded already: the same one is fine, anything else is in the way."""
+    record = cluster.record
+    assert record is not None
+    wanted = request.record(record, request.mode or record.mode)
+    if wanted != record:
+        raise InTheWay(
+            f"A cluster is up already: {record}; you asked for {wanted}. Take it "
+            "down first with `mufakat down` (`make down`)."
+        )
+    backend = surroundings.backend(cluster)
+    let_end(backend, backend.topology.nodes)
+    processes = backend.processes()
+    missing = [node_id for node_id, process in processes.items() if not process.is_running]
+    if not missing:
+        echo(f"The cluster is up already ({record}).")
+        if cluster.state != UP:
+            surroundings.home.keep(replace(cluster, state=UP))
+    elif cluster.state == STARTING or len(missing) == len(processes):
+        if cluster.state == STARTING:
+            echo(f"The last `up` did not come to its end ({record}). Going on with it.")
+        else:
+            echo(f"The cluster was up before ({record}) and no node runs. Starting them all.")
+        if backend.mode == "local":
+            backend.prepare()
+        if len(missing) == len(processes):
+            backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
+        _start(surroundings.home, backend)
+    elif set(missing) <= (removed := {seat.node.id for seat in roster(backend).seats if seat.is_removed}):
+        echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no member any more.")
+    else:
+        states = ", ".join(f"{node_id} ({processes[node_id].state})" for node_id in missing)
+        raise InTheWay(
+            f"The cluster is half up ({record}): {states}. `mufakat start "
+            f"{' '.join(missing)}` starts what is missing, `mufakat down` ends the rest."
+        )
+    return backend
+
+
+def down(surroundings: Surroundings, *, wipe: bool) -> None:
+    """Stop every node that runs here; with `wipe`, delete what the cluster stored, even if it is down already."""
+    home = surroundings.home
+    if not home.root.is_dir():
+        home.require_cluster()
+    with home.exclusive():
+        try:
+            cluster = home.cluster()
+        except ClusterError as error:
+            end_unknown(home, surroundings.environ)
+            raise ClusterError(
+                f"No process of a node runs here now, but {home.cluster_path} cannot be read: it is damaged, or of "
+                "another version of mufakat. Delete it: the cluster's settings go with it, and what the nodes stored "
+                "stays."
+            ) from error
+        if cluster is None or cluster.record is None:
+            _down_unrecorded(surroundings, wipe=wipe, is_known=cluster is not None)
+            return
+        backend = surroundings.backend(cluster)
+        was_down = cluster.state == DOWN and not backend.is_running()
+        if was_down and not wipe:
+            home.require_cluster()
+        backend.end_all()
+        if backend.mode != "local":
+            end_unknown(home, surroundings.environ)
+        home.note_down()
+        if not cluster.id:
+            # What fc3f489 wrote says "up" as long as it is there. On a full disk it stays, and the next `up` goes on.
+            with contextlib.suppress(OSError):
+                home.keep(replace(cluster, state=DOWN))
+        if wipe:
+            backend.wipe()
+            _forget(home, cluster, backend)
+    state = "was down already" if was_down else "is down"
+    echo(f"The cluster {state} ({cluster.record}). What it stored is {'deleted' if wipe else 'kept'}.")
+    for node in cluster.added_here() if wipe else ():
+        if node.data_dir and Path(node.data_dir).exists():
+            echo(f"What {node.id} stored in {node.data_dir} is left: it was not started by this command.")
+
+
+def _down_unrecorded(surroundings: Surroundings, *, wipe: bool, is_known: bool) -> None:
+    """`down` if nothing says what ran: it finds the running nodes by their data. A cluster that never ran has
+    settings."""
+    home = surroundings.home
+    ended = end_unknown(home, surroundings.environ)
+    stored = [name for name in TOPOLOGIES if (home.root / name).exists()]
+    if not ended and not (wipe and (stored or is_known)):
+        home.require_cluster()
+    if wipe:
+        for name in stored:
+            wipe_nodes(home.root / name)
+        remove_journal(home.root)
+        home.forget()
+    echo(f"What it stored is {'deleted' if wipe else 'kept'}.")
+
+
+def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
+    """End every node that runs on a data directory of this home; returns which."""
+    cluster = replace(new_cluster(), record=Record("local", next(iter(TOPOLOGIES))))
+    ended = LocalBackend(home, cluster, environ=environ).end_leftovers()
+    for name in ended:
+        echo(f"{name} ran here and was stopped.")
+    return ended
+
+
+def _forget(home: Home, cluster: Cluster, backend: Backend) -> None:
+    """Forget a wiped cluster, unless there is data of its other topology."""
+    if restores_into(home.root, backend.topology.name):
+        remove_journal(home.root)
+    if backend.has_data():
+        home.keep(replace(cluster, state=DOWN).with_added_here(()))
+    else:
+        home.forget()

@@ -1,0 +1,142 @@
+"""Commands for single nodes of a cluster that is up: start, stop, kill, kill the leader."""
+
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+
+from mufakat_server.services.launcher.backend import Backend, NodeProcess
+from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.errors import ClusterError
+from mufakat_server.services.launcher.home import DOWN, UP, Cluster, Home
+from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.printing import echo
+from mufakat_server.services.launcher.probe import GroupTold
+from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.launcher.waiting import let_end, look_while_electing, looks, wait_live
+
+#: How long the others may take to elect a leader after the leader was killed.
+NEW_LEADER_SECONDS_MAX = 30.0
+
+#: Pause between two looks for the new leader; the reported time is not more exact than this.
+LEADER_POLL_SECONDS = 0.01
+
+
+def start_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
+    """Start nodes that do not run, with the settings of the cluster, and wait until each answers. A node that runs is
+    left alone. If the cluster is down, it is then up with these nodes alone."""
+    home = surroundings.home
+    _known_cluster(home)
+    with home.exclusive():
+        backend = surroundings.backend(surroundings.settled(_known_cluster(home)))
+        nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
+        hanging = let_end(backend, nodes)
+        missing = []
+        for node in nodes:
+            process = backend.process_of(node)
+            if node in hanging:
+                echo(
+                    f"{node.id} runs{_pid(process)} and answers nobody yet. It may be reading its log (`mufakat logs "
+                    f"{node.id}`); if it hangs, end it with `mufakat kill {node.id}`."
+                )
+            elif process.is_running:
+                echo(f"{node.id} runs already{_pid(process)}.")
+            else:
+                missing.append(node)
+        if backend.cluster.state == DOWN and missing:
+            home.keep(replace(backend.cluster, state=UP))
+        for node in missing:
+            backend.start(node)
+    for node in missing:
+        wait_live(backend, node)
+        echo(f"{node.id} runs{_pid(backend.process_of(node))} and answers on {backend.host}:{node.client_port}.")
+
+
+def _known_cluster(home: Home) -> Cluster:
+    """The cluster that is or was up."""
+    cluster = home.cluster()
+    return cluster if cluster is not None and cluster.record is not None else home.require_cluster()
+
+
+def stop_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
+    """Stop nodes in good order: each finishes its work and hands over what it leads."""
+    _end_nodes(surroundings, node_ids, is_kill=False)
+
+
+def kill_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
+    """Kill nodes at once, as a power cut would (SIGKILL)."""
+    _end_nodes(surroundings, node_ids, is_kill=True)
+
+
+def _end_nodes(surroundings: Surroundings, node_ids: Sequence[str], *, is_kill: bool) -> None:
+    backend = surroundings.require_backend()
+    with surroundings.home.exclusive():
+        nodes = _found(backend, node_ids)
+        processes = {node.id: backend.process_of(node) for node in nodes}
+        # Also nodes about which nothing is known: the backend says that, too.
+        running = [node for node in nodes if processes[node.id].state not in ("stopped", "dead")]
+        late: set[str] = set()
+        if is_kill:
+            for node in running:
+                backend.kill(node)
+        elif running:
+            late = backend.stop(*running)
+        for node in nodes:
+            if node not in running:
+                echo(f"{node.id} does not run ({processes[node.id].state}).")
+                continue
+            ended = "did not stop in time and was killed" if node.id in late else "was stopped"
+            echo(f"{node.id} {'was killed' if is_kill else ended}. {_way_back(backend, node)}")
+
+
+def _found(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
+    """The nodes of these ids, each once; if needed, this asks for members beyond the topology."""
+    wanted = dict.fromkeys(node_ids)
+    topology = backend.topology
+    if set(wanted) - {node.id for node in topology.nodes}:
+        topology = topology.with_added(tuple(seat.node for seat in roster(backend).seats))
+    return [topology.node(node_id) for node_id in wanted]
+
+
+def _way_back(backend: Backend, node: Node) -> str:
+    if node in backend.topology.nodes:
+        return f"{node.id} stays down until `mufakat start {node.id}`."
+    return f"{node.id} was not started by this command; start it as you did before."
+
+
+def _pid(process: NodeProcess) -> str:
+    return f" (pid {process.pid})" if process.pid else ""
+
+
+def kill_leader(surroundings: Surroundings, group: str) -> None:
+    """Kill the leader of a group, then tell who leads and how long the election took."""
+    backend = surroundings.require_backend()
+    found, now = look_while_electing(lambda now: now.leaders(group), backend, group)
+    if not found:
+        raise ClusterError(f"The group {group!r} has no leader now. `mufakat status` shows why.")
+    leader_id, led = max(found.items(), key=_term)
+    seat = now.seat(leader_id)
+    assert seat is not None
+    with surroundings.home.exclusive():
+        killed_at = time.monotonic()
+        backend.kill(seat.node)
+    echo(f"{leader_id}{_pid(seat.process)} led {group} at term {led.term} and was killed.")
+    new_id, leading = _newer_leader(backend, group, led.term)
+    seconds = time.monotonic() - killed_at
+    echo(f"{new_id} leads {group} now at term {leading.term}, {seconds:.2f} s after the kill.")
+    echo(_way_back(backend, seat.node))
+
+
+def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, GroupTold]:
+    """The node that leads the group in a later term, once there is one, and what it says."""
+    for _ in looks(NEW_LEADER_SECONDS_MAX, pause_seconds=LEADER_POLL_SECONDS):
+        leading = max(roster(backend, group).leaders(group).items(), key=_term, default=None)
+        if leading and leading[1].term > old_term:
+            return leading
+    raise ClusterError(
+        f"No new leader of {group} within {NEW_LEADER_SECONDS_MAX:.0f} s. A majority of its nodes must run: "
+        "`mufakat status`."
+    )
+
+
+def _term(item: tuple[str, GroupTold]) -> int:
+    return item[1].term

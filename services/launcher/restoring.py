@@ -1,0 +1,229 @@
+"""Restoring a group from a backup, into a cluster or a node that does not run.
+
+Importing this takes a moment, as it needs the services.
+"""
+
+import contextlib
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+from mufakat_cli.showing import in_bytes
+from mufakat_server.common.clock import wall_us
+from mufakat_server.common.parsers import parse_cluster
+from mufakat_server.raft.group_identity import made_us
+from mufakat_server.raft.storage import StorageError
+from mufakat_server.raft.storage.backup import verify_backup
+from mufakat_server.raft.storage.files import RealFiles
+from mufakat_server.raft.storage.reading import LOCK_NAME
+from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, publish, real
+from mufakat_server.services.launcher.backup_files import describe_backup
+from mufakat_server.services.launcher.data_folders import reading_under
+from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError, reason
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.journal import (
+    Restoring,
+    read_journal,
+    remove_drafts,
+    remove_journal,
+    write_journal,
+)
+from mufakat_server.services.launcher.printing import ProgressLine, echo
+from mufakat_server.services.launcher.topology import TOPOLOGIES, Topology
+from mufakat_server.services.offline.restore import (
+    LIFE_AGE_US_MAX,
+    RestorableGroup,
+    is_empty,
+    life_of,
+    load_backup,
+    was_started,
+    write_group,
+)
+
+
+def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
+    """Write `file` as the beginning of its group on every node of a local cluster that is down. If the same restore
+    was interrupted, this continues it.
+
+    Args:
+        topology_name: of the cluster; empty: the one in which it ran last, or the one that has data, else the first.
+    """
+    with home.exclusive():
+        _check_down(home)
+        topology = _topology(home, topology_name)
+        topology_name = topology.name
+        name, under_way = _restore_under_way(home, file, topology_name)
+        members = topology.members(name)
+        folders = {node.id: home.node_folder(topology, node) / "data" / name for node in members}
+        filled = {id: folder for id, folder in folders.items() if not is_empty(folder)}
+        published = {id for id, folder in filled.items() if under_way and life_of(folder) == under_way.life}
+        group = _load_again(file, under_way, [folders[id] for id in published])
+        of_others = [folder for folder in _group_folders(home, topology, name) if folder not in folders.values()]
+        others = [folder for folder in of_others if not is_empty(folder)]
+        _check_empty([*others, *(folder for id, folder in filled.items() if id not in published)])
+        remove_drafts(home.root)
+        for folder in folders.values():
+            folder.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        restoring = Restoring(
+            group=name,
+            topology=topology_name,
+            file=str(file.absolute()),
+            checksum=group.backup.checksum,
+            life=group.life,
+            folders={id: str(folder.relative_to(home.root)) for id, folder in folders.items()},
+        )
+        missing = [folder for id, folder in folders.items() if id not in published]
+        _write(group, missing, list(folders), before_publishing=lambda: write_journal(home.root, restoring))
+        remove_journal(home.root)
+    echo(describe_backup(group.backup))
+    if under_way:
+        echo(f"This restore was interrupted before and is finished now, as life {group.life}.")
+    echo(
+        f"Restored on {', '.join(folders)}. Start the cluster: `mufakat up --mode local --topology {topology_name}`."
+    )
+
+
+def _topology(home: Home, name: str) -> Topology:
+    cluster = home.cluster()
+    last = cluster.record.topology if cluster and cluster.record else home.stored_topology()
+    return TOPOLOGIES[name or last or next(iter(TOPOLOGIES))]
+
+
+def _group_folders(home: Home, topology: Topology, group: str) -> list[Path]:
+    """The group's folder of every node in that topology, including nodes that were added to it."""
+    cluster = home.cluster()
+    added = [Path(node.data_dir) for node in cluster.added.get(topology.name, ())] if cluster else []
+    folders = [folder for folder in home.data_folders() if folder.parents[1].name == topology.name]
+    return [folder / group for folder in (*folders, *added) if str(folder) != "."]
+
+
+def abandon_restore(home: Home) -> None:
+    """Give up the restore that was interrupted: remove what it has written, so that its nodes are empty again."""
+    with home.exclusive(), contextlib.ExitStack() as locks:
+        _check_down(home)
+        under_way = read_journal(home.root)
+        if under_way is None:
+            remove_drafts(home.root)
+            echo("No restore is unfinished. Nothing was removed.")
+            return
+        published = {}
+        with reading_under(home.root):
+            for id, path in under_way.folders.items():
+                folder = home.root / path
+                if not is_empty(folder) and life_of(folder) == under_way.life:
+                    locks.callback(RealFiles().lock(folder / LOCK_NAME).close)
+                    published[id] = folder
+            started = [id for id, folder in published.items() if was_started(folder)]
+            if started:
+                raise InTheWay(
+                    f"It cannot be given up: {', '.join(started)} has started on what was restored, and may have "
+                    f"acknowledged writes since. {under_way}"
+                )
+            for folder in map(real, published.values()):
+                # Rename it first: half of a folder must not count as a folder. A link must lead to something again.
+                draft = folder.with_name(folder.name + RESTORING_SUFFIX)
+                publish(folder, draft)
+                shutil.rmtree(draft)
+                folder.mkdir(mode=0o700)
+            remove_drafts(home.root)
+            remove_journal(home.root)
+    removed = f"What it had written on {', '.join(published)} is removed" if published else "It had written nothing"
+    echo(f"The restore of the group {under_way.group} is given up. {removed}.")
+
+
+def _check_down(home: Home) -> None:
+    if home.record() is not None:
+        raise InTheWay("A cluster is up. Take it down first: `mufakat down`.")
+
+
+def _restore_under_way(home: Home, file: Path, topology: str) -> tuple[str, Restoring | None]:
+    """The group of `file`, and the interrupted restore that continues with it; None if none was interrupted."""
+    under_way = read_journal(home.root)
+    with _using(file):
+        backup = verify_backup(file)
+    if under_way and not under_way.is_of(
+        group=backup.head.group, topology=topology, checksum=backup.checksum
+    ):
+        raise InTheWay(f"Another restore has to be finished first. {under_way}")
+    return backup.head.group, under_way
+
+
+def _load_again(file: Path, under_way: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
+    """The backup; if a restore is under way, with the life of that restore."""
+    if under_way is None:
+        return _load(file)
+    with reading_under(file):
+        has_begun = any(map(was_started, published))
+    if not has_begun and wall_us() - made_us(under_way.life) > LIFE_AGE_US_MAX:
+        # The numbers depend on the life: since then another restore may have used those that it would begin with.
+        raise InTheWay(
+            f"A restore of the group {under_way.group} was interrupted, and that is more than a day ago: it has to "
+            "begin anew. `mufakat restore --abandon` gives it up; then restore."
+        )
+    return _load(file, under_way.life, has_begun=has_begun)
+
+
+def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") -> None:
+    """Write `file` into the data directory of one node that does not run. Do this for every node of the group, with
+    the same file, the same members and the same life, before the first of them starts.
+
+    Args:
+        life: the life that the restore on the first of the nodes has named.
+    """
+    try:
+        voters = sorted(parse_cluster(cluster))
+    except ValueError as error:
+        raise UsageError(f"--cluster: {error}.") from error
+    group = _load(file, life)
+    folder = data_dir / group.backup.head.group
+    _check_empty([] if is_empty(folder) else [folder])
+    _write(group, [folder], voters)
+    echo(describe_backup(group.backup))
+    echo(f"Restored into {folder} with the members {', '.join(voters)}, as life {group.life}.")
+    if not life and len(voters) > 1:
+        echo(f"Now the same on the other nodes, with `--life {group.life}`; before the first of them starts.")
+
+
+def _load(file: Path, life: str = "", *, has_begun: bool = False) -> RestorableGroup:
+    with _using(file):
+        return load_backup(file, life=life, has_begun=has_begun)
+
+
+@contextlib.contextmanager
+def _using(file: Path) -> Iterator[None]:
+    """Turns an error about the backup into a sentence."""
+    if not file.is_file():
+        # Reading a pipe, for example, would wait without end.
+        raise UsageError(f"{file} is no regular file. Name the file of a backup.")
+    try:
+        with reading_under(file):
+            yield
+    except ClusterError as error:
+        raise ClusterError(f"The backup cannot be used: {error}") from error
+
+
+def _write(
+    group: RestorableGroup,
+    folders: Sequence[Path],
+    voters: Sequence[str],
+    before_publishing: Callable[[], None] = lambda: None,
+) -> None:
+    progress = ProgressLine()
+    progress.update(f"Writing {in_bytes(group.backup.end.size)} into {len(folders)} folders")
+    try:
+        write_group(group, *folders, voters=voters, before_publishing=before_publishing)
+    except (StorageError, OSError) as error:
+        raise ClusterError(
+            f"The restore into {', '.join(map(str, folders))} broke off: {reason(error)}. The same command goes on "
+            "with it."
+        ) from error
+    finally:
+        progress.clear()
+
+
+def _check_empty(filled: Sequence[Path]) -> None:
+    if filled:
+        raise InTheWay(
+            f"A backup is restored into an empty cluster only, and there is data in "
+            f"{', '.join(map(str, filled))}. If nobody needs it, move it away or delete it first."
+        )

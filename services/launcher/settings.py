@@ -1,0 +1,195 @@
+"""The settings that all nodes of a cluster share, where they come from, and what changes them.
+
+    first `up`              keeps what the environment says in cluster.json
+    every later command     uses what is kept, and refuses a variable that says something else
+    `mufakat config set`    changes what is kept
+
+So it does not matter from which shell a node is started. Values of secrets are never shown.
+"""
+
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from mufakat_server.common.config import (
+    SETTINGS,
+    VARIABLE_PREFIX,
+    Setting,
+    SettingsError,
+    check_names,
+    load_settings,
+    setting_near,
+)
+from mufakat_server.common.parsers import parse_cluster_id
+from mufakat_server.services.launcher.errors import InTheWay, UsageError
+from mufakat_server.services.launcher.home import Cluster
+from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE
+from mufakat_server.services.launcher.topology import REDIS_PORT
+
+#: Variables that differ for every node of a cluster, so that no value from outside can be right for all nodes.
+OWN_VARIABLES = frozenset(
+    {
+        "MUFAKAT_NODE_ID",
+        "MUFAKAT_GROUPS",
+        "MUFAKAT_CLUSTER",
+        "MUFAKAT_SITE",
+        "MUFAKAT_SITE_NODES",
+        "MUFAKAT_CLIENT_PORT",
+        "MUFAKAT_PEER_PORT",
+        "MUFAKAT_REDIS_SITE",
+        "MUFAKAT_DATA_DIR",
+        "MUFAKAT_LISTEN_HOST",
+        "MUFAKAT_PEER_LISTEN_HOST",
+        "MUFAKAT_JOIN",
+        "MUFAKAT_JOIN_AS",
+        "MUFAKAT_LOG_FILE",
+    }
+)
+#: Variables that are the same for all, but kept elsewhere: the id beside the settings, the secret in its own file.
+ID_VARIABLE = "MUFAKAT_CLUSTER_ID"
+SECRET_VARIABLE = "MUFAKAT_CLUSTER_SECRET"
+TOKENS_VARIABLE = "MUFAKAT_AUTH_TOKENS"
+
+#: The settings that can be kept, by variable, in the order of the docs.
+SHARED: dict[str, Setting] = {
+    setting.variable: setting
+    for setting in SETTINGS
+    if setting.variable not in OWN_VARIABLES | {ID_VARIABLE, SECRET_VARIABLE}
+}
+# A node alone has no such port, and a cluster has one for each node with the cache: this is the first one's.
+SHARED[REDIS_VARIABLE] = replace(SHARED[REDIS_VARIABLE], default=REDIS_PORT)
+
+#: Shown instead of the value of a secret.
+HIDDEN = "(set; not shown)"
+
+
+def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
+    """The cluster with its settings: the kept ones, or those of `environ` for a cluster that never ran, or that ran
+    without any being kept (`services.version0.pid_files`).
+
+    Args:
+        path: where they are kept, for the error.
+    """
+    given = _given(environ)
+    is_open = cluster.record is None or not cluster.id
+    differing = [
+        variable
+        for variable, text in given.items()
+        if (variable in cluster.settings or not is_open)
+        and not _same(variable, text, cluster.settings.get(variable))
+    ]
+    told = environ.get(ID_VARIABLE, "").strip()
+    if differing or (told and told != cluster.id and not is_open):
+        raise InTheWay(_refusal(cluster, given, differing, told, path))
+    kept = {variable: text for variable in SHARED if (text := {**given, **cluster.settings}.get(variable))}
+    settled = replace(cluster, settings=kept, id=cluster_id(told) if told else cluster.id)
+    _check(settled.settings)
+    return settled
+
+
+def assigned(assignments: Sequence[str], environ: Mapping[str, str]) -> dict[str, str]:
+    """What `config set` was given, by variable: `VARIABLE=VALUE`, or `VARIABLE` alone for the value in `environ`. The
+    prefix MUFAKAT_ may be left out."""
+    found = {}
+    for assignment in assignments:
+        name, equals, text = assignment.partition("=")
+        variable = full_name(name)
+        if variable in OWN_VARIABLES:
+            raise UsageError(f"{variable} cannot be set for a cluster: each of its nodes has its own.")
+        if variable not in SHARED and variable not in (ID_VARIABLE, SECRET_VARIABLE):
+            near = setting_near(variable, SHARED)
+            hint = f"Do you mean {near[0]}?" if near else "`mufakat config show` lists them."
+            raise UsageError(f"There is no setting {variable}. {hint}")
+        if not equals and not (text := environ.get(variable, "")).strip():
+            raise UsageError(f"{variable} is not in the environment. Write `{variable}=VALUE`, or set it there.")
+        found[variable] = text.strip()
+    return found
+
+
+def changed(cluster: Cluster, given: Mapping[str, str]) -> Cluster:
+    """The cluster with these settings, too. An empty value restores the default."""
+    wanted = {**cluster.settings, **given}
+    settings = {variable: wanted[variable] for variable in SHARED if wanted.get(variable)}
+    _check(settings)
+    is_without_redis = cluster.is_without_redis and REDIS_VARIABLE not in given
+    return replace(cluster, settings=settings, is_without_redis=is_without_redis)
+
+
+def full_name(name: str) -> str:
+    """The full name of a variable: `snapshot-entries` is MUFAKAT_SNAPSHOT_ENTRIES."""
+    variable = name.strip().upper().replace("-", "_")
+    return variable if variable.startswith(VARIABLE_PREFIX) else VARIABLE_PREFIX + variable
+
+
+def cluster_id(text: str) -> str:
+    """An id for a cluster, from what somebody typed."""
+    try:
+        return parse_cluster_id(text)
+    except ValueError as error:
+        raise UsageError(f"{ID_VARIABLE}: {error}.") from error
+
+
+def rows(cluster: Cluster) -> list[tuple[str, str, str]]:
+    """Variable, value and where the value comes from, for every setting."""
+    found = []
+    for variable, setting in SHARED.items():
+        kept = cluster.settings.get(variable)
+        origin = "default" if kept is None else "cluster"
+        found.append((variable, _shown(setting, kept) or "-", origin))
+    return found
+
+
+def _given(environ: Mapping[str, str]) -> dict[str, str]:
+    """What the environment says about the settings of a cluster."""
+    try:
+        check_names(environ)
+    except SettingsError as error:
+        raise UsageError(f"{error}.") from error
+    given = {variable: text for variable in SHARED if (text := environ.get(variable, "").strip())}
+    _check(given)
+    return given
+
+
+def _check(settings: Mapping[str, str]) -> None:
+    try:
+        tokens = load_settings(settings).auth_tokens
+    except SettingsError as error:
+        raise UsageError(f"{error}.") from error
+    if tokens and not any(role == "admin" for role, _ in tokens):
+        raise UsageError(
+            "MUFAKAT_AUTH_TOKENS: one must be admin:token, or these commands could not ask the nodes anything."
+        )
+
+
+def _same(variable: str, text: str, kept: str | None) -> bool:
+    setting = SHARED[variable]
+    return bool(setting.parse(text) == (setting.default if kept is None else setting.parse(kept)))
+
+
+def _shown(setting: Setting, text: str | None) -> str:
+    if setting.secret:
+        return HIDDEN if text else ""
+    if text is not None:
+        return text
+    return ",".join(map(str, setting.default)) if isinstance(setting.default, tuple) else str(setting.default)
+
+
+def _refusal(
+    cluster: Cluster, given: Mapping[str, str], differing: Sequence[str], told: str, path: Path
+) -> str:
+    lines = []
+    for variable in differing:
+        setting, kept = SHARED[variable], cluster.settings.get(variable)
+        here, there = _shown(setting, given[variable]), _shown(setting, kept) or "not set"
+        lines.append(
+            f"{variable} is {here} in this shell's environment, but {there}"
+            f"{' (the default)' if kept is None else ''} for this cluster, by {path}."
+        )
+    if told and told != cluster.id:
+        lines.append(f"{ID_VARIABLE} is {told} in this shell's environment, but {cluster.id} by {path}.")
+    advice = "Unset it to use the cluster's"
+    if differing:
+        one = shlex.quote(differing[0])
+        advice += f", or change the cluster's on purpose: `mufakat config set {one}` takes it from the environment"
+    return "\n".join([*lines, f"{advice}."])

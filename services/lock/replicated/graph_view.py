@@ -1,0 +1,154 @@
+"""The wait-for graph as people look at it: which owners hold and wait for which locks.
+
+Edges run between owners and locks, so there are as many as holds and places in line. From owner to owner there would
+be their product.
+
+The rule of the file: what one look costs is bounded, however many locks there are, and who looks is told if that left
+something out. Like the answers of `queries`, these change nothing and hold cluster time.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, islice
+
+from mufakat_server.services.lock.replicated import queries
+from mufakat_server.services.lock.replicated.queries import Answer
+from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
+from mufakat_server.services.lock.replicated.tables import LockTables
+
+#: Holders, and owners in line, that are shown of one lock, besides the owner that led to it.
+SHOWN_PER_LOCK_MAX = 16
+#: Holds and places that one look may pass by, shown or not: some milliseconds.
+PASSED_MAX = 20_000
+
+
+def page(tables: LockTables, after: str, edges_max: int) -> Answer:
+    """The locks that somebody waits for, in the order of their keys, from behind `after` to the one with which there
+    are `edges_max` edges; `next` is the `after` of the next page."""
+    drawing = Drawing(tables, edges_max)
+    last = after
+    for key in tables.lined.after(after):
+        if drawing.is_full:
+            return drawing.answer(following=last)
+        drawing.add(key)
+        last = key
+    return drawing.answer()
+
+
+def around(tables: LockTables, key: str, owner: str, edges_max: int) -> Answer:
+    """What is connected with a lock or an owner, the nearest first, to the lock with which there are `edges_max`
+    edges: all that `owner` holds, and of the others' locks those that somebody waits for."""
+    drawing = Drawing(tables, edges_max)
+    pending = deque([owner] if owner else drawing.add(key))
+    while pending:
+        reached = pending.popleft()
+        for near in drawing.locks_of(reached, all_held=reached == owner):
+            if drawing.is_full:
+                drawing.left_out = True
+                return drawing.answer()
+            pending.extend(drawing.add(near, reached))
+    return drawing.answer()
+
+
+class Drawing:
+    """Locks with their edges, one added after the other."""
+
+    def __init__(self, tables: LockTables, edges_max: int) -> None:
+        self._tables = tables
+        self._edges_max = edges_max
+        self._locks: dict[str, Answer] = {}
+        #: In the order in which they were found.
+        self._owners: dict[str, Answer] = {}
+        self._edges: list[Answer] = []
+        self._passed = 0
+        #: Whether something is missing that belongs to what was added.
+        self.left_out = False
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._edges) >= self._edges_max or self._passed >= PASSED_MAX
+
+    def answer(self, following: str | None = None) -> Answer:
+        nodes = [*self._locks.values(), *self._owners.values()]
+        return {"ok": True, "nodes": nodes, "edges": self._edges, "left_out": self.left_out, "next": following}
+
+    def locks_of(self, owner: str, *, all_held: bool) -> Iterator[str]:
+        """Keys that are not added yet: what the owner waits for, then what it holds; without `all_held`, only where
+        somebody waits."""
+        tables = self._tables
+        held = tables.held_by(owner)
+        keys: Iterable[str] = (tables.holds[token].key for token in held)
+        if not all_held and len(held) > len(tables.lined):
+            keys = tables.lined
+        for key in chain(tables.waits.get(owner, ()), keys):
+            if self._passed >= PASSED_MAX:
+                self.left_out = True
+                return
+            self._passed += 1
+            if key not in self._locks and self._is_at(owner, key, all_held=all_held):
+                yield key
+
+    def _is_at(self, owner: str, key: str, *, all_held: bool) -> bool:
+        """Whether the owner waits for the key, or holds it and that is to be shown."""
+        tables = self._tables
+        place = tables.place_of(key, owner)
+        if place is not None and place.at(tables.time_ms) is not None:
+            return True
+        lock = tables.locks[key]
+        hold = lock.hold_of(owner) if all_held or lock.queue else None
+        return hold is not None and not tables.has_expired(hold)
+
+    def add(self, key: str, reached_by: str = "") -> list[str]:
+        """Add a lock with its edges, if it has any; gives the owners that it is the first to lead to."""
+        tables = self._tables
+        lock = tables.locks.get(key)
+        if lock is not None and tables.is_behind:
+            self._passed += lock.holder_count + lock.queue_length
+            lock = tables.seen(lock)
+        if lock is None:
+            return []
+        edges = [_held(hold) for hold in _holds(lock, reached_by)]
+        edges += [_waited_for(place, waiter) for place, waiter in self._places(lock, key, reached_by)]
+        self.left_out = self.left_out or len(edges) < lock.holder_count + lock.queue_length
+        self._edges += edges
+        self._locks[key] = {
+            "kind": "lock", "name": key, "holder_count": lock.holder_count, "queue_length": lock.queue_length
+        }  # fmt: skip
+        found = dict.fromkeys(edge["owner"] for edge in edges if edge["owner"] not in self._owners)
+        self._owners |= {owner: {"kind": "owner", "name": owner} for owner in found}
+        return list(found)
+
+    def _places(self, lock: Lock, key: str, reached_by: str) -> Iterator[tuple[int, Waiter]]:
+        """The first in line with their places, and who led here wherever it stands."""
+        line: Mapping[str, Waiter] = lock.queue or {}
+        yield from islice(enumerate(line.values(), 1), SHOWN_PER_LOCK_MAX)
+        own = self._tables.place_of(key, reached_by)
+        if own is not None and own.id in line:
+            place = next(place for place, id in enumerate(line, 1) if id == own.id)
+            self._passed += place
+            if place > SHOWN_PER_LOCK_MAX:
+                yield place, line[own.id]
+
+
+def _holds(lock: Lock, reached_by: str) -> list[Hold]:
+    """The holders with the lowest tokens, and who led here."""
+    if lock.first is None:
+        return []
+    shown = [lock.first, *islice((lock.more or {}).values(), SHOWN_PER_LOCK_MAX - 1)]
+    own = lock.hold_of(reached_by)
+    return shown if own is None or own.token <= shown[-1].token else [*shown, own]
+
+
+def _held(hold: Hold) -> Answer:
+    return {
+        "owner": hold.owner, "key": hold.key, "relation": "holds", "mode": MODES[hold.exclusive],
+        "token": hold.token, "expires_ms": hold.expires_ms, **queries.slots_of(hold),
+    }  # fmt: skip
+
+
+def _waited_for(place: int, waiter: Waiter) -> Answer:
+    return {
+        "owner": waiter.owner, "key": waiter.key, "relation": "waits", "mode": MODES[waiter.exclusive],
+        "place": place, "deadline_ms": max(listener.deadline_ms for listener in waiter.listeners),
+        **queries.slots_of(waiter),
+    }  # fmt: skip

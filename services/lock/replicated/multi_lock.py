@@ -1,0 +1,95 @@
+"""Several locks for one owner: all of them in one moment, or none.
+
+A request that has to wait stands in the lines of all its locks from one entry on. So all lines have the same order,
+two such requests never wait for each other, and a later request passes only to resolve a cycle (`passing`). It is
+granted by the entry by which it stands first in each line and conflicts with no holder. From then on each hold is
+renewed and released by itself. If the request is withdrawn, all its holds end in one entry.
+"""
+
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.lock.replicated.commands import AcquireMany
+from mufakat_server.services.lock.replicated.queries import Answer
+from mufakat_server.services.lock.replicated.records import Hold, Waiter
+from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted_all
+from mufakat_server.services.lock.replicated.waiters import LockPlaces, new_place, refuse_deadlock
+
+OWN_LOCK = "You hold one of these locks yourself; release it before you ask for several."
+
+
+class SeveralLocks(LockPlaces):
+    """What `AcquireMany` does."""
+
+    def _acquire_many(self, context: ApplyContext, command: AcquireMany) -> Answer:
+        tables, asked = self._tables, new_place(context, command)
+        places = asked.places()
+        for each in places:
+            # All lines first: one that moves may grant something in another.
+            self._lock(context, each.key)
+        locks = [tables.locks.get(each.key) for each in places]
+        held = [self._hold_in(lock, asked.owner) for lock in locks if lock is not None]
+        holds = [hold for hold in held if hold is not None]
+        if len(holds) == len(places) and all(map(_covers, holds, places)):
+            return self._ask_again_all(context, holds, command)
+        if holds or any(
+            lock is not None and (self._is_waited_for(context, lock, each) or not lock.admits(each))
+            for lock, each in zip(locks, places, strict=True)
+        ):
+            if command.wait_ms <= 0:
+                refusal = self.refusal_of_all("locked", asked.wanted)
+                return {**refusal, "key": holds[0].key, "detail": OWN_LOCK} if holds else refusal
+            return self._wait_for_all(context, command, asked, holds)
+        if any(lock is not None and lock.holder_count >= self._limit["holders_per_key_max"] for lock in locks):
+            return self._full("quota", "holders_per_key_max")
+        if tables.hold_count + len(places) > self._limit["holds_max"]:
+            return self._full("quota", "holds_max")
+        if tables.bytes >= self._limit["bytes_max"]:
+            return self._full("quota", "bytes_max")
+        waiter = command.waiter
+        answer = self._hold_all(context, asked, (waiter,) if waiter else ())
+        if waiter:
+            context.events.append((TOLD_TOPIC, Told(waiter, command.key, command.owner, answer)))
+        return answer
+
+    def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
+        """An owner that has one of the locks, or waits for one of them in another way, is in its own way."""
+        for each in asked.places():
+            place = self._place(context, each.key, each.owner)
+            if place is not None and self._is_same(place, asked):
+                return self._join(context, command, self._tables.waiters[place.id])
+            if place is not None or any(hold.key == each.key for hold in holds):
+                return refuse_deadlock(context, [each])
+        return self._stand(context, asked)
+
+    def _ask_again_all(self, context: ApplyContext, holds: list[Hold], command: AcquireMany) -> Answer:
+        answers = [self._ask_again(context, hold, command) for hold in holds]
+        answer = granted_all([self._tables.holds[hold.token] for hold in holds])
+        return {**answer, "waiter": answers[0]["waiter"]} if "waiter" in answers[0] else answer
+
+    def _repeat_many(self, context: ApplyContext, command: AcquireMany, kept: Answer) -> Answer | None:
+        """As `LockMachine.repeat`. Where one of the holds has ended, the locks are not held."""
+        asked = new_place(context, command)
+        if kept.get("waiting"):
+            place = self._place(context, command.key, command.owner)
+            if place is None or not self._is_same(place, asked):
+                return None
+            return self._join(context, command, self._tables.waiters[place.id])
+        if not kept["ok"]:
+            is_taken = kept["reason"] in ("locked", "timeout")
+            return self.refusal_of_all(kept["reason"], asked.wanted) if is_taken else kept
+        found = [self._tables.holds.get(row["token"]) for row in kept["locks"]]
+        holds = [hold for hold in found if hold is not None and not self._tables.has_expired(hold)]
+        if len(holds) < len(found):
+            return {"ok": False, "reason": "not_held"}
+        for position, hold in enumerate(holds):
+            if hold.unheard and command.waiter not in hold.unheard:
+                unheard = self._unheard_with(hold, command.waiter)
+                holds[position] = self._tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
+        return granted_all(holds)
+
+    def _is_same(self, place: Waiter, asked: Waiter) -> bool:
+        """Whether the owner waits for the same locks already."""
+        return set(self._tables.waiters[place.id].wanted) == set(asked.wanted)
+
+
+def _covers(hold: Hold, asked: Waiter) -> bool:
+    return hold.exclusive or not (asked.exclusive or hold.slots)

@@ -1,0 +1,268 @@
+"""What a scrape is told: the operation `node.metrics`, and the numbers that are read at that moment.
+
+The rule of the file: a scrape waits for other scrapes at most, and clients do not feel it. So what is counted anyway
+is read, each replica says once how it stands, and one scrape is written after the other.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from msgspec import Meta, Struct
+from prometheus_client.core import Metric
+from prometheus_client.exposition import choose_encoder
+
+from mufakat_server.common.metric_families import CounterFamily, GaugeFamily, Histogram, Row
+from mufakat_server.common.metrics import RPC_OPERATIONS, Found, Metrics, Scrape
+from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
+from mufakat_server.common.names import Name, check_name
+from mufakat_server.raft.core.types import NOBODY, NodeId
+from mufakat_server.raft.observers import Observers
+from mufakat_server.raft.yielding import in_slices
+from mufakat_server.services.api.answers import Answer
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.operation import GET, Operation, Operations, Text, get
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.operations.status import ROLE_NUMBERS
+from mufakat_server.services.replicated.idempotency import IdempotencyTable
+from mufakat_server.services.replicated.machine import machine_of
+from mufakat_server.services.version import VERSION
+
+if TYPE_CHECKING:
+    from mufakat_server.raft.node import RaftNode
+    from mufakat_server.raft.status import NodeStatus
+    from mufakat_server.raft.transport.client import PeerLink
+
+#: What a node is in its group, as `mufakat_membership` numbers it.
+_MEMBERSHIP_NUMBERS = {"none": 0, "learner": 1, "voter": 2}
+
+#: Queues that one scrape can name. A query has 32 parameters at most.
+QUEUES_NAMED_MAX = 30
+
+_OPENMETRICS = "application/openmetrics-text"
+#: Ends a text of that type, and only of that.
+_END = b"# EOF\n"
+
+#: How long an operation took that was answered with this status, by whichever way it was asked.
+Answered = tuple[Operation, int, Histogram]
+
+operations = Operations()
+
+
+class MetricsQuery(Struct, forbid_unknown_fields=True):
+    """Without `format` the `Accept` header decides."""
+
+    format: Literal["json", "text", "openmetrics"] | None = None
+    queue: Annotated[
+        list[Name], Meta(max_length=QUEUES_NAMED_MAX, description="one that is to have a label; several times")
+    ] = []
+
+
+class Counted(Answer, kw_only=True):
+    """As JSON: what this node served its clients with since its start."""
+
+    metrics: dict[str, int]
+
+
+@operations.answers(
+    "node.metrics", get("/metrics"), example={"format": "json"}, media_types=("text/plain", _OPENMETRICS)
+)
+async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
+    """Give the metrics: Prometheus text; OpenMetrics or JSON by `Accept` or by `format`.
+
+    A scrape that names queues gets series of these alone, and of all others together.
+    """
+    for name in body.queue:
+        check_name(name, "queue", call.host.settings.name_bytes_max, is_new=False)
+    accept, wanted = call.accept, body.format
+    if wanted == "json" or (wanted is None and _prefers_json(accept)):
+        return Counted(metrics=asdict(call.host.metrics.served))
+    if wanted is not None:
+        accept = _OPENMETRICS if wanted == "openmetrics" else ""
+    encode, content_type = _encoder(accept)
+    counted = call.host.metrics
+    # Each leaves the loop to others after a slice. A hundred at once would do so after a hundred slices, which is too
+    # late for heartbeats.
+    async with counted.scraping:
+        return Text(content_type, await _encoded(counted.scrape(tuple(dict.fromkeys(body.queue))), encode))
+
+
+def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
+    """Let a scrape read how the replicas stand that `nodes` then holds: each says so once."""
+    columns = _columns(metrics)
+
+    def read(_: Collection[str]) -> Iterable[Found]:
+        stalls = 0
+        for group, node in nodes.items():
+            status = node.status()
+            for family, value in columns:
+                yield family, (group,), value(status)
+            if status.read_lease_ms is not None:
+                yield metrics.mufakat_read_lease_valid, (group,), status.read_lease_ms > 0
+            for peer, entries in status.replication_lags:
+                yield metrics.mufakat_replication_lag_entries, (group, peer), entries
+            # They share one event loop, so each notices the same ones.
+            stalls = max(stalls, status.stalls)
+        yield metrics.mufakat_stalls_total, (), stalls
+
+    metrics.watch(read)
+
+
+def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Callable[["NodeStatus"], float]], ...]:
+    """What each replica has one number of."""
+    return (
+        (metrics.raft_term, lambda each: each.core.term),
+        (metrics.raft_role, lambda each: ROLE_NUMBERS[each.core.role]),
+        (metrics.raft_commit_index, lambda each: each.core.commit_index),
+        (metrics.raft_applied_index, lambda each: each.applied_index),
+        (metrics.raft_elections_total, lambda each: each.core.elections),
+        (metrics.raft_leader_changes_total, lambda each: each.core.leader_changes),
+        (metrics.mufakat_has_leader, lambda each: each.core.leader != NOBODY),
+        (metrics.mufakat_apply_lag_entries, lambda each: each.lag),
+        (metrics.mufakat_log_memory_bytes, lambda each: each.log_memory_bytes),
+        (metrics.mufakat_log_disk_bytes, lambda each: each.log_bytes),
+        (metrics.mufakat_proposals, lambda each: each.proposals),
+        (metrics.mufakat_proposals_bytes, lambda each: each.proposals_bytes),
+        (metrics.mufakat_membership, lambda each: _MEMBERSHIP_NUMBERS[each.membership]),
+        (metrics.mufakat_disk_full, lambda each: each.disk_full),
+        (metrics.mufakat_snapshots_sent_total, lambda each: each.snapshots_sent),
+        (metrics.mufakat_snapshots_received_total, lambda each: each.snapshots_received),
+    )
+
+
+def watch_host(here: Host) -> None:
+    """Let a scrape read what this node knows of its disk and of the groups that it refuses."""
+
+    def refused() -> Iterable[Row]:
+        return [((group,), group in here.damaged) for group in here.settings.groups]
+
+    def free_bytes() -> Iterable[Row]:
+        return [] if here.disk_space is None else [((), here.disk_space.free_bytes)]
+
+    here.metrics.mufakat_group_refused.watch(refused)
+    here.metrics.mufakat_disk_free_bytes.watch(free_bytes)
+    here.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
+
+
+def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
+    """Let a scrape read how full the tables of kept answers are."""
+
+    def watch(family: GaugeFamily | CounterFamily, value: Callable[[IdempotencyTable], float]) -> None:
+        def read() -> Iterable[Row]:
+            return [((group,), value(machine_of(node).idempotency)) for group, node in nodes.items()]
+
+        family.watch(read)
+
+    watch(metrics.mufakat_idempotency_bytes, lambda table: table.bytes)
+    watch(metrics.mufakat_idempotency_keys, len)
+    watch(metrics.mufakat_idempotency_forgotten_early_total, lambda table: table.forgotten_early)
+
+
+def link_observers(metrics: Metrics) -> Observers:
+    """Count in `metrics` what the links do."""
+    rpc = {op: metrics.rpc_latency_seconds.labels(op).observe for op in RPC_OPERATIONS}
+    round_trips, dropped = metrics.mufakat_peer_round_trip_seconds, metrics.mufakat_peer_messages_dropped_total
+
+    def count_dropped(peer: NodeId, count: int) -> None:
+        dropped.labels(peer).value += count
+
+    return Observers(
+        rpc=lambda op, seconds: rpc[op](seconds),
+        round_trip=lambda peer, seconds: round_trips.labels(peer).observe(seconds),
+        dropped=count_dropped,
+    )
+
+
+def watch_links(metrics: Metrics, links: Mapping[NodeId, "PeerLink"]) -> None:
+    """Let a scrape read which peers there are, and which are connected."""
+
+    def connected() -> Iterable[Row]:
+        return [((peer,), link.connected) for peer, link in links.items()]
+
+    metrics.mufakat_peer_connected.watch(connected)
+    # So a peer is seen before its first message is dropped.
+    metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in links])
+
+
+def answered(metrics: Metrics, table: Table) -> Iterator[Answered]:
+    """Each operation with each status that it was answered with."""
+    for (route, method, status), histogram in metrics.http_request_seconds.children():
+        # HEAD carries out what GET does.
+        operation = table.by_path.get((GET if method == "HEAD" else method, route))
+        if operation is not None:
+            yield operation, int(status), histogram
+    for (name, status), histogram in metrics.mufakat_stream_request_seconds.children():
+        yield table.by_name[name], int(status), histogram
+
+
+def watch_requests(metrics: Metrics, table: Table) -> None:
+    """Let a scrape read how many requests there were, and what became of them. The histograms are filled anyway, so a
+    request costs nothing more. Only an answer that says "not done" is counted besides (`Metrics.declined`), as it has
+    the status of one that says "done"."""
+
+    def read(_: Collection[str]) -> Iterable[Found]:
+        family = metrics.mufakat_requests_total
+        for operation, status, histogram in answered(metrics, table):
+            yield family, (operation.name, outcome_of(status)), sum(histogram.counts)
+        for name, count in metrics.declined.items():
+            yield family, (name, "declined"), count
+            yield family, (name, "done"), -count
+
+    metrics.watch(read)
+
+
+def outcome_of(status: int) -> str:
+    """What became of a request that was answered so."""
+    if status < 400:
+        return "done"
+    if status == CLIENT_CLOSED_REQUEST:
+        return "gone"
+    return "refused" if status < 500 else "failed"
+
+
+class _Alone:
+    """One metric, as an encoder reads it."""
+
+    def __init__(self, metric: Metric) -> None:
+        self._metric = metric
+
+    def collect(self) -> Iterable[Metric]:
+        return (self._metric,)
+
+
+async def _encoded(scrape: Scrape, encode: Callable[[Any], bytes]) -> bytes:
+    """A scrape as text. Thousands of series take tens of milliseconds, so heartbeats pass between the metrics."""
+    parts = [encode(_Alone(metric)) async for metric in in_slices(scrape.collect())]
+    ends = parts[-1].endswith(_END)
+    return b"".join(part.removesuffix(_END) for part in parts) + (_END if ends else b"")
+
+
+def _encoder(accept: str) -> tuple[Callable[[Any], bytes], str]:
+    """How the registry is written for an `Accept` header. The library compares versions, also those that are none."""
+    try:
+        return choose_encoder(accept)
+    except (TypeError, ValueError):
+        return choose_encoder("")
+
+
+def _prefers_json(accept: str) -> bool:
+    """Whether an `Accept` header names JSON, and no text format of Prometheus with a higher weight."""
+    weights: dict[str, float] = {}
+    for part in accept.split(","):
+        media_type, *parameters = (piece.strip() for piece in part.split(";"))
+        weights[media_type.lower()] = _weight(parameters)
+    text = max(weights.get("text/plain", 0.0), weights.get(_OPENMETRICS, 0.0))
+    json = weights.get("application/json", 0.0)
+    return json > 0 and json >= text
+
+
+def _weight(parameters: Iterable[str]) -> float:
+    for parameter in parameters:
+        name, _, value = parameter.partition("=")
+        if name.strip().lower() == "q":
+            try:
+                return float(value)
+            except ValueError:
+                return 0.0
+    return 1.0

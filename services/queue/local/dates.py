@@ -1,0 +1,96 @@
+"""Messages with a date (`not_before`): how a request stores the date, and how the leader reports that it has come.
+
+The wall clock of the leader decides when a date has come. The leader keeps no state here, so a new leader continues
+from the replicated dates.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from mufakat_server.common.clock import since_1970_ms
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.node.context import Host
+from mufakat_server.services.queue.bodies import NewMessage
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.replicated.commands import AckThen, Enqueue, EnqueueBatch, ReachDate
+from mufakat_server.services.queue.replicated.delays import DATES_TOPIC
+from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.services.replicated.machine import machine_of
+
+Send = Enqueue | EnqueueBatch | AckThen
+
+#: A date that is this old at most may be due to clock skew or a slow client. It gets no warning.
+SKEW_MS_MAX = 60_000
+#: A repeated request may have been on time at its first try. It gets a warning only if its date is older than this.
+REPEAT_MS_MAX = 86_400_000
+#: How often the leader reads its wall clock, which can jump, and how often other nodes check whether they lead.
+POLL_S = 0.5
+
+
+async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessage]) -> dict[str, Any]:
+    """Replicate new messages of which some have a date, and return the machine's answer, perhaps with a `warning`.
+
+    `command` has the time until each date as its delay. That form is used until all members can store dates.
+
+    Raises: as `Call.replicate`.
+    """
+    node, now_ms = call.node(), call.host.outside.wall_ms()
+    dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
+    # The time until a date differs between the tries of one request, so the fingerprint has the date itself.
+    asked = _with_delays(command, dates_ms)
+    # A date that has passed is not stored: other messages of the group would overtake the delayed one.
+    stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
+    if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
+        command = _with_dates(command, stored_ms)
+    result = await call.replicate_at(node, command, asked)
+    if not result["ok"]:
+        return result
+    oldest = min(each.not_before for each in messages if each.not_before is not None)
+    if now_ms - since_1970_ms(oldest) <= (REPEAT_MS_MAX if "replayed" in result else SKEW_MS_MAX):
+        return result
+    return {**result, "warning": f"The date {oldest.isoformat()} is in the past, so the message is not delayed."}
+
+
+def _with_delays(command: Send, delays_ms: Sequence[int | None]) -> Send:
+    """The command with these delays. None keeps the delay of a message."""
+    if isinstance(command, Enqueue):
+        return replace(command, delay_ms=delays_ms[0] or 0)
+    messages = tuple(
+        (queue, payload, priority, old_ms if new_ms is None else new_ms, ttl_ms)
+        for (queue, payload, priority, old_ms, ttl_ms), new_ms in zip(command.messages, delays_ms, strict=True)
+    )
+    return replace(command, messages=messages)
+
+
+def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
+    """The command with these dates in place of delays. 0 keeps the delay of a message."""
+    command = _with_delays(command, [0 if each else None for each in dates_ms])
+    if isinstance(command, Enqueue):
+        return replace(command, date_ms=dates_ms[0])
+    return replace(command, dates_ms=tuple(dates_ms))
+
+
+async def report_dates(here: Host, node: RaftNode) -> None:
+    """While this node leads, propose a `ReachDate` whenever a date has come. Runs as long as the node does."""
+    changed = asyncio.Event()
+    node.subscribe(DATES_TOPIC, lambda _: changed.set())
+    while True:
+        changed.clear()
+        first = store_of(node).dates.first() if node.leads else None
+        now_ms = here.outside.wall_ms()
+        wait_s = POLL_S
+        if first is not None and first[0] > now_ms:
+            wait_s = min(wait_s, (first[0] - now_ms) / 1000)
+        elif first is not None:
+            with suppress(RaftError):
+                await propose(node, ReachDate(now_ms))
+                continue
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await changed.wait()

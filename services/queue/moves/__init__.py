@@ -1,0 +1,1 @@
+"""Moves: background transfers of messages from one queue to another."""

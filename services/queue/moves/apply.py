@@ -1,0 +1,130 @@
+"""What the commands of moves do.
+
+The rule: a step of a move says how many were moved before it. So what two leaders say of one step counts once.
+
+A message that is moved is a new one there, apart from its id, its `dedup_id` and a time to live of its own: the
+`message_ttl` of that queue begins anew, and so does the count of its deliveries. Messages are taken in the order of
+delivery, so groups stay in order.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.moves.state import MOVES_MAX, Moving, Trouble
+from mufakat_server.services.queue.replicated.capacity import Room, quota
+from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
+from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message
+from mufakat_server.services.queue.replicated.state import Lane, Queue
+from mufakat_server.services.queue.replicated.store import QueueStore
+
+Answer = dict[str, Any]
+
+
+def move(store: QueueStore, room: Room, context: ApplyContext, command: Move) -> Answer:
+    """Begin, unless another one takes from the same queue. The queue `to` comes into being if need be."""
+    moves = store.moves
+    newest = next(iter(moves.of(command.queue)), None)
+    if newest is not None and newest.state == "running":
+        return {"ok": False, "reason": "under_way", "move_id": str(newest.id)}
+    if moves.are_too_many:
+        return quota(f"the group carries out at most {MOVES_MAX} moves at one time; wait for one, or cancel it")
+    if command.to:
+        refusal = room.refusal({command.to: (0, 0)})
+        if refusal is not None:
+            return refusal
+        store.queue(command.to)
+    queue = store.queues.get(command.queue)
+    count = 0 if queue is None else queue.ready
+    begun = Moving(command, moves.new_id(), count, state="running" if count else "completed")
+    moves.put(begun)
+    return {"ok": True, "move_id": str(begun.id), "count": count}
+
+
+def cancel_move(store: QueueStore, room: Room, context: ApplyContext, command: CancelMove) -> Answer:
+    before = store.moves.get(command.move_id)
+    if before is None:
+        return {"ok": False, "reason": "not_found"}
+    if before.state != "running":
+        return {"ok": False, "reason": "ended"}
+    store.moves.put(replace(before, state="cancelled"))
+    return {"ok": True, "moved": before.moved}
+
+
+def move_on(store: QueueStore, room: Room, context: ApplyContext, command: MoveOn) -> Answer:
+    for row in command.steps:
+        step = Step(*row)
+        before = store.moves.get(step.move_id)
+        if before is not None and before.state == "running" and before.moved == step.moved:
+            store.moves.put(_moved_on(store, context, before, step.count_max))
+    return {"ok": True}
+
+
+def _moved_on(store: QueueStore, context: ApplyContext, before: Moving, count_max: int) -> Moving:
+    """What becomes of a move by one step. One that is too old is dropped on the way, as if it had been delivered."""
+    queue = store.queues.get(before.said.queue)
+    after = before
+    for _ in range(min(count_max, before.count - before.moved)):
+        found = None if queue is None else _next(store, context, queue)
+        if queue is None or found is None:
+            return replace(after, state="completed")
+        context.spend(1)
+        lane, message_id, message = found
+        if store.is_expired(queue, message):
+            lane.pop()
+            store.drop(queue, message_id, message)
+            queue.counters.expired += 1
+            continue
+        to = _way_of(store, before.said.to, message)
+        if not isinstance(to, Queue):
+            return replace(after, state="failed", trouble=to)
+        lane.pop()
+        fresh = replace(message, enqueued_ms=context.time_ms)
+        ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
+        store.transfer(context, queue, message_id, fresh, to, _kept(context, message, to), ttl_ms)
+        after = replace(after, moved=after.moved + 1)
+    return replace(after, state="completed") if after.moved == after.count else after
+
+
+def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane, int, Message] | None:
+    """The message that would be delivered next, which keeps its place, and its lane."""
+    if queue.ready == queue.held_up:
+        # What was moved before may have held them up.
+        store.let_in_line(context)
+    for lane in queue.lanes:
+        for message_id in lane.heads(store.messages.__contains__):
+            message = store.messages.get(message_id)
+            assert message is not None, message_id
+            return lane, message_id, message
+    return None
+
+
+def _way_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
+    """Where a message goes, or why it cannot."""
+    details = message.details or NO_DETAILS
+    name = to or details.source
+    if not name:
+        return "no_source"
+    queue = store.queues.get(name)
+    if queue is None:
+        return "queue_gone"
+    return "queue_full" if queue.lacks(1, len(message.payload) + details.counted_bytes) else queue
+
+
+def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
+    """The details of a message in the queue `to`. It keeps its `source` unless it returns to that queue."""
+    details = message.details or NO_DETAILS
+    source = "" if details.source == to.name else details.source
+    dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""
+    return Details(details.group, dedup_id, headers=details.headers, source=source)
+
+
+#: What each command does.
+HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
+    Move: move,
+    MoveOn: move_on,
+    CancelMove: cancel_move,
+}

@@ -1,0 +1,41 @@
+"""The requests about moves as structs, and the commands that they become."""
+
+from collections.abc import Container
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.names import Name, NewName, check_name
+from mufakat_server.services.queue.bodies import check_queue
+from mufakat_server.services.queue.moves.commands import Move
+
+PER_SECOND_MAX = 100_000
+
+
+class MoveBody(Struct, forbid_unknown_fields=True):
+    queue: Name
+    to: Annotated[
+        NewName | None, Meta(description="another queue; none: each goes back to where it was a dead letter")
+    ] = None
+    per_second: Annotated[
+        Annotated[int, Meta(ge=1, le=PER_SECOND_MAX)] | None, Meta(description="none: as fast as it goes")
+    ] = None
+
+
+class MovesQuery(Struct, forbid_unknown_fields=True):
+    queue: Name
+
+
+class CancelMoveBody(Struct, forbid_unknown_fields=True):
+    move_id: Annotated[str, Meta(min_length=1, max_length=64, description="As `queue.move` answered it")]
+
+
+def move_of(body: MoveBody, now_ms: int, queues: Container[str], name_bytes_max: int) -> Move:
+    """Raises ApiError 400 naming the field."""
+    check_name(body.queue, "queue", name_bytes_max, is_new=False)
+    if body.to is not None:
+        check_queue(body.to, queues, name_bytes_max, "to")
+    if body.to == body.queue:
+        raise bad_request("The field `to` must name another queue than `queue`.")
+    return Move(body.queue, body.to or "", body.per_second or 0, now_ms)

@@ -1,0 +1,64 @@
+"""What can be asked about moves: messages that go from one queue to another."""
+
+from msgspec import UNSET
+
+from mufakat_server.common.names import check_name
+from mufakat_server.services.api.answers import NotKept, told
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import LATER, READ, WRITE
+from mufakat_server.services.api.operation import get, post
+from mufakat_server.services.queue.bodies import message_id_of
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.moves import bodies
+from mufakat_server.services.queue.moves.answers import Move, MoveBegun, MoveCancelled, Moves, NotRunning, UnderWay
+from mufakat_server.services.queue.moves.commands import CancelMove
+from mufakat_server.services.queue.moves.state import Moving
+from mufakat_server.services.queue.schedules.due_times import moment_of
+from mufakat_server.services.queue.schedules.operations import queue as queue
+
+_BACK = {"queue": "letters", "to": "jobs", "per_second": 50}
+
+
+@queue.answers("queue.move", post("/queue/move"), refuses=(*WRITE, *LATER), right="admin", example=_BACK)
+async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotKept:
+    """Begin to move what is ready in a queue to another one.
+
+    The cluster goes on with it. What comes into the queue meanwhile stays.
+    """
+    outside, name_bytes_max = call.host.outside, call.host.settings.name_bytes_max
+    command = bodies.move_of(body, outside.wall_ms(), store_of(call.node()).queues, name_bytes_max)
+    return told(await call.replicate(command), MoveBegun, UnderWay)
+
+
+@queue.answers("queue.moves", get("/queue/moves"), refuses=READ, example={"queue": "letters"})
+async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
+    """Show the last moves from a queue, and how far they came."""
+    check_name(body.queue, "queue", call.host.settings.name_bytes_max, is_new=False)
+    machine = await call.linearizable()
+    return Moves(moves=[_shown(each) for each in machine.store.moves.of(body.queue)])
+
+
+@queue.answers(
+    "queue.cancel_move", post("/queue/cancel_move"), refuses=(*WRITE, *LATER), right="admin", example={"move_id": "3"}
+)
+async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled | NotRunning | NotKept:
+    """End a move.
+
+    What was moved stays where it is.
+    """
+    return told(await call.replicate(CancelMove(message_id_of(body.move_id))), MoveCancelled, NotRunning)
+
+
+def _shown(known: Moving) -> Move:
+    said = known.said
+    return Move(
+        move_id=str(known.id),
+        queue=said.queue,
+        to=said.to or None,
+        per_second=said.per_second or None,
+        began=moment_of(said.began_ms, "UTC"),
+        count=known.count,
+        moved=known.moved,
+        state=known.state,
+        trouble=known.trouble or UNSET,
+    )

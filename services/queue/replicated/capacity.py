@@ -1,0 +1,127 @@
+"""Whether there is room for what is put in, and what a refusal says.
+
+The rule: a refusal changes nothing, and names what helps. Dead letters have bounds of their own (`aging`) and are no
+reason to refuse: a queue whose consumers fail would otherwise take nothing in until somebody cleared it away.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from mufakat_server.services.queue.replicated.limits import (
+    DEDUP_BYTES_MAX,
+    LABEL_BYTES_MAX,
+    LABEL_BYTES_PER_QUEUE_MAX,
+    LABEL_OVERHEAD_BYTES,
+    MESSAGE_OVERHEAD_BYTES,
+)
+from mufakat_server.services.queue.replicated.state import Labels, Queue, labels_bytes
+from mufakat_server.services.queue.replicated.store import QueueStore
+
+
+class Room:
+    """The bounds of the group, and of each queue, over what the store holds."""
+
+    def __init__(self, store: QueueStore, limit: Mapping[str, int]) -> None:
+        self._store = store
+        #: The group's limits in force.
+        self._limit = limit
+
+    @property
+    def dead_bytes_max(self) -> int:
+        """Dead letters never leave less than half of the room to the living."""
+        return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
+
+    def refusal(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
+        """The refusal where the messages do not all fit in; None where they do. `wanted` says how many, and how many
+        bytes of payload, by queue; less than none where more leave it."""
+        store = self._store
+        refusal = self.refusal_of_queues(wanted)
+        if refusal is not None:
+            return refusal
+        sizes = wanted.values()
+        refusal = self._all_full(sum(count for count, _ in sizes), sum(size for _, size in sizes))
+        for name, (count, size) in wanted.items():
+            queue = store.queues.get(name)
+            if refusal is None and count >= 0 and queue is not None and (lacks := queue.lacks(count, size)):
+                refusal = self._full(queue, lacks)
+        return refusal
+
+    def refusal_of_one(self, name: str, size: int) -> dict[str, Any] | None:
+        """The same for one message with `size` bytes of payload."""
+        queue = self._store.queues.get(name)
+        if queue is None:
+            return self.refusal({name: (1, size)})
+        refusal = self._all_full(1, size)
+        if refusal is None and (lacks := queue.lacks(1, size)):
+            refusal = self._full(queue, lacks)
+        return refusal
+
+    def refusal_of_ids(self, size: int) -> dict[str, Any] | None:
+        """The same for ids that are to be taken for a window, with so many bytes."""
+        if not size or self._store.dedup_bytes + size <= DEDUP_BYTES_MAX:
+            return None
+        return quota(
+            f"all `dedup_id`s that are taken for a window hold at most {DEDUP_BYTES_MAX} bytes; shorten the "
+            "`dedup_window` of their queues with /queue/config, or take ids until the messages are done"
+        )
+
+    def refusal_of_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
+        """The same for the labels of a queue."""
+        size = labels_bytes(after)
+        grown = size - labels_bytes(before)
+        if grown > 0 and size > LABEL_BYTES_PER_QUEUE_MAX:
+            return quota(
+                f"the labels of a queue hold at most {LABEL_BYTES_PER_QUEUE_MAX} bytes, of which each takes "
+                f"{LABEL_OVERHEAD_BYTES} beside its texts; let them say less, or take some away by null"
+            )
+        if grown > 0 and self._store.label_bytes + grown > LABEL_BYTES_MAX:
+            return quota(
+                f"the labels of all queues together hold at most {LABEL_BYTES_MAX} bytes; take some away by null "
+                "with /queue/config"
+            )
+        return None
+
+    def _all_full(self, count: int, size: int) -> dict[str, Any] | None:
+        """The refusal where the group has no room for so many messages with so many bytes of payload."""
+        if self._store.bytes + count * MESSAGE_OVERHEAD_BYTES + size <= self._limit["bytes_max"]:
+            return None
+        return quota(
+            f"the queues together hold at most {self._limit['bytes_max']} bytes, of which {self._store.dead_bytes} "
+            "are dead letters now; consume or purge some, or raise `bytes_max` with /admin/limits"
+        )
+
+    def _full(self, queue: Queue, lacks: str) -> dict[str, Any]:
+        """The refusal by that setting of a queue (`Queue.lacks`)."""
+        if lacks == "max_messages":
+            return quota(
+                f"this queue holds at most {queue.settings.max_messages} messages beside its dead letters; consume "
+                "or purge some, or raise `max_messages` with /queue/config"
+            )
+        return quota(
+            f"this queue holds at most {queue.settings.max_bytes} bytes beside its dead letters, "
+            f"{MESSAGE_OVERHEAD_BYTES} and the payload for each message; consume or purge some, or raise `max_bytes` "
+            "with /queue/config"
+        )
+
+    def refusal_of_queues(self, names: Iterable[str]) -> dict[str, Any] | None:
+        """The same for queues that come into being if need be."""
+        queues = self._store.queues
+        new = [name for name in names if name not in queues]
+        if not new or len(queues) + len(new) <= self._limit["queues_max"]:
+            return None
+        return quota(
+            f"the group holds at most {self._limit['queues_max']} queues; delete one that is not in use with "
+            "/queue/delete, or raise `queues_max` with /admin/limits"
+        )
+
+    def for_deliveries(self, queue: Queue) -> int:
+        """How many more messages of a queue may be with consumers."""
+        return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
+
+
+def too_many_in_flight(queue: Queue) -> dict[str, Any]:
+    return quota(f"{len(queue.in_flight)} messages of this queue are with consumers; acknowledge some first")
+
+
+def quota(detail: str) -> dict[str, Any]:
+    return {"ok": False, "reason": "quota", "detail": detail}

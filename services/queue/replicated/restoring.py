@@ -1,0 +1,155 @@
+"""How a store is filled with the messages of a snapshot, and with the orders in which they are ready.
+
+The rule of the file: a node that starts serves nobody before this has ended, so a million messages take two seconds.
+That is why a message that was never delivered, as most are, takes few steps, and why groups come into being at the
+end, when all of their messages are known.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+
+import msgspec
+
+from mufakat_server.services.queue.replicated.fifo import Fifo
+from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.messages import READY, Details, Failure, Message
+from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.store import QueueStore
+
+#: Places in the row of a message, which begins with its id. The last two may be missing.
+QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)
+
+#: Groups of one queue that are collected before they are handed over. A dict with a million entries stands still for
+#: too long when it grows.
+GROUPS_MAX = 200_000
+
+
+class Reinstating:
+    """Fills a store that has its queues and nothing else."""
+
+    def __init__(self, store: QueueStore) -> None:
+        self._store = store
+        #: By queue and group: the details that its messages share, and the ids of those that were never delivered.
+        self._groups: dict[str, dict[str, tuple[Details, list[int]]]] = {}
+        #: By queue and priority, what was never delivered.
+        self._orders: dict[tuple[str, int], Fifo] = {}
+
+    def put_back(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
+        """Messages come back, by rising id. `stamped_ms`: by queue, the time to live that an earlier version wrote
+        into each message."""
+        for name, run in groupby(rows, itemgetter(QUEUE)):
+            queue = self._store.queues[name]
+            for row in self._put_back_fresh(queue, run):
+                self._put_back_used(queue, row, stamped_ms.get(name, 0))
+
+    def _put_back_fresh(self, queue: Queue, rows: Iterable[list[Any]]) -> list[list[Any]]:
+        """Put back what was never delivered; returns the rows of the others."""
+        others = []
+        groups = self._groups.setdefault(queue.name, {})
+        held_up: list[int] = []
+        put, name, size, ready = self._store.messages.put, queue.name, 0, 0
+        for row in rows:
+            group = ""
+            if len(row) > DETAILS:
+                group, dedup_id, *more = row[DETAILS]
+                if dedup_id or more or not group:
+                    others.append(row)
+                    continue
+            if row[STATE] != READY or row[RECEIPT] or row[EXPIRES_MS]:
+                others.append(row)
+                continue
+            message_id, payload, details = row[0], row[PAYLOAD], None
+            if group:
+                known = groups.get(group)
+                if known is None:
+                    known = groups[group] = (Details(group), [])
+                details = known[0]
+                known[1].append(message_id)
+                held_up.append(message_id)
+            size += MESSAGE_OVERHEAD_BYTES + len(payload)
+            ready += 1
+            put(message_id, Message(
+                name, payload, row[PRIORITY], row[ENQUEUED_MS], 0, READY, 0, 0, row[DELIVERIES], None, details
+            ))  # fmt: skip
+        queue.ready += ready
+        self._count(queue, size)
+        if held_up:
+            queue.hold_up(held_up)
+        if len(groups) > GROUPS_MAX:
+            self._enter_groups(queue)
+        return others
+
+    def _put_back_used(self, queue: Queue, row: list[Any], stamped_ms: int) -> None:
+        """Put back a message that was delivered before, or has more to it."""
+        store = self._store
+        message_id, _, *fields = row
+        if len(row) > CONSUMER and row[CONSUMER] is not None:
+            fields[CONSUMER - PAYLOAD] = store.consumers.named(*row[CONSUMER])
+        if len(row) > DETAILS:
+            fields[DETAILS - PAYLOAD] = _details_of(*row[DETAILS])
+        message = Message(queue.name, *fields)
+        if stamped_ms and message.expires_ms == message.enqueued_ms + stamped_ms:
+            message = msgspec.structs.replace(message, expires_ms=0)
+        store.reinstate(queue, message_id, message)
+        self._count(queue, message.counted_bytes)
+
+    def _count(self, queue: Queue, size: int) -> None:
+        queue.bytes += size
+        self._store.bytes += size
+
+    def put_in_order(self, name: str, priority: int, ids: list[int]) -> None:
+        """What comes next in an order of messages that were never delivered."""
+        order = self._orders.get((name, priority))
+        if order is None:
+            order = self._orders[name, priority] = self._store.queues[name].lane(priority).fresh = Fifo()
+        order.extend(ids)
+
+    def finish(self) -> None:
+        """All records were read: let the groups stand in line as they did."""
+        for name in self._groups:
+            self._enter_groups(self._store.queues[name])
+        for (name, _), order in self._orders.items():
+            self._line_up(self._store.queues[name], order.copy())
+        self._line_up_returned()
+
+    def _enter_groups(self, queue: Queue) -> None:
+        """Hand over what was collected of the groups of a queue."""
+        groups = self._groups[queue.name]
+        while groups:
+            group, (details, ids) = groups.popitem()
+            self._count(queue, details.counted_bytes * len(ids))
+            assert queue.groups is not None, "its messages are held up"
+            queue.groups.enter_all(group, ids)
+
+    def _line_up(self, queue: Queue, ids: Iterable[int]) -> None:
+        """These are in an order of this queue: of a group, only what was in line is in there."""
+        if queue.groups is None:
+            return
+        for message_id in ids:
+            message = self._store.messages.get(message_id)
+            details = None if message is None else message.details
+            if details is not None and (ready := queue.groups.ready_of(details.group)) is not None:
+                queue.groups.line_up(ready, details.position or message_id)
+                queue.held_up -= 1
+
+    def _line_up_returned(self) -> None:
+        """A group that is free and in no order stands in line by a message that came back."""
+        store = self._store
+        for queue, group in store.groups_moved:
+            ready = None if queue.groups is None else queue.groups.ready_of(group)
+            if queue.groups is None or ready is None or not queue.groups.is_free(group, ready):
+                continue
+            for position in ready.waiting:
+                message_id = queue.groups.id_at(position)
+                message = store.messages.get(message_id)
+                if message is not None and message.receipt:
+                    queue.groups.line_up(ready, position)
+                    queue.let_in_line(message_id, message)
+                    break
+        store.groups_moved.clear()
+
+
+def _details_of(group: str, dedup_id: str, failure: list[Any] | None = None, *later: Any) -> Details:
+    return Details(group, dedup_id, None if failure is None else Failure(*failure), *later)

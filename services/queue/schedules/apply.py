@@ -1,0 +1,101 @@
+"""What the commands of schedules do.
+
+The rule: a change of a schedule gives it a new revision, and a firing is such a change. So what two leaders worked
+out for one due time counts once, whoever says it first.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.capacity import Room, quota
+from mufakat_server.services.queue.replicated.messages import new_message
+from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
+from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
+
+Answer = dict[str, Any]
+
+
+def schedule(store: QueueStore, room: Room, context: ApplyContext, command: Schedule) -> Answer:
+    """A schedule that is said again as it is stays as it is. Where only its message changes, its times go on."""
+    schedules = store.schedules
+    before = schedules.get(command.name)
+    if before is not None and _times(before.said) == _times(command):
+        said = replace(command, since_ms=before.said.since_ms, next_ms=before.said.next_ms)
+        if said == before.said:
+            return {"ok": True, "next_ms": before.next_ms}
+        after = replace(before, said=said, revision=0)
+    else:
+        after = Scheduled(command, 0, command.since_ms, command.next_ms)
+    refusal = _refusal(store, before, after)
+    if refusal is not None:
+        return refusal
+    schedules.put(replace(after, revision=schedules.new_revision()))
+    return {"ok": True, "next_ms": after.next_ms}
+
+
+def _times(said: Schedule) -> tuple[str, str, int]:
+    """What says when it is due."""
+    return said.cron, said.zone, said.every_ms
+
+
+def _refusal(store: QueueStore, before: Scheduled | None, after: Scheduled) -> Answer | None:
+    schedules = store.schedules
+    if before is None and len(schedules) >= SCHEDULES_MAX:
+        return quota(f"the group holds at most {SCHEDULES_MAX} schedules; end one with /queue/unschedule")
+    grown = after.counted_bytes - (0 if before is None else before.counted_bytes)
+    if grown > 0 and schedules.bytes + grown > SCHEDULES_BYTES_MAX:
+        return quota(
+            f"the schedules together hold at most {SCHEDULES_BYTES_MAX} bytes; end some with /queue/unschedule, or "
+            "let their messages say less"
+        )
+    return None
+
+
+def unschedule(store: QueueStore, room: Room, context: ApplyContext, command: Unschedule) -> Answer:
+    return {"ok": True, "deleted": store.schedules.remove(command.name)}
+
+
+def fire(store: QueueStore, room: Room, context: ApplyContext, command: Fire) -> Answer:
+    """Put in a message for each due time, and remember that. Where there is no room, the time stays open."""
+    schedules = store.schedules
+    for row in command.firings:
+        firing = Firing(*row)
+        before = schedules.get(firing.name)
+        if before is not None and before.revision == firing.revision:
+            schedules.put(_fired(store, room, context, before, firing, command.again_ms))
+    context.spend(len(command.firings))
+    return {"ok": True}
+
+
+def _fired(
+    store: QueueStore, room: Room, context: ApplyContext, before: Scheduled, firing: Firing, again_ms: int
+) -> Scheduled:
+    said, revision, fired, refused = before.said, store.schedules.new_revision(), before.fired, before.refused
+    settled_ms, last_ms, outcome = before.settled_ms, before.last_ms, before.outcome
+    context.spend(len(firing.due))
+    for due_ms in firing.due:
+        if room.refusal_of_one(said.queue, len(said.payload)) is not None:
+            refused += not (outcome == "refused" and last_ms == due_ms)
+            return Scheduled(said, revision, settled_ms, again_ms, due_ms, "refused", fired, refused)
+        queue = store.queue(said.queue)
+        message = new_message(
+            queue.name, context.time_ms, said.payload, said.priority, said.delay_ms, said.ttl_ms
+        )
+        store.add_one(context, queue, message)
+        settled_ms = last_ms = due_ms
+        outcome, fired = "fired", fired + 1
+    if firing.missed_ms > last_ms:
+        last_ms, outcome = firing.missed_ms, "missed"
+    return Scheduled(said, revision, firing.settled_ms, firing.next_ms, last_ms, outcome, fired, refused)
+
+
+#: What each command does.
+HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
+    Schedule: schedule,
+    Unschedule: unschedule,
+    Fire: fire,
+}

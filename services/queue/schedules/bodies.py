@@ -1,0 +1,84 @@
+"""The requests about schedules as structs, and the commands that they become."""
+
+from typing import Annotated, ClassVar
+
+from msgspec import Meta, Raw, Struct
+from msgspec.structs import replace
+
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.names import Name, NewName, check_name, check_spelling
+from mufakat_server.services.queue.bodies import Delay, Priority, Ttl, milliseconds, plain_payload
+from mufakat_server.services.queue.replicated.limits import DELAY_MS_MAX
+from mufakat_server.services.queue.schedules.commands import Missed, Schedule
+from mufakat_server.services.queue.schedules.due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
+
+#: Schedules in one page.
+PAGE_MAX = 100
+EVERY_S_MIN = 1
+
+Cron = Annotated[str, Meta(max_length=CRON_MAX)]
+Every = Annotated[float, Meta(ge=EVERY_S_MIN, le=DELAY_MS_MAX / 1000)]
+
+
+class ScheduleBody(Struct, forbid_unknown_fields=True):
+    """A message as in a push, and when it is to be put in."""
+
+    ONE_OF: ClassVar = (("cron", "every"),)
+
+    name: Annotated[NewName, Meta(description="The name of the schedule, among those of all queues")]
+    queue: NewName
+    payload: Raw
+    cron: Annotated[
+        Cron | None,
+        Meta(description="When it is due, as in a crontab: minute, hour, day of the month, month, day of the week"),
+    ] = None
+    every: Annotated[Every | None, Meta(description="Seconds from one due time to the next")] = None
+    zone: Annotated[str, Meta(max_length=256, description="The time zone of `cron`, such as `Europe/Berlin`")] = "UTC"
+    missed: Annotated[
+        Missed,
+        Meta(description="Which due times have a message that passed while no node led"),
+    ] = "last"
+    delay: Delay = 0
+    priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
+    ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
+
+
+class UnscheduleBody(Struct, forbid_unknown_fields=True):
+    name: Annotated[Name, Meta(description="The name of the schedule")]
+
+
+class SchedulesQuery(Struct, forbid_unknown_fields=True):
+    prefix: str = ""
+    after: str = ""
+    limit: Annotated[int, Meta(ge=1, le=PAGE_MAX)] = PAGE_MAX
+
+
+def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_bytes_max: int) -> Schedule:
+    """Raises ApiError 400 naming the field, 413."""
+    for field, name in (("name", body.name), ("queue", body.queue)):
+        check_name(name, field, name_bytes_max)
+        check_spelling(name, field)
+    if bool(body.cron) == bool(body.every):
+        raise bad_request("The body must hold `cron` or `every`, and only one of them.")
+    if body.ttl and body.ttl <= body.delay:
+        raise bad_request("The field `ttl` must be longer than `delay`: nobody would ever get the message.")
+    said = Schedule(
+        body.name, body.queue, plain_payload(body.payload, "payload", value_bytes_max), body.priority,
+        milliseconds(body.delay), milliseconds(body.ttl), " ".join((body.cron or "").split()), body.zone,
+        milliseconds(body.every), body.missed, now_ms, 0,
+    )  # fmt: skip
+    return replace(said, next_ms=_first_of(said))
+
+
+def _first_of(said: Schedule) -> int:
+    try:
+        # An interval has no use for its zone, but shows its times there.
+        moment_of(said.since_ms, said.zone)
+        first_ms = due_times_of(said).after(said.since_ms)
+    except BadCron as error:
+        raise bad_request(f"The field `cron` is no cron expression: {error}.") from None
+    except BadZone as error:
+        raise bad_request(f"The field `zone` must be such as `Europe/Berlin`: {error}.") from None
+    if first_ms is None:
+        raise bad_request("The field `cron` names a time that never comes.")
+    return first_ms

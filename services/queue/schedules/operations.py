@@ -1,0 +1,97 @@
+"""What can be asked about schedules: messages that are put in again and again."""
+
+from msgspec import Raw
+
+from mufakat_server.common.clock import Moment
+from mufakat_server.common.names import check_name
+from mufakat_server.services.api.answers import NotKept, done_of
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import LATER, READ, WRITE
+from mufakat_server.services.api.operation import get, post
+from mufakat_server.services.queue.operations import queue as queue
+from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX
+from mufakat_server.services.queue.schedules import bodies
+from mufakat_server.services.queue.schedules.answers import Schedule, Scheduled, Schedules, Unscheduled
+from mufakat_server.services.queue.schedules.commands import Unschedule
+from mufakat_server.services.queue.schedules.due_times import BadZone, moment_of
+from mufakat_server.services.queue.schedules.state import Scheduled as Known
+
+_WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
+
+
+@queue.answers("queue.schedule", post("/queue/schedule"), refuses=(*WRITE, *LATER), example=_WEEKLY)
+async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept:
+    """Put a message in again and again.
+
+    It takes the place of the schedule of that name. Where that is due at the same times, they go on; to say the same
+    again changes nothing.
+    """
+    settings = call.host.settings
+    command = bodies.schedule_of(
+        body,
+        call.host.outside.wall_ms(),
+        name_bytes_max=settings.name_bytes_max,
+        value_bytes_max=settings.value_bytes_max,
+    )
+    result = await call.replicate(command)
+    if "next_ms" in result:
+        result["next_due"] = _moment(result.pop("next_ms"), body.zone)
+    return done_of(result, Scheduled)
+
+
+@queue.answers(
+    "queue.unschedule", post("/queue/unschedule"), refuses=(*WRITE, *LATER), example={"name": "report"}
+)
+async def unschedule(call: Call, body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
+    """End a schedule.
+
+    Messages that it has put in stay.
+    """
+    check_name(body.name, "name", call.host.settings.name_bytes_max, is_new=False)
+    return done_of(await call.replicate(Unschedule(body.name)), Unscheduled)
+
+
+@queue.answers("queue.schedules", get("/queue/schedules"), refuses=READ, example={"prefix": "report"})
+async def schedules(call: Call, body: bodies.SchedulesQuery) -> Schedules:
+    """List the schedules by name, with their next and last due times."""
+    machine = await call.linearizable()
+    shown: list[Schedule] = []
+    size = 0
+    for each in machine.store.schedules.named(body.prefix, body.after):
+        if len(shown) >= body.limit or size >= DELIVERY_BYTES_MAX:
+            return Schedules(schedules=shown, next=shown[-1].name)
+        shown.append(_shown(each))
+        size += len(each.said.payload)
+    return Schedules(schedules=shown, next=None)
+
+
+def _shown(known: Known) -> Schedule:
+    said = known.said
+    return Schedule(
+        name=said.name,
+        queue=said.queue,
+        payload=Raw(said.payload),
+        priority=said.priority,
+        delay=said.delay_ms / 1000,
+        ttl=said.ttl_ms / 1000 or None,
+        cron=said.cron or None,
+        zone=said.zone,
+        every=said.every_ms / 1000 or None,
+        missed=said.missed,
+        next_due=_moment(known.next_ms, said.zone),
+        last_due=_moment(known.last_ms, said.zone),
+        last_outcome=known.outcome,
+        fired_total=known.fired,
+        refused_total=known.refused,
+    )
+
+
+def _moment(time_ms: int, zone: str) -> Moment | None:
+    """None for 0, which is no time."""
+    if not time_ms:
+        return None
+    try:
+        return moment_of(time_ms, zone)
+    except BadZone:
+        # This node's zones are older than those of who was asked for the schedule.
+        return moment_of(time_ms, "UTC")

@@ -1,0 +1,155 @@
+"""What a client says that keeps what it reads: `CLIENT TRACKING`, `CACHING`, `TRACKINGINFO` and `GETREDIR`."""
+
+from collections.abc import Callable
+from itertools import permutations
+from typing import Any
+
+from mufakat_server.services.redis.errors import syntax_error
+from mufakat_server.services.redis.replies import OK, RedisError
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.table import Arguments
+from mufakat_server.services.redis.tracking import TrackedClient, Tracking
+
+#: Prefixes that one client may name.
+PREFIXES_MAX = 100
+
+
+def track(session: Session, arguments: Arguments) -> Any:
+    if not arguments:
+        raise RedisError("ERR wrong number of arguments for 'client|tracking' command")
+    flags, prefixes = _options(arguments[1:], session.call.host.settings.name_bytes_max)
+    switch = arguments[0].upper()
+    if switch == b"OFF":
+        forget(session)
+        return OK
+    if switch != b"ON":
+        raise syntax_error()
+    if session.protocol != 3:
+        raise RedisError("ERR CLIENT TRACKING needs RESP3 here; say HELLO 3 first")
+    tracked = session.tracked or TrackedClient(session.connection.tell_soon)
+    choice = _choice(flags)
+    _check(tracked if session.tracked else None, flags, choice, prefixes)
+    if b"BCAST" in flags:
+        prefixes = prefixes or [""]
+    session.call.host.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
+    tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
+    session.tracked = tracked
+    return OK
+
+
+def forget(session: Session) -> None:
+    """The client keeps nothing any more, or has gone."""
+    if session.tracked is not None:
+        session.call.host.parts[Tracking].end(session.tracked)
+        session.tracked = None
+
+
+def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[str]]:
+    """The flags in capital letters, and the prefixes."""
+    flags: set[bytes] = set()
+    prefixes: list[str] = []
+    rest = iter(words)
+    for word in rest:
+        name = word.upper()
+        value = next(rest, None) if name in (b"PREFIX", b"REDIRECT") else b""
+        if value is None or name not in (b"PREFIX", b"REDIRECT", b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP"):
+            raise syntax_error()
+        if name == b"REDIRECT":
+            raise RedisError("ERR there is no REDIRECT here; by RESP3 (HELLO 3), changes are told on this connection")
+        if name != b"PREFIX":
+            flags.add(name)
+        elif len(value) > name_bytes_max or len(prefixes) == PREFIXES_MAX:
+            raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed, of at most {name_bytes_max} bytes")
+        else:
+            try:
+                prefixes.append(value.decode())
+            except UnicodeDecodeError:
+                raise RedisError("ERR a key is text in UTF-8 here, and so is its prefix") from None
+    return flags, prefixes
+
+
+def _choice(flags: set[bytes]) -> str:
+    if {b"OPTIN", b"OPTOUT"} <= flags:
+        raise RedisError("ERR You can't specify both OPTIN mode and OPTOUT mode")
+    return "optin" if b"OPTIN" in flags else "optout" if b"OPTOUT" in flags else ""
+
+
+def _check(before: TrackedClient | None, flags: set[bytes], choice: str, prefixes: list[str]) -> None:
+    """Raises: RedisError: this does not go together, or not with what the client has said before."""
+    is_broadcast = b"BCAST" in flags
+    if prefixes and not is_broadcast:
+        raise RedisError("ERR PREFIX option requires BCAST mode to be enabled")
+    if is_broadcast and choice:
+        raise RedisError("ERR OPTIN and OPTOUT are not compatible with BCAST")
+    kept = () if before is None else before.prefixes
+    if before is not None and bool(kept) != is_broadcast:
+        mode = "BCAST mode on/off"
+    elif before is not None and before.choice and choice and before.choice != choice:
+        mode = "OPTIN/OPTOUT mode"
+    else:
+        mode = ""
+    if mode:
+        raise RedisError(
+            f"ERR You can't switch {mode} before disabling tracking for this client, and then re-enabling it with a "
+            "different mode."
+        )
+    if len(kept) + len(prefixes) > PREFIXES_MAX:
+        raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed")
+    for one, other in permutations((*kept, *prefixes), 2):
+        if one.startswith(other):
+            raise RedisError(
+                f"ERR Prefix '{one}' overlaps with an existing prefix '{other}'. Prefixes for a single client must "
+                "not overlap."
+            )
+
+
+def choose(session: Session, arguments: Arguments) -> Any:
+    tracked = session.tracked
+    if tracked is None:
+        raise RedisError(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode "
+            "enabled"
+        )
+    said = arguments[0].upper() if len(arguments) == 1 else b""
+    if said not in (b"YES", b"NO"):
+        raise syntax_error()
+    needed = "optin" if said == b"YES" else "optout"
+    if tracked.choice != needed:
+        raise RedisError(
+            f"ERR CLIENT CACHING {said.decode()} is only valid when tracking is enabled in {needed.upper()} mode."
+        )
+    tracked.is_next_chosen = True
+    return OK
+
+
+def describe(session: Session, arguments: Arguments) -> Any:
+    tracked = session.tracked
+    if tracked is None:
+        return {b"flags": [b"off"], b"redirect": -1, b"prefixes": []}
+    flags = {
+        b"on": True,
+        b"bcast": bool(tracked.prefixes),
+        b"optin": tracked.choice == "optin",
+        b"optout": tracked.choice == "optout",
+        b"caching-yes": tracked.is_next_chosen and tracked.choice == "optin",
+        b"caching-no": tracked.is_next_chosen and tracked.choice == "optout",
+        b"noloop": tracked.skips_own,
+    }
+    return {
+        b"flags": [name for name, is_set in flags.items() if is_set],
+        b"redirect": 0,
+        b"prefixes": [prefix.encode() for prefix in tracked.prefixes if prefix],
+    }
+
+
+def redirection(session: Session, arguments: Arguments) -> Any:
+    return -1 if session.tracked is None else 0
+
+
+#: By the second word of `CLIENT`.
+KEEPING: dict[bytes, Callable[[Session, Arguments], Any]] = {
+    b"TRACKING": track,
+    b"CACHING": choose,
+    b"TRACKINGINFO": describe,
+    b"GETREDIR": redirection,
+}

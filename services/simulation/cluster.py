@@ -1,0 +1,211 @@
+"""What `mufakat.testing.simulated_cluster` gives: a world as the author of an application sees it.
+
+The application is one process of the world, on a computer of its own. It goes on from one `run` to the next, and ends
+with the cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import traceback
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
+from functools import partial
+from types import FrameType
+from typing import Any, NoReturn, TypeVar
+
+import mufakat.sync
+from mufakat.testing import GROUPS, WAIT_SECONDS_MAX, ClusterFailed, Failover, SimulatedCluster
+from mufakat_server.services.queue.local import consuming
+from mufakat_server.services.simulation.node import Node
+from mufakat_server.services.simulation.python import chance_of, clocks_of, replaced, threads_of
+from mufakat_server.services.simulation.skipping import Skipping
+from mufakat_server.services.simulation.world import World, open_world
+
+Result = TypeVar("Result")
+
+#: What a `run` may take where the test says nothing else: two days.
+RUN_SECONDS_MAX = 172_800.0
+POLL_SECONDS = 0.01
+#: When it is where the test says nothing else.
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+
+ELSEWHERE = (
+    "A simulated cluster has an event loop of its own, which only `run` runs. Make the test a plain function, "
+    "without `async`, and give `run` what is to happen: `cluster.run(story())`."
+)
+ENDED = "This cluster ended with its `with`. A fixture gives it to a test by `yield`, not by `return`."
+NO_THREADS = (
+    "`mufakat.sync` waits in threads, for which no time is skipped. Use `mufakat.connect` within `run`, or a real "
+    "cluster: `mufakat.testing.cluster`."
+)
+
+
+class _World(World):
+    """Its nodes have the names of those of `mufakat.testing.cluster`. Whoever asks for them elsewhere reaches nobody,
+    and not the network."""
+
+    NAME = "node"
+    NETWORK = "127.0.1."
+
+
+class WorldCluster:
+    """Implements `mufakat.testing.SimulatedCluster`, which documents the public methods."""
+
+    def __init__(self, world: World, clock: type[datetime]) -> None:
+        self.nodes: tuple[str, ...] = tuple(world.nodes)
+        self.datetime = clock
+        self.world = world
+        self._application = world.new_client("application")
+
+    @property
+    def addresses(self) -> list[str]:
+        if asyncio._get_running_loop() is not None:
+            self._check_here()
+        return [self.world.url(node) for node in self.nodes]
+
+    def run(self, work: Coroutine[Any, Any, Result], *, within: float = RUN_SECONDS_MAX) -> Result:
+        is_elsewhere = asyncio._get_running_loop() is not None
+        if is_elsewhere or self.world.loop.is_closed():
+            work.close()
+            raise ClusterFailed(ELSEWHERE if is_elsewhere else ENDED)
+        task = self._application.start(work, "run")
+        if not self.world.loop.run_while(lambda: not task.done(), round(within * 1_000_000)):
+            where = _where(task)
+            task.cancel()
+            raise ClusterFailed(f"Not done within {within:g} s of the cluster's time. It waits here:\n{where}")
+        return task.result()
+
+    async def sleep_until(self, moment: datetime) -> None:
+        now = self.datetime.now(moment.tzinfo)
+        if moment < now:
+            raise ValueError(f"It is {now} already, and {moment} does not come again.")
+        await asyncio.sleep((moment - now).total_seconds())
+
+    async def kill(self, node: str) -> None:
+        self._node(node).kill()
+
+    async def stop(self, node: str) -> None:
+        await self.thaw(node)
+        self._node(node).stop()
+        await self._wait(lambda: not self._node(node).runs, f"{node} has ended")
+
+    async def start(self, node: str) -> None:
+        self._node(node).start()
+        await self._wait(lambda: self._node(node).serves, f"{node} answers")
+
+    async def freeze(self, node: str) -> None:
+        self._node(node).freeze()
+
+    async def thaw(self, node: str) -> None:
+        self._node(node).thaw()
+
+    async def cut(self, node: str) -> None:
+        self.world.isolate(self._node(node).name)
+
+    async def mend(self) -> None:
+        self._check_here()
+        self.world.mend()
+
+    async def leader(self, group: str) -> str:
+        self._check_here()
+        if group not in GROUPS:
+            raise ValueError(f"There is no group `{group}`; there are: {', '.join(GROUPS)}.")
+        return (await self._wait(partial(self._leader, group), f"`{group}` has a leader")).name
+
+    async def kill_leader(self, group: str) -> Failover:
+        old, killed_s = await self.leader(group), self.world.loop.time()
+        await self.kill(old)
+        return Failover(old, await self.leader(group), self.world.loop.time() - killed_s)
+
+    def _leader(self, group: str) -> Node | None:
+        awake = sum(node.runs and not node.is_frozen for node in self.world.nodes.values())
+        if 2 * awake <= len(self.nodes):
+            raise ClusterFailed(
+                f"`{group}` can have no leader: {awake} of {len(self.nodes)} nodes run, and more than half must. "
+                "`start` or `thaw` one first."
+            )
+        return self.world.leader(group)
+
+    def _node(self, name: str) -> Node:
+        """Raises: ValueError: there is no such node."""
+        self._check_here()
+        if name not in self.world.nodes:
+            raise ValueError(f"There is no node `{name}`; there are: {', '.join(self.nodes)}.")
+        return self.world.nodes[name]
+
+    def _check_here(self) -> None:
+        if asyncio._get_running_loop() is not self.world.loop:
+            raise ClusterFailed(ELSEWHERE)
+
+    async def _wait(self, condition: Callable[[], Result | None], what: str) -> Result:
+        """What `condition` finds, once that is something."""
+        until_s = self.world.loop.time() + WAIT_SECONDS_MAX
+        while not (found := condition()):
+            if self.world.loop.time() > until_s:
+                raise ClusterFailed(f"Not within {WAIT_SECONDS_MAX:.0f} s: {what}.")
+            await asyncio.sleep(POLL_SECONDS)
+        return found
+
+    def end(self) -> None:
+        """Cancel what the application left behind, and let it clean up."""
+
+        async def cancel_all() -> None:
+            left = [task for task in self._application.tasks if task is not asyncio.current_task()]
+            for task in left:
+                task.cancel()
+            await asyncio.gather(*left, return_exceptions=True)
+
+        self.run(cancel_all())
+
+
+def _where(task: asyncio.Task[Any]) -> str:
+    """The lines in which a task waits, from its first function to the last."""
+    frames: list[tuple[FrameType, int]] = []
+    each: Any = task.get_coro()
+    while (frame := getattr(each, "cr_frame", None)) is not None:
+        frames.append((frame, frame.f_lineno))
+        each = each.cr_await
+    return "".join(traceback.StackSummary.extract(iter(frames)).format())
+
+
+def _refuse(*_: object) -> NoReturn:
+    raise ClusterFailed(NO_THREADS)
+
+
+def _failures_of(world: World) -> list[str]:
+    # A task tells of its error when it is gone. Since Python 3.12 that may take the collector.
+    gc.collect()
+    return world.failures
+
+
+@contextmanager
+def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[SimulatedCluster]:
+    """Raises: ClusterFailed: an event loop runs here already; or something failed of which no `run` was told."""
+    if asyncio._get_running_loop() is not None:
+        raise ClusterFailed(ELSEWHERE)
+    with ExitStack() as stack:
+        # A snapshot that replaces what a consumer waits for is the only reason to look again each second.
+        stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
+        stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
+        stack.enter_context(chance_of(seed))
+        world = stack.enter_context(open_world(_World(seed, nodes=nodes)))
+        now_s = (now or NOW).timestamp()
+        clock = stack.enter_context(clocks_of(world, now_s))
+        for node in world.nodes.values():
+            node.wall_beginning_us = round(now_s * 1_000_000) - node.clock.boottime_us(world.loop.now_us)
+        stack.enter_context(threads_of(world))
+        Skipping(world)
+        cluster = WorldCluster(world, clock)
+        try:
+            yield cluster
+        except BaseException as error:
+            for failure in _failures_of(world):
+                error.add_note(f"Nobody was told of this either: {failure}")
+            raise
+        cluster.end()
+        if failures := _failures_of(world):
+            cause = world.loop.unhandled[0][1].get("exception") if world.loop.unhandled else None
+            raise ClusterFailed("\n  ".join(("Nobody was told of this:", *failures))) from cause

@@ -1,0 +1,127 @@
+"""What Python gives to code that runs in a world: clocks, threads and chance. Code elsewhere in this process has the
+machine's meanwhile.
+
+`time` is asked by names in its module, which can mean something else. `datetime` cannot, since its methods are C: the
+one that is made here has to be put into the modules that ask it.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from asyncio import events
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, tzinfo
+from typing import Any
+
+from mufakat._threads import Threads
+from mufakat_server.services.simulation.world import World
+
+
+@contextmanager
+def replaced(where: Any, **by: object) -> Iterator[None]:
+    """These names mean something else there in the body."""
+    before = {name: getattr(where, name) for name in by}
+    for name, value in by.items():
+        setattr(where, name, value)
+    try:
+        yield
+    finally:
+        for name, value in before.items():
+            setattr(where, name, value)
+
+
+@contextmanager
+def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
+    """In the body, `time` tells the time of the world to what runs there. It is `now_s` now, in seconds since 1970.
+
+    Yields:
+        `datetime`, for which it is always as late as in the world.
+    """
+    loop, begun_us = world.loop, world.loop.now_us
+
+    def wall_s() -> float:
+        return now_s + (loop.now_us - begun_us) / 1_000_000
+
+    steady = ("CLOCK_MONOTONIC", "CLOCK_MONOTONIC_RAW", "CLOCK_BOOTTIME")
+    clocks = {getattr(time, name): loop.time for name in steady if hasattr(time, name)}
+    clocks[time.CLOCK_REALTIME] = wall_s
+    clock_gettime = time.clock_gettime
+    told: dict[str, Callable[..., object]] = {
+        "time": wall_s,
+        "time_ns": lambda: round(wall_s() * 1_000_000) * 1_000,
+        "monotonic": loop.time,
+        "monotonic_ns": lambda: round(loop.time() * 1_000_000) * 1_000,
+        "clock_gettime": lambda clock: clocks[clock]() if clock in clocks else clock_gettime(clock),
+        "sleep": lambda seconds: world.threads.pause(seconds) and None,
+    }
+    with replaced(time, **{name: _told_in(loop, each, getattr(time, name)) for name, each in told.items()}):
+        yield _datetime_of(wall_s)
+
+
+@contextmanager
+def threads_of(world: World) -> Iterator[None]:
+    """In the body, pools do on threads of the world what they are given there. It would not wait for others."""
+    def submit_there(_: object, call: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
+        future: Future[Any] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(call(*arguments, **named))
+            except BaseException as error:
+                future.set_exception(error)
+
+        world.threads.start(world.loop.process, "pool", run)
+        return future
+
+    with ExitStack() as pools:
+        for pool in (ThreadPoolExecutor, Threads):
+            pools.enter_context(replaced(pool, submit=_told_in(world.loop, submit_there, pool.submit)))
+        yield
+
+
+@contextmanager
+def chance_of(seed: int) -> Iterator[None]:
+    """In the body, `random` gives the same each time."""
+    before = random.getstate()
+    random.seed(seed)
+    try:
+        yield
+    finally:
+        random.setstate(before)
+
+
+def _told_in(loop: object, there: Callable[..., Any], elsewhere: Callable[..., Any]) -> Callable[..., Any]:
+    def tell(*arguments: Any, **named: Any) -> Any:
+        return (there if events._get_running_loop() is loop else elsewhere)(*arguments, **named)
+
+    return tell
+
+
+class _AnyDatetime(type):
+    def __instancecheck__(cls, value: object) -> bool:
+        return isinstance(value, datetime)
+
+
+def _datetime_of(wall_s: Callable[[], float]) -> type[datetime]:
+    class Datetime(datetime, metaclass=_AnyDatetime):
+        """Makes ordinary ones: what encodes or stores them knows no others."""
+
+        def __new__(cls, *arguments: Any, **named: Any) -> Any:
+            return datetime(*arguments, **named)
+
+        @classmethod
+        def now(cls, tz: tzinfo | None = None) -> Any:
+            return datetime.fromtimestamp(wall_s(), tz)
+
+        @classmethod
+        def today(cls) -> Any:
+            return cls.now()
+
+        @classmethod
+        def utcnow(cls) -> Any:
+            return cls.now(UTC).replace(tzinfo=None)
+
+    return Datetime

@@ -1,0 +1,156 @@
+"""Time that is skipped: an hour in which nodes only tell each other that they live costs as much as a moment.
+
+    ...──calls and answers──│╌╌╌╌╌╌╌╌ skipped ╌╌╌╌╌╌╌╌│──a moment──│ the next thing that is due ──...
+
+What is skipped has passed for everybody: for applications, for waits at nodes, for the time of each group, by which
+holds, delays and lines end. Only the clock of elections and leases (`Outside.clock_ms`) stood still at all nodes at
+once, so that nobody misses a heartbeat that was not sent.
+
+The rule of the file: only what is named here may come late. Whatever else is due ends the skip before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.simulation.loop import Timer
+
+if TYPE_CHECKING:
+    from mufakat_server.services.simulation.world import World
+
+#: How often the world looks whether it can skip.
+LOOK_US = 10_000
+#: So long before a delay, a hold or a line ends nothing is skipped: its leader may look at the clock so late.
+BEFORE_END_US = 100_000
+#: The same before a schedule or the date of a message is due: its leader looks at the clock so often.
+BEFORE_DUE_US = 600_000
+#: After a fault or an election nothing is skipped for so long: groups find leaders, and nodes that start catch up.
+SETTLE_US = 5_000_000
+
+#: Tasks of nodes that look after something again and again, and find the same when they come late.
+TASKS = {
+    "Admission.run",
+    "PeerLink._keep_connected",
+    "PeerLink._post",
+    "carry_out_moves",
+    "clear_lines",
+    "fire_schedules",
+    "keep_history",
+    "keep_raised",
+    "let_waiters_go",
+    "measure_loop_lag",
+    "report_dates",
+    "review_schedules",
+    "watch_data",
+}
+#: Callbacks that may also run late: timers of nodes and of the client library, and retries of a TCP connect.
+CALLS = {
+    "aiohttp.helpers._weakref_handle",
+    "aiohttp.web_protocol.RequestHandler._process_keepalive",
+    "mufakat_server.common.listener.Listener._look_at_all",
+    "mufakat._websocket.WebSocketLink._look",
+    "mufakat_server.raft.alarm.Alarm._on_timer",
+    "mufakat_server.raft.transport.stream.Stream._ping",
+    "mufakat_server.services.http.stream.stream.Stream._ping",
+    "mufakat_server.services.simulation.network.Network.connect.<locals>.ask",
+}
+
+
+class Skipping:
+    """Skips in a world wherever that is possible, from now on."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._loop = world.loop
+        self._not_before_us = 0
+        #: Who ran, who led and who was cut off when the world last looked.
+        self._before: object = None
+        self._look()
+
+    def _look(self) -> None:
+        loop = self._loop
+        now = self._who_leads()
+        if now != self._before:
+            self._before, self._not_before_us = now, loop.now_us + SETTLE_US
+        next_us = self._not_before_us
+        if next_us <= loop.now_us and self._is_settled():
+            next_us = self._due_us()
+            if next_us > loop.now_us:
+                self._skip((next_us - loop.now_us) // 1000)
+        loop.at(max(next_us, loop.now_us) + LOOK_US, self._look)
+
+    def _who_leads(self) -> object:
+        nodes = [(node.process, node.is_frozen) for node in self._world.nodes.values()]
+        states = [each.core.state for group in self._world.groups for each in self._awake(group)]
+        return nodes, [(state.term, state.leader) for state in states], tuple(self._world.cuts)
+
+    def _is_settled(self) -> bool:
+        """Whether nobody waits for what the clock of elections brings: all is applied wherever a leader is heard."""
+        for group in self._world.groups:
+            replicas = self._awake(group)
+            if any(replica.proposals.count or replica.reads.count for replica in replicas):
+                return False
+            heard = [replica for replica in replicas if replica.core.state.leader]
+            if len({index for each in heard for index in (each.core.log.last_index, each.applier.applied_index)}) > 1:
+                return False
+        return True
+
+    def _due_us(self) -> int:
+        """When the next thing happens that may not come late."""
+        now_us = self._loop.now_us
+        dues = [at_us for at_us, each in self._loop.pending() if not self._may_be_late(each)]
+        if self._loop.until_us is not None:
+            dues.append(self._loop.until_us)
+        for replica in self._leading():
+            end_ms = replica.machine.next_due_ms()
+            if end_ms is not None:
+                left_ms = end_ms - replica.core.cluster_time_ms(replica.now_ms())
+                dues.append(now_us + left_ms * 1000 - BEFORE_END_US)
+        dues += self._chores_due_us()
+        return min(dues, default=now_us)
+
+    def _chores_due_us(self) -> Iterator[int]:
+        """When a leader of the queues has something to do that nobody asks for."""
+        for node in self._world.nodes.values():
+            here = node.here
+            if here is None or node.is_frozen or "queue" not in here.nodes:
+                continue
+            replica = here.nodes["queue"]
+            if replica.leads:
+                store = store_of(replica)
+                if any(store.moves.running()):
+                    yield self._loop.now_us
+                dated = store.dates.first()
+                for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
+                    if next_ms is not None:
+                        yield self._loop.now_us + next_ms * 1000 - here.outside.wall_us() - BEFORE_DUE_US
+
+    def _skip(self, by_ms: int) -> None:
+        for leader in self._leading():
+            leader.core.cluster_time.base_ms += by_ms
+            # As if it had told them by each heartbeat: whoever leads next goes on from there.
+            for each in self._awake(leader.group):
+                if each.core.cluster_time.heard_term == leader.core.state.term:
+                    each.core.cluster_time.heard_ms += by_ms
+        self._loop.skip(by_ms * 1000, self._may_be_late)
+
+    def _awake(self, group: str) -> list[RaftNode]:
+        awake = [node.here for node in self._world.nodes.values() if node.here is not None and not node.is_frozen]
+        return [here.nodes[group] for here in awake if group in here.nodes]
+
+    def _leading(self) -> list[RaftNode]:
+        return [
+            each for group in self._world.groups for each in self._awake(group) if each.core.state.role is Role.LEADER
+        ]
+
+    def _may_be_late(self, due: Timer | Callable[..., None]) -> bool:
+        call: Any = due
+        if isinstance(due, Timer):
+            if due.maker in TASKS and due.process.name in self._world.nodes:
+                return True
+            call = due._callback  # type: ignore[attr-defined]  # of every handle
+        return f"{call.__module__}.{getattr(call, '__qualname__', '')}" in CALLS

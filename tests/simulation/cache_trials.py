@@ -1,0 +1,146 @@
+"""The cache once all is healed: what is tried out then, before the probe looks at everything.
+
+    a line that is replaced     every node holds it, one of them is cut off or stands still, and the line is changed
+    a lease that goes on        a node that is cut off serves by it, and another leads, or a write is asked for twice
+    a lease to nobody           clients ask for a lease to fill a key, and leave before they are told
+    a value that is waited for  a reader waits at each node, and somebody fills
+
+Each trial gives False where something came in between and it has to be tried again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from tests.simulation.caches import CacheProbe
+from tests.simulation.client import NotDone, Unknown
+from tests.simulation.leavers import REQUEST_S, Leaver, leadership, stand_still
+from tests.simulation.redis_clients import every_node_serves_redis
+from tests.simulation.replacing import LATE_US, Outliving, Replacing
+
+if TYPE_CHECKING:
+    from tests.simulation.run import Run
+
+#: How long a client waits until others have asked.
+LOOK_S = 0.1
+#: A lease that reached nobody is given to the next within so long, which is far less than it runs. Who waits for a
+#: value hears of it within so long.
+LEAVERS, LEASE_S, GIVEN_BACK_S, TOLD_S, WAIT_S = 4, 20.0, 2.5, 2.5, 5.0
+
+
+async def nobody_serves_the_old(run: Run, probe: CacheProbe) -> bool:
+    return await _replace(Replacing, run, probe)
+
+
+async def leases_go_on(run: Run, probe: CacheProbe) -> bool:
+    return await _replace(Outliving, run, probe)
+
+
+async def _replace(kind: type[Replacing], run: Run, probe: CacheProbe) -> bool:
+    """What all are told of the line is judged in the end."""
+    leader = run.world.leader("cache")
+    if leader is None:
+        return False
+    if len(run.world.nodes) >= kind.NODES_MIN:
+        await kind(run, probe.new_key(), leader.name).run()
+    return True
+
+
+async def nobody_keeps_leases(run: Run, probe: CacheProbe) -> bool:
+    """Clients ask for a lease to fill and leave. If none of them can have it, the next who asks has it soon."""
+    random, key, before = probe.random, f"left {probe.new_key()}", leadership(run, "cache")
+    names = tuple(run.world.nodes)
+    body = {"key": key, "lease_ttl": LEASE_S, "wait": random.choice((0.0, WAIT_S))}
+    leavers = [Leaver(run, f"leaver{probe.new_key()}", random.choice(names)) for _ in range(LEAVERS)]
+    leaving = [each.ask_and_leave("/cache/get", body, random.random() * REQUEST_S / 2) for each in leavers]
+    await asyncio.gather(stand_still(run, names, probe), *leaving)
+    if any(each.may_know for each in leavers):
+        return True
+    asked_us = probe.now_us
+    try:
+        told = await probe.ask("/cache/get", {**body, "wait": WAIT_S}, wait_s=WAIT_S)
+    except (NotDone, Unknown):
+        return False
+    late_s = (probe.now_us - asked_us) / 1_000_000
+    if leadership(run, "cache") != before:
+        return False
+    if any(each.may_know for each in leavers):
+        run.world.count("cache: left with a lease")
+        return True
+    if "lease" not in told or late_s > GIVEN_BACK_S:
+        run.fail(f"who asked for the lease of {key} left before, and after {late_s} s the next was told {told}")
+    run.world.count("cache: left without a lease")
+    return True
+
+
+async def a_retry_keeps_its_lease(run: Run, probe: CacheProbe) -> bool:
+    """A client asks one node and leaves, asks another with its key, and is told the lease. Then the question of the
+    first is decided: nobody is there to hear it, and the lease stays all the same."""
+    leader, before, random = run.world.leader("cache"), leadership(run, "cache"), probe.random
+    others = [name for name in run.world.nodes if leader is not None and name != leader.name]
+    if leader is None or len(run.world.nodes) < 3:
+        return leader is not None
+    late = run.world.nodes[random.choice(others)]
+    links = [run.world.network.link(late.host, each.host) for each in run.world.nodes.values() if each is not late]
+    delays = [each.delay_us for each in links]
+    for each in links:
+        each.delay_us = LATE_US
+    claim = probe.new_key()
+    body = {"key": f"retried {claim}", "lease_ttl": LEASE_S, "wait": WAIT_S}
+    first, second = Leaver(run, f"first {claim}", late.name), Leaver(run, f"second {claim}", leader.name)
+    asking = first.ask_and_leave("/cache/get", body, random.random() * REQUEST_S * 2, claim)
+    try:
+        _, told = await asyncio.gather(asking, second.ask("/cache/get", body, wait_s=WAIT_S, key=claim))
+        await asyncio.sleep(LATE_US[1] / 500_000)
+        lease = told.get("lease")
+        put = await second.ask("/cache/put", {"key": body["key"], "val": "filled", "lease": lease or 1})
+    except (NotDone, Unknown):
+        return False
+    finally:
+        for each, delay_us in zip(links, delays, strict=True):
+            each.delay_us = delay_us
+    if leadership(run, "cache") != before or lease is None:
+        return False
+    if not put["ok"]:
+        run.fail(f"{second.name} was told the lease {lease} of {body['key']}, and its put was refused: {put}")
+    run.world.count("cache: a retry kept its lease")
+    return True
+
+
+async def waiting_readers_are_told(run: Run, probe: CacheProbe) -> bool:
+    """One reader waits at each node, and all are told soon of what is filled."""
+    key, before = f"awaited {probe.new_key()}", leadership(run, "cache")
+    body = {"key": key, "lease_ttl": LEASE_S, "wait": WAIT_S}
+    try:
+        lease = (await probe.ask("/cache/get", body)).get("lease")
+        readers = [Leaver(run, f"reader{probe.new_key()}", node) for node in run.world.nodes]
+        reading = [asyncio.create_task(_read(each, body), name=each.name) for each in readers]
+        await asyncio.sleep(LOOK_S)
+        await probe.ask("/cache/put", {"key": key, "val": "filled", "lease": lease})
+        filled_us = probe.now_us
+    except (NotDone, Unknown):
+        return False
+    told_us = [await each for each in reading]
+    if leadership(run, "cache") != before or lease is None or -1 in told_us:
+        return False
+    late_s = (max(told_us) - filled_us) / 1_000_000
+    if late_s > TOLD_S:
+        run.fail(f"{key} was filled, and a reader that waited for it was told so {late_s} s later")
+    run.world.count("cache: waited for a value")
+    return True
+
+
+async def _read(reader: Leaver, body: dict[str, object]) -> int:
+    """When it was told, whatever that was; -1: never."""
+    try:
+        await reader.ask("/cache/get", body, wait_s=WAIT_S)
+    except (NotDone, Unknown):
+        return -1
+    return reader.now_us
+
+
+TRIALS = (
+    nobody_serves_the_old, leases_go_on, nobody_keeps_leases, a_retry_keeps_its_lease, waiting_readers_are_told,
+    every_node_serves_redis,
+)  # fmt: skip

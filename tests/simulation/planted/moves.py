@@ -1,0 +1,20 @@
+"""Bugs of moves: one that stands still, or goes on at some of the nodes."""
+
+from tests.simulation.planted import Planted
+
+_REINSTATED = "Moving(Move(*said), *fields)"
+
+PLANTED = [
+    Planted(
+        "restored_move_begins_anew",
+        "a node that has a move from a snapshot does not know how far it came",
+        "queue",
+        (("services.queue.moves.state:Moves.reinstate", _REINSTATED, "Moving(Move(*said), *fields[:2])"),),
+    ),
+    Planted(
+        "move_ends_its_leader",
+        "a leader that cannot write down the step of a move never goes on",
+        "queue",
+        (("services.queue.moves.runner:carry_out_moves", "suppress(RaftError)", "suppress(ZeroDivisionError)"),),
+    ),
+]

@@ -1,0 +1,189 @@
+"""Bugs of queues: deliveries, their ends, their order, and consumers that wait."""
+
+from tests.simulation.planted import Planted
+
+_MACHINE = "services.queue.replicated.machine:QueueMachine"
+_STORE = "services.queue.replicated.store:QueueStore"
+_NEW_MESSAGE = "services.queue.replicated.messages:new_message"
+_GROUPS = "services.queue.replicated.message_groups"
+_CONSUMING = "services.queue.local.consuming"
+_WAITING = "services.queue.local.waiting"
+
+_IS_CURRENT = "if receipt is None or receipt == str(message.receipt):"
+_STANDS = """\
+            message = self._current(int(delivery["msg_id"]), delivery["receipt"])
+"""
+_IS_THERE = """\
+            message = self.store.messages.get(int(delivery["msg_id"]))
+"""
+_BURY = "            self.bury(context, queue, message_id, message, reason=reason, is_late=is_late)\n"
+_RETURNED = """\
+        self._tell_of(context, queue, back)
+        return "ready"
+"""
+_DELAY_ENDED = """\
+            self.move(queue, message_id, message, message.moved(READY, 0, message.receipt, message.deliveries))
+            self._tell_of(context, queue, message)
+"""
+
+PLANTED = [
+    Planted(
+        "delivery_to_nobody_stays_out",
+        "a message that reached no consumer is hidden until its visibility ends",
+        "queue",
+        ((f"{_CONSUMING}:ask", "    call.take_back = partial(unheard.give_back, result)\n", ""),),
+    ),
+    Planted(
+        "delivery_decided_for_nobody_stays_out",
+        "a message that is delivered after its consumer has gone is hidden until its visibility ends",
+        "queue",
+        ((f"{_CONSUMING}:ask", "    call.unheard = unheard.give_back\n", ""),),
+    ),
+    Planted(
+        "delivery_to_nobody_counts",
+        "a message becomes a dead letter by deliveries that reached nobody",
+        "queue",
+        ((f"{_MACHINE}._give_back", "unseen=not command.seen", "unseen=False"),),
+    ),
+    Planted(
+        "ended_delivery_can_be_acknowledged",
+        "a consumer whose time is over takes the message from the next one",
+        "queue",
+        ((f"{_MACHINE}._current", _IS_CURRENT, "if True:"),),
+    ),
+    Planted(
+        "ended_delivery_is_told_again",
+        "a request that is sent again is given a message that is another consumer's",
+        "queue",
+        ((f"{_MACHINE}.repeat", _STANDS, _IS_THERE),),
+    ),
+    Planted(
+        "extended_visibility_stays",
+        "a message is given to another although its consumer asked for more time",
+        "queue",
+        ((f"{_MACHINE}._extend", "context.time_ms + visibility_ms,", "message.due_ms,"),),
+    ),
+    Planted(
+        "restored_queue_knows_no_deadlines",
+        "what was delivered or delayed when a snapshot was taken never comes back",
+        "queue",
+        ((f"{_STORE}.reinstate", "self._set_deadlines(message_id, message)", "pass"),),
+    ),
+    Planted(
+        "nack_forgets_its_delay",
+        "a message that was given back for later comes at once",
+        "queue",
+        ((f"{_MACHINE}._nack", "            command.delay_ms,\n", "            0,\n"),),
+    ),
+    Planted(
+        "delay_ends_early",
+        "a delayed message is delivered before its time",
+        "queue",
+        ((_NEW_MESSAGE, "now_ms + delay_ms if delay_ms else 0", "now_ms + delay_ms // 2 if delay_ms else 0"),),
+    ),
+    Planted(
+        "returned_message_goes_to_the_end",
+        "a message that came back is overtaken by later ones",
+        "queue",
+        (
+            ("services.queue.replicated.state:Queue.enter", "if message.receipt:", "if False:"),
+            ("services.queue.replicated.state:Lane.note_removed", "if not message.receipt:", "if True:"),
+        ),
+    ),
+    Planted(
+        "dead_letter_is_lost",
+        "a message that was delivered too often is gone",
+        "queue",
+        ((f"{_STORE}.give_back", _BURY, "            self.drop(queue, message_id, message)\n"),),
+    ),
+    Planted(
+        "end_of_a_visibility_is_no_delivery",
+        "a message whose consumers die is delivered for ever",
+        "queue",
+        ((f"{_STORE}.on_due", "message, is_late=True)", "message, unseen=True)"),),
+    ),
+    Planted(
+        "cancelled_message_comes_again",
+        "a message that was cancelled while a consumer had it is delivered to the next one",
+        "queue",
+        ((f"{_MACHINE}._cancel_one", "expires_ms=CANCELLED_MS", "expires_ms=message.expires_ms"),),
+    ),
+    Planted(
+        "two_of_a_group_are_under_way",
+        "a message is delivered while a consumer works on another one of its group",
+        "queue",
+        ((f"{_GROUPS}:Groups.is_free", "group not in self._under_way and ", ""),),
+    ),
+    Planted(
+        "group_goes_on_without_what_failed",
+        "the next of a group is delivered while one that was given back waits for its delay",
+        "queue",
+        ((f"{_GROUPS}:_is_under_way", "message.state == DELAYED and message.receipt > 0", "False"),),
+    ),
+    Planted(
+        "restored_queue_forgets_ids",
+        "a message is put in twice after a snapshot, in spite of its dedup_id",
+        "queue",
+        (
+            (
+                "services.queue.replicated.snapshots:read_into",
+                "                    store.take_for_window(store.queues[name], dedup_id, Recent(*fields))\n",
+                "                    pass\n",
+            ),
+        ),
+    ),
+    Planted(
+        "expired_message_is_not_counted",
+        "the counters do not add up",
+        "queue",
+        ((f"{_STORE}.give_back", "            queue.counters.expired += 1\n", ""),),
+    ),
+    Planted(
+        "key_is_known_at_one_node",
+        "a message is put in twice by a repeat at another node",
+        "queue",
+        (
+            (
+                "services.api.call:Call.replicate_at",
+                "        key = self.idempotency_key\n",
+                "        key = f\"{self.idempotency_key} {self.host.node_id}\"\n",
+            ),
+        ),
+    ),
+    Planted(
+        "end_of_a_visibility_wakes_nobody",
+        "a consumer sleeps on although a message came back",
+        "queue",
+        ((f"{_STORE}.give_back", _RETURNED, _RETURNED.replace("        self._tell_of(context, queue, back)\n", "")),),
+    ),
+    Planted(
+        "end_of_a_delay_wakes_nobody",
+        "a consumer sleeps on although a delayed message became ready",
+        "queue",
+        (
+            (
+                f"{_STORE}.end_delay",
+                _DELAY_ENDED,
+                _DELAY_ENDED.replace("            self._tell_of(context, queue, message)\n", ""),
+            ),
+        ),
+    ),
+    Planted(
+        "end_of_a_pause_wakes_nobody",
+        "consumers sleep on although their queue is delivered from again",
+        "queue",
+        ((f"{_MACHINE}._configure", "if was_paused and queue.ready > queue.held_up:", "if False:"),),
+    ),
+    Planted(
+        "wake_up_goes_with_its_consumer",
+        "a message is ready, and the next consumer in line sleeps on",
+        "queue",
+        ((f"{_WAITING}:ConsumerLine.leave", "if was_awake:", "if False:"),),
+    ),
+    Planted(
+        "stop_wakes_no_consumer",
+        "a node that stops leaves its waiting consumers without an answer",
+        "queue",
+        ((f"{_WAITING}:WaitingRoom._wake_all", "in self._lines.values():", "in ():"),),
+    ),
+]

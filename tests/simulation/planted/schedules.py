@@ -1,0 +1,26 @@
+"""Bugs of schedules: a due time has two messages, or none."""
+
+from tests.simulation.planted import Planted
+
+_GO_ON = "now_ms if schedule.settled_ms > now_ms + wrong_ms else schedule.settled_ms"
+
+PLANTED = [
+    Planted(
+        "schedule_begins_anew_with_its_leader",
+        "a new leader fires once more what was fired before",
+        "queue",
+        (("services.queue.schedules.runner:put_right", _GO_ON, "schedule.said.since_ms"),),
+    ),
+    Planted(
+        "restored_schedule_is_never_due",
+        "a leader that has a schedule from a snapshot never fires it",
+        "queue",
+        (
+            (
+                "services.queue.schedules.state:Schedules.reinstate",
+                "self.put(Scheduled(Schedule(*said), *fields))",
+                "self._by_name[said[0]] = Scheduled(Schedule(*said), *fields)",
+            ),
+        ),
+    ),
+]

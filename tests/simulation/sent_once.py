@@ -1,0 +1,44 @@
+"""How often leaders send an entry to a follower: once, and again where the connection broke. A leader that forgets
+what is on its way sends all of it again and again, until that fills its memory."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+from unittest.mock import patch
+
+from mufakat_server.raft.core.messages import AppendEntries
+from mufakat_server.raft.peer_messages import PeerMessage
+from mufakat_server.raft.transport.client import PeerLink
+
+if TYPE_CHECKING:
+    from tests.simulation.run import Run
+
+#: As long as a connection stands: the first time, and after elections.
+SENT_MAX = 5
+
+
+@contextmanager
+def entries_counted(run: Run) -> Iterator[None]:
+    """Meanwhile the run fails if an entry is put on the way to one node too often."""
+    counts: dict[PeerLink, Counter[tuple[str, int, int]]] = {}
+    send, tell_lost = PeerLink.send, PeerLink._tell_lost
+
+    def counting(link: PeerLink, group: str, message: PeerMessage) -> bool:
+        is_sent = send(link, group, message)
+        if is_sent and isinstance(message, AppendEntries) and message.entries:
+            sent = counts.setdefault(link, Counter())
+            sent.update((group, entry.term, entry.index) for entry in message.entries)
+            times = max(sent[group, entry.term, entry.index] for entry in message.entries)
+            if times > SENT_MAX:
+                run.fail(f"{message.sender} sent {message.to} an entry of {group} {times} times")
+        return is_sent
+
+    def forgetting(link: PeerLink) -> None:
+        counts.pop(link, None)
+        tell_lost(link)
+
+    with patch.object(PeerLink, "send", counting), patch.object(PeerLink, "_tell_lost", forgetting):
+        yield

@@ -1,0 +1,55 @@
+"""A failing seed with less in it: fewer faults, fewer clients, as long as it fails in the same way."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from textwrap import shorten
+
+from tests.simulation.forked import forked
+from tests.simulation.plan import draw_plan
+from tests.simulation.run import LeftOut, Outcome, run_seed
+
+KIND_LENGTH_MAX = 60
+_VARYING = re.compile(r"[0-9]+(\.[0-9]+)*|'[^']*'|\([^)]*\)")
+
+
+def kind_of(outcome: Outcome) -> str:
+    """What failed, without what differs from run to run."""
+    return shorten(_VARYING.sub("…", outcome.failure), KIND_LENGTH_MAX, placeholder=" …")
+
+
+def shrink(seed: int, tell: Callable[[str], None] = print) -> Outcome:
+    """The least that was found. The seed must fail."""
+    least = forked(lambda: run_seed(seed))
+    assert least.failure, f"seed {seed} does not fail"
+    kind = kind_of(least)
+    goes_on = True
+    while goes_on:
+        goes_on = False
+        for candidate in _candidates(draw_plan(seed).client_count, least.faults, least.left_out):
+            outcome = forked(partial(run_seed, seed, candidate))
+            if kind_of(outcome) == kind:
+                least, goes_on = outcome, True
+                tell(f"still fails without {len(candidate.faults)} faults and {len(candidate.clients)} clients")
+                break
+    return least
+
+
+def _candidates(clients: int, faults: int, left_out: LeftOut) -> Iterator[LeftOut]:
+    """Less than now: halves first, then single ones."""
+    for group in _groups([number for number in range(faults) if number not in left_out.faults]):
+        yield LeftOut(left_out.faults | group, left_out.clients)
+    for group in _groups([number for number in range(clients) if number not in left_out.clients]):
+        yield LeftOut(left_out.faults, left_out.clients | group)
+
+
+def _groups(numbers: list[int]) -> Iterator[frozenset[int]]:
+    size = len(numbers)
+    while size > 1:
+        size = size // 2
+        for start in range(0, len(numbers), size):
+            yield frozenset(numbers[start : start + size])
+    if len(numbers) == 1:
+        yield frozenset(numbers)

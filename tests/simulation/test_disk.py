@@ -1,0 +1,475 @@
+"""The simulated disk does what the real one does, fails as it is told, and loses what a power loss may take."""
+
+import errno
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from mufakat_server.raft.storage import DataDirectoryInUse, DiskFull, open_storage, snapshot_file
+from mufakat_server.raft.storage.files import File, Files, RealFiles
+from mufakat_server.services.simulation.disk import Disk
+from tests.storage import power_loss
+from tests.storage.builders import SEGMENT_BYTES, write_of
+from tests.storage.oracle import Oracle, check_recovered
+from tests.storage.power_loss import Image, PowerLossFiles
+from tests.storage.work import anything
+
+DIRECTORY = Path("/machine/data")
+
+
+def no_pause(seconds: float) -> None:
+    raise AssertionError("nothing was to wait")
+
+
+def new_disk(seed: int = 0, pause: Callable[[float], None] = no_pause, **settings: Any) -> Disk:
+    disk = Disk(Random(seed), pause, **settings)
+    disk.files.make_directory(DIRECTORY)
+    return disk
+
+
+def content(files: Files, path: Path) -> bytes:
+    file = files.open_readonly(path)
+    found = file.read(0, file.size() + 1)
+    file.close()
+    return found
+
+
+def written(files: Files, path: Path, data: bytes) -> File:
+    """A new file that holds this, unsynced."""
+    file = files.create(path)
+    file.write(0, data)
+    return file
+
+
+def durable(files: Files, path: Path, data: bytes) -> File:
+    file = written(files, path, data)
+    file.sync()
+    files.sync_directory(path.parent)
+    return file
+
+
+# Beside a real one
+
+#: Of files and directories, some of which lie in another or are never there.
+NAMES = ("a", "b", "d", "d/a", "d/b", "a/x")
+
+
+def outcome(root: Path, call: Callable[[], Any]) -> Any:
+    """What a call gives, or its error with the files that this names."""
+    try:
+        return call()
+    except DataDirectoryInUse:
+        return "in use"
+    except OSError as error:
+        named = [Path(name).relative_to(root) for name in (error.filename, error.filename2) if name is not None]
+        return type(error), error.errno, named
+
+
+def walk(files: Files, root: Path, seed: int) -> list[Any]:
+    """What random operations give, on names and on what was opened."""
+    random, told = Random(seed), []
+    opened: list[File] = []
+    locks: list[Any] = []
+    for _ in range(80):
+        path = root / random.choice(NAMES)
+        other, offset = path.with_name(random.choice("abd")), random.randrange(9)
+        data = random.randbytes(random.randrange(5))
+        if opened and random.random() < 0.6:
+            file = random.choice(opened)
+            calls: list[Callable[[], Any]] = [
+                lambda file=file, offset=offset: file.read(offset, 6),
+                lambda file=file, offset=offset, data=data: file.write(offset, data),
+                lambda file=file, offset=offset: file.truncate(offset),
+                lambda file=file, offset=offset: file.preallocate(1 + offset),
+                file.size,
+                file.sync,
+            ]
+            told.append(outcome(root, random.choices(calls, (6, 6, 2, 2, 2, 1))[0]))
+            continue
+        if locks and random.random() < 0.3:
+            locks.pop(random.randrange(len(locks))).close()
+            continue
+        ways = (
+            files.create, files.open, files.open_readonly, files.lock, files.lock_shared, files.make_directory,
+            files.names, files.remove, files.sync_directory, lambda path, other=other: files.rename(path, other),
+        )  # fmt: skip
+        way, is_directory = random.choice(ways), isinstance(outcome(root, partial(files.names, path)), list)
+        if way in (files.open_readonly, files.lock_shared) and is_directory:
+            # Systems let directories be opened so, and nodes do not.
+            continue
+        found = outcome(root, partial(way, path))
+        if hasattr(found, "read"):
+            opened.append(found)
+        elif hasattr(found, "close"):
+            locks.append(found)
+        told.append("opened" if hasattr(found, "close") else found)
+    for each in (*opened, *locks):
+        outcome(root, each.close)
+    return told
+
+
+def test_it_does_what_a_real_one_does(tmp_path: Path) -> None:
+    """Answers, errors, and the files that these name."""
+    for seed in range(150):
+        real, simulated = tmp_path / str(seed), DIRECTORY
+        real.mkdir()
+        assert walk(RealFiles(), real, seed) == walk(new_disk().files, simulated, seed), f"seed {seed}"
+
+
+# Processes
+
+
+def test_what_a_process_wrote_outlives_it_and_what_it_holds_does_not() -> None:
+    """Unsynced as well: the operating system has it. And the dead change nothing any more."""
+    disk = new_disk()
+    files, path = disk.files, DIRECTORY / "a"
+    file, lock = written(files, path, b"abc"), files.lock(DIRECTORY / "LOCK")
+    disk.process_died()
+    for call in (lambda: file.write(0, b"x"), file.sync, file.size, lambda: files.create(path)):
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            call()
+
+    held = disk.files.lock(DIRECTORY / "LOCK")
+    lock.close()
+    file.close()
+    with pytest.raises(DataDirectoryInUse):
+        disk.files.lock(DIRECTORY / "LOCK")
+    held.close()
+    assert content(disk.files, path) == b"abc"
+
+
+def calls(disk: Disk) -> list[Callable[[], object]]:
+    """Everything that waits on a disk that hangs."""
+    file, files = disk.files.open(DIRECTORY / "a"), disk.files
+    return [
+        file.sync,
+        lambda: file.write(0, b"x"),
+        lambda: file.truncate(0),
+        lambda: file.preallocate(10),
+        lambda: file.read(0, 1),
+        lambda: files.create(DIRECTORY / "b"),
+        lambda: files.open(DIRECTORY / "a"),
+        lambda: files.names(DIRECTORY),
+        lambda: files.rename(DIRECTORY / "a", DIRECTORY / "b"),
+        lambda: files.remove(DIRECTORY / "a"),
+        lambda: files.sync_directory(DIRECTORY),
+        lambda: files.make_directory(DIRECTORY / "d"),
+        lambda: files.lock(DIRECTORY / "LOCK"),
+    ]
+
+
+@pytest.mark.parametrize("end", [Disk.process_died, Disk.power_lost])
+def test_a_thread_that_waited_when_its_process_died_changes_nothing(end: Callable[[Disk], None]) -> None:
+    """It may go on after the next process has begun."""
+    for number in range(13):
+        disk = new_disk(pause=lambda seconds: end(disk))  # noqa: B023 - it is called in this turn
+        durable(disk.files, DIRECTORY / "a", b"abc")
+        call = calls(disk)[number]
+        disk.hang()
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            call()
+
+        disk.resume()
+        assert disk.files.names(DIRECTORY) == ["a"]
+        assert content(disk.files, DIRECTORY / "a") == b"abc"
+
+
+def test_a_sync_that_was_under_way_when_the_process_died_has_not_been_done() -> None:
+    """Else a restarted node would find durable what its disk had not finished."""
+
+    def left(seed: int) -> bytes:
+        disk = new_disk(seed, lambda seconds: disk.process_died())
+        file = durable(disk.files, DIRECTORY / "a", b"abc")
+        file.write(0, b"xyz")
+        disk.delay_s = (1.0, 2.0)
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            file.sync()
+        disk.power_lost()
+        return content(disk.files, DIRECTORY / "a")
+
+    assert {b"abc", b"xyz"} <= {left(seed) for seed in range(40)}
+
+
+# Faults
+
+
+def test_only_a_sync_takes_time_and_more_on_a_worn_disk() -> None:
+    pauses: list[float] = []
+    disk = new_disk(pause=pauses.append)
+    disk.delay_s = (0.5, 0.7)
+    file = written(disk.files, DIRECTORY / "a", bytes(250))
+    file.read(0, 3)
+    assert pauses == []
+
+    disk.files.sync_directory(DIRECTORY)
+    disk.bytes_per_s = 1_000
+    file.sync()
+    assert 0.5 <= pauses[0] <= 0.7 and 0.75 <= pauses[1] <= 0.95
+
+
+def test_what_is_written_while_a_sync_lasts_is_for_the_next_one() -> None:
+    """The disk may have passed that place already."""
+
+    def left(seed: int) -> bytes:
+        disk = new_disk(seed, lambda seconds: file.write(1, b"b"))
+        file = durable(disk.files, DIRECTORY / "a", b"")
+        file.write(0, b"a")
+        disk.delay_s = (0.1, 0.1)
+        file.sync()
+        disk.power_lost()
+        return content(disk.files, DIRECTORY / "a")
+
+    assert {left(seed) for seed in range(40)} == {b"a", b"ab"}
+
+
+def test_a_full_disk_takes_what_needs_no_room() -> None:
+    disk = new_disk()
+    file = written(disk.files, DIRECTORY / "a", b"x" * 60)
+    file.preallocate(90)
+    disk.is_full = True
+    file.write(0, b"y" * 90)
+    for call in (lambda: file.write(50, b"y" * 41), lambda: file.preallocate(91)):
+        with pytest.raises(OSError, match="No space"):
+            call()
+    file.truncate(50)
+    with pytest.raises(OSError, match="No space"):
+        file.write(50, b"z")
+
+    assert content(disk.files, DIRECTORY / "a") == b"y" * 50
+    assert disk.space().free_bytes == 0
+    disk.is_full = False
+    file.write(50, b"z")
+
+
+def test_after_a_failed_sync_what_was_written_reads_well_and_is_not_on_the_disk() -> None:
+    """Rebello et al., ATC'20; and a later sync that succeeds does not bring it there."""
+    for seed in range(20):
+        disk = new_disk(seed)
+        file = durable(disk.files, DIRECTORY / "a", b"0123456789")
+        file.write(2, b"xx")
+        file.write(10, b"more")
+        disk.fail_next_sync()
+        with pytest.raises(OSError, match="Input/output"):
+            file.sync()
+        assert file.read(0, 100) == b"01xx456789more"
+
+        file.write(6, b"yy")
+        file.sync()
+        assert file.read(0, 100) == b"01xx45yy89more"
+        disk.power_lost()
+        assert content(disk.files, DIRECTORY / "a") == b"012345yy89\0\0\0\0"
+
+
+def test_a_new_size_is_not_forgotten_by_a_failed_sync() -> None:
+    """It is kept in the journal of the file system."""
+
+    def left(seed: int) -> bytes:
+        disk = new_disk(seed)
+        file = durable(disk.files, DIRECTORY / "a", b"0123456789")
+        file.truncate(4)
+        disk.fail_next_sync()
+        with pytest.raises(OSError, match="Input/output"):
+            file.sync()
+        disk.power_lost()
+        return content(disk.files, DIRECTORY / "a")
+
+    assert {left(seed) for seed in range(40)} == {b"0123", b"0123456789"}
+
+
+# Power loss
+
+Step = Callable[[Files, Path], None]
+
+
+class Script:
+    """A few random operations on one directory, few enough that all that they may leave can be enumerated."""
+
+    def __init__(self, seed: int, count: int) -> None:
+        self._random = Random(seed)
+        self._steps: list[Step] = []
+        self._names: set[str] = set()
+        for _ in range(count):
+            ways = [self._create, self._sync_directory]
+            if self._names:
+                ways += [*[self._write] * 3, self._sync, self._resize, self._rename, self._remove]
+            self._random.choice(ways)()
+
+    def _on_file(self, change: Callable[[File], None]) -> None:
+        name = self._random.choice(sorted(self._names))
+        self._steps.append(lambda files, directory: change(files.open(directory / name)))
+
+    def _create(self) -> None:
+        name = self._random.choice("ab")
+        self._names.add(name)
+        self._steps.append(lambda files, directory: files.create(directory / name).close())
+
+    def _write(self) -> None:
+        offset, data = self._random.choice((0, 2, 509, 511, 512)), self._random.randbytes(self._random.randint(1, 5))
+        self._on_file(lambda file: file.write(offset, data))
+
+    def _sync(self) -> None:
+        self._on_file(lambda file: file.sync())
+
+    def _resize(self) -> None:
+        size, is_reserved = self._random.choice((0, 3, 511, 600)), self._random.random() < 0.5
+        self._on_file(lambda file: file.preallocate(size) if is_reserved else file.truncate(size))
+
+    def _rename(self) -> None:
+        old, new = self._random.sample("abc", 2)
+        if old in self._names:
+            self._names.discard(old)
+            self._names.add(new)
+            self._steps.append(lambda files, directory: files.rename(directory / old, directory / new))
+
+    def _remove(self) -> None:
+        name = self._random.choice(sorted(self._names))
+        self._names.discard(name)
+        self._steps.append(lambda files, directory: files.remove(directory / name))
+
+    def _sync_directory(self) -> None:
+        self._steps.append(lambda files, directory: files.sync_directory(directory))
+
+    def _run(self, files: Files) -> None:
+        for step in self._steps:
+            step(files, DIRECTORY)
+
+    def allowed(self, at_most: int) -> set[frozenset[tuple[str, bytes]]] | None:
+        """What the enumeration says of a power loss after it; None if that is too much."""
+        files = PowerLossFiles()
+        self._run(files)
+        found = set()
+        for number, image in enumerate(files.freeze().images()):
+            if number == at_most:
+                return None
+            found.add(frozenset(image.items()))
+        return found
+
+    def left(self, seed: int) -> frozenset[tuple[str, bytes]]:
+        """What the disk has after it and a power loss."""
+        disk = new_disk(seed)
+        self._run(disk.files)
+        disk.power_lost()
+        image: Image = {name: content(disk.files, DIRECTORY / name) for name in disk.files.names(DIRECTORY)}
+        return frozenset(image.items())
+
+
+def test_a_power_loss_leaves_what_the_enumeration_allows_and_all_of_that(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(power_loss, "TORN_STEP", 1)
+    monkeypatch.setattr(power_loss, "PIECES_EXHAUSTIVE_MAX", 99)
+    whole = 0
+    for seed in range(150):
+        script = Script(seed, count=3 + seed % 10)
+        allowed = script.allowed(at_most=3000)
+        if allowed is not None:
+            found = {script.left(chance) for chance in range(40)}
+            assert found <= allowed, f"seed {seed}"
+            whole += len(allowed) > 3 and found == allowed
+    assert whole > 10
+
+
+def test_a_directory_is_found_whole_under_each_name_that_is_kept() -> None:
+    """Without its name in its parent nothing in it is found. Of two renames only the second may be kept."""
+    outcomes = set()
+    for seed in range(100):
+        disk = new_disk(seed)
+        disk.files.make_directory(DIRECTORY / "one")
+        durable(disk.files, DIRECTORY / "one" / "a", b"x")
+        written(disk.files, DIRECTORY / "one" / "b", b"y").sync()
+        disk.files.rename(DIRECTORY / "one", DIRECTORY / "two")
+        disk.files.rename(DIRECTORY / "two", DIRECTORY / "three")
+        disk.power_lost()
+        names = disk.files.names(DIRECTORY)
+        assert {content(disk.files, DIRECTORY / name / "a") for name in names} == {b"x"}
+        assert len({tuple(disk.files.names(DIRECTORY / name)) for name in names}) == 1
+        outcomes.add(tuple(names))
+
+    assert outcomes == {("one",), ("two",), ("three",), ("one", "three")}
+
+
+# Storage on it
+
+
+class PowerCut(BaseException):
+    """Ends what a process was doing."""
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_storage_recovers_from_random_power_losses(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Five lives of one data directory, each ended at a random sync, also of the recovery: what was acknowledged is
+    there. Some end by a sync that fails, some by the death of the process alone."""
+    monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 1024)
+    monkeypatch.setattr(snapshot_file, "SYNC_BYTES", 1500)
+    random = Random(seed)
+    syncs_left = 0
+
+    def pause(seconds: float) -> None:
+        nonlocal syncs_left
+        syncs_left -= 1
+        if syncs_left <= 0:
+            raise PowerCut
+
+    disk = Disk(Random(seed), pause)
+    oracle = None
+    for life in range(5):
+        syncs_left = random.randrange(1, 30)
+        disk.delay_s = (0.001, 0.002)
+        try:
+            storage, recovered = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
+            if oracle is None:
+                oracle = Oracle(storage)
+            else:
+                state = check_recovered(storage, recovered, oracle.allowed)
+                oracle = Oracle(storage, state)
+            if random.random() < 0.3:
+                disk.fail_next_sync()
+            anything(seed * 10 + life)(oracle)
+        except PowerCut:
+            pass
+        except OSError as error:
+            assert error.errno == errno.EIO
+        if random.random() < 0.8:
+            disk.power_lost()
+        else:
+            disk.process_died()
+    disk.delay_s = (0.0, 0.0)
+    storage, recovered = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
+    if oracle is not None:
+        check_recovered(storage, recovered, oracle.allowed)
+
+
+def test_storage_recovers_from_a_failed_sync_and_a_power_loss_after_the_restart() -> None:
+    """Known bug 55: what the restart read is on the disk after it."""
+    for seed in range(20):
+        disk = Disk(Random(seed), no_pause)
+        storage, _ = open_storage(DIRECTORY, files=disk.files)
+        oracle = Oracle(storage)
+        oracle.write(write_of(1, 3, size=300))
+        disk.fail_next_sync()
+        with pytest.raises(OSError, match="Input/output"):
+            oracle.write(write_of(4, 6, size=300))
+        disk.process_died()
+        storage, recovered = open_storage(DIRECTORY, files=disk.files)
+        state = check_recovered(storage, recovered, oracle.allowed)
+        assert len(state.entries) == 6
+
+        disk.power_lost()
+        check_recovered(*open_storage(DIRECTORY, files=disk.files), [state])
+
+
+def test_storage_waits_for_room() -> None:
+    disk = Disk(Random(1), no_pause)
+    storage, _ = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
+    disk.is_full = True
+    with pytest.raises(DiskFull):
+        for number in range(1, 100):
+            storage.write([write_of(number, number, size=200)])
+    disk.is_full = False
+    storage.write([write_of(number, number, size=200)])
+    disk.power_lost()
+
+    _, recovered = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
+    assert [entry.index for entry in recovered.entries] == list(range(1, number + 1))

@@ -1,0 +1,71 @@
+"""What requests cost between nodes that are far from each other, in the exact time of the simulated world."""
+
+import asyncio
+from collections.abc import Iterator
+from itertools import permutations
+from statistics import median
+
+import aiohttp
+import pytest
+
+from mufakat_server.services.simulation.world import World, mufakat_world
+
+#: From one node to another, or back.
+ONE_WAY_US = 25_000
+
+
+@pytest.fixture(scope="module")
+def world() -> Iterator[World]:
+    """Three nodes of which each message reaches another one after 25 ms. Their clients are near them."""
+    with mufakat_world(seed=1, groups=("lock",)) as world:
+        for one in world.hosts("nodes"):
+            for other in world.hosts("nodes"):
+                if one is not other:
+                    world.network.link(one, other).delay_us = (ONE_WAY_US, ONE_WAY_US)
+        world.sleep(5)
+        yield world
+
+
+async def read_times(url: str, clients: int) -> list[float]:
+    """How long each read takes of so many clients that read again and again, in seconds."""
+    took = []
+
+    async def reads(number: int) -> None:
+        # Clients that began at one moment would go on together.
+        await asyncio.sleep(0.003 * number)
+        for _ in range(3):
+            began = asyncio.get_running_loop().time()
+            async with session.get(f"{url}/lock/status?key=A") as response:
+                assert response.status == 200
+            took.append(asyncio.get_running_loop().time() - began)
+
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
+        await asyncio.gather(*map(reads, range(clients)))
+    return took
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+def test_a_read_takes_one_round_trip_however_many_clients_read(world: World, is_leader: bool) -> None:
+    leader = world.leader("lock")
+    assert leader is not None
+    url = next(world.url(name) for name, node in world.nodes.items() if (node is leader) is is_leader)
+
+    alone = world.run(read_times(url, 1))
+    many = world.run(read_times(url, 64))
+
+    round_trip = 2 * ONE_WAY_US / 1_000_000
+    assert median(alone) < 1.1 * round_trip
+    assert median(many) < 1.15 * round_trip
+    assert max(many) < 1.3 * round_trip
+
+
+def test_nodes_become_ready_and_read_with_a_round_trip_of_300_ms() -> None:
+    """A node asks the leader again after 150 ms, and must still accept the answer to its first question."""
+    settings = {"MUFAKAT_ELECTION_TIMEOUT_MIN_MS": "2000", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": "4000"}
+    with mufakat_world(seed=1, groups=("lock",), settings=settings) as world:
+        for one, other in permutations(world.hosts("nodes"), 2):
+            world.network.link(one, other).delay_us = (150_000, 150_000)
+
+        world.until_all_serve(30)
+
+        assert max(max(world.run(read_times(world.url(name), 1))) for name in world.nodes) < 0.4

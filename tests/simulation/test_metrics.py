@@ -1,0 +1,153 @@
+"""What Prometheus reads of nodes that are used and go away: all of it is in order, and it tells who fell out.
+
+The nodes are whole ones in a simulated world, so nothing here waits.
+"""
+
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
+
+import aiohttp
+import pytest
+from prometheus_client.openmetrics import parser as openmetrics
+from prometheus_client.parser import text_string_to_metric_families
+
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.http.openapi.operations import refusals_of
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.simulation.world import World, mufakat_world
+from tests.test_docs import REFERENCE
+
+#: By name and the values of the labels.
+Told = Mapping[tuple[str, ...], float]
+
+
+async def use(world: World) -> None:
+    """Something of every kind: done, declined, refused, over HTTP and over a stream."""
+    async with aiohttp.ClientSession(world.url("n1")) as session:
+        for owner in ("a", "b"):
+            await session.post("/lock/acquire", json={"key": "A", "client_id": owner})
+        await session.post("/lock/acquire", json={"key": ""})
+        await session.post("/queue/enq", json={"value": 1, "queue": 'odd "name" \\ é'})
+        await session.post("/cache/put", json={"key": "k", "val": 1})
+        await session.get("/cache/read?key=k")
+        await session.head("/cache/line?key=nobody+wrote+it")
+        async with session.ws_connect("/stream") as stream:
+            await stream.receive()
+            await stream.send_json([[1, "lock.acquire", {"key": "A", "client_id": "c"}]])
+            await stream.receive()
+
+
+async def acquire(world: World, node: str) -> None:
+    async with aiohttp.ClientSession(world.url(node)) as session:
+        await session.post("/lock/acquire", json={"key": "A", "client_id": "a"})
+
+
+async def scrape(world: World, node: str, query: str = "") -> str:
+    async with aiohttp.ClientSession() as session, session.get(f"{world.url(node)}/metrics{query}") as response:
+        return await response.text()
+
+
+def told(text: str) -> Told:
+    families = text_string_to_metric_families(text)
+    return {(each.name, *each.labels.values()): each.value for family in families for each in family.samples}
+
+
+def series(metrics: Metrics) -> int:
+    """How many there are in one scrape."""
+    return sum(len(family.samples) for family in metrics.scrape().collect())
+
+
+@pytest.fixture(scope="module")
+def world() -> Iterator[World]:
+    with mufakat_world(seed=3) as world:
+        world.run(use(world))
+        yield world
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed (Debian: prometheus)")
+def test_promtool_finds_nothing_in_what_a_node_tells(world: World) -> None:
+    """Goal: names, units, types and help are as everybody who writes queries expects them."""
+    text = world.run(scrape(world, "n1"))
+
+    done = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, text=True)
+
+    assert (done.returncode, done.stdout + done.stderr) == (0, "")
+
+
+def test_openmetrics_has_the_same_metrics(world: World) -> None:
+    """Goal: Prometheus asks for this format first. Its parser is strict."""
+    text, strict = world.run(scrape(world, "n2")), world.run(scrape(world, "n2", "?format=openmetrics"))
+
+    families = [*openmetrics.text_string_to_metric_families(strict)]
+
+    assert [each.name for each in families] == [each.name for each in text_string_to_metric_families(text)]
+    units = {each.name: each.unit for each in families}
+    assert [units[name] for name in ("raft_fsync_seconds", "mufakat_log_disk_bytes")] == ["seconds", "bytes"]
+
+
+def test_requests_are_told_by_what_became_of_them(world: World) -> None:
+    """Goal: an alert on failures does not fire because a lock is held."""
+    numbers = told(world.run(scrape(world, "n1")))
+
+    def outcomes(operation: str) -> list[float | None]:
+        each = ("done", "declined", "refused", "failed", "gone")
+        return [numbers.get(("mufakat_requests_total", operation, outcome)) for outcome in each]
+
+    assert outcomes("lock.acquire") == [1, 2, 1, None, None]
+    assert outcomes("cache.line") == [0, 1, None, None, None]
+
+
+def test_a_scrape_names_queues(world: World) -> None:
+    """Goal: whoever has too many queues looks at those that matter, without any change at the nodes."""
+    numbers = told(world.run(scrape(world, "n3", "?queue=mail&queue=odd+%22name%22+%5C+%C3%A9")))
+
+    depth = {key[1]: number for key, number in numbers.items() if key[0] == "queue_depth"}
+    assert depth == {"mail": 0, 'odd "name" \\ é': 1, "other": 0}
+
+
+def test_however_much_there_is_and_happens_the_series_are_bounded() -> None:
+    """Goal: ten thousand queues, and every operation answered with every status that it can have, do not flood
+    Prometheus."""
+    with mufakat_world(seed=5, nodes=1) as world:
+        here = world.nodes["n1"].here
+        assert here is not None
+        machine = here.nodes["queue"].machine
+        for number in range(10_000):
+            machine.inner.apply(ApplyContext(1, 1), Enqueue(f"queue {number}", b"1", 0, 0, 0))
+        usual = series(here.metrics)
+        for operation in OPERATIONS:
+            for status in (200, CLIENT_CLOSED_REQUEST, *refusals_of(operation)):
+                here.metrics.mufakat_stream_request_seconds.labels(operation.name, str(status))
+                for path in operation.paths:
+                    here.metrics.http_request_seconds.labels(path, operation.at.method, str(status))
+        most = series(here.metrics)
+
+    assert usual < 2_000 and "under 2,000 series" in REFERENCE
+    assert most < 32_000 and "at most 32,000" in REFERENCE
+
+
+def test_those_who_are_left_tell_who_has_gone() -> None:
+    """Goal: a member that is away and a group without a leader are seen where an operator is woken by them."""
+    with mufakat_world(seed=4, groups=("lock",)) as world:
+        leader = world.leader("lock")
+        assert leader is not None
+        away, last = (name for name in world.nodes if name != leader.name)
+        world.sleep(1)
+        before = told(world.run(scrape(world, leader.name)))
+        world.nodes[away].kill()
+        world.run(acquire(world, leader.name))
+        without_one = told(world.run(scrape(world, leader.name)))
+        world.nodes[last].kill()
+        world.sleep(5)
+        alone = told(world.run(scrape(world, leader.name)))
+
+    assert [each["mufakat_peer_connected", away] for each in (before, without_one, alone)] == [1, 0, 0]
+    assert [each["mufakat_has_leader", "lock"] for each in (before, without_one, alone)] == [1, 1, 0]
+    assert without_one["mufakat_replication_lag_entries", "lock", last] == 0
+    assert without_one["mufakat_replication_lag_entries", "lock", away] > 0
+    assert before["mufakat_peer_messages_dropped_total", away] < alone["mufakat_peer_messages_dropped_total", away]
+    assert before["mufakat_peer_round_trip_seconds_count", away] > 0

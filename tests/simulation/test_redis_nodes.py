@@ -1,0 +1,134 @@
+"""Redis's protocol at whole nodes that lag or stop, in a simulated world."""
+
+import asyncio
+
+import pytest
+
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.services.redis.tools import RedisClient, said
+from tests.simulation.plan import REDIS_PORT
+
+
+@pytest.fixture
+def world():
+    with mufakat_world(seed=5, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world:
+        world.until_all_serve()
+        world.sleep(3)
+        yield world
+        assert world.failures == []
+
+
+async def connect(node):
+    return RedisClient(*await asyncio.open_connection(node.host.address, REDIS_PORT))
+
+
+@pytest.mark.parametrize("listing", [("KEYS", "*"), ("SCAN", 0), ("RANDOMKEY",)], ids=lambda words: words[0])
+@pytest.mark.parametrize("removal", [("DEL", "k"), ("PEXPIRE", "k", 1)], ids=lambda words: words[0])
+def test_a_key_that_a_listing_omits_is_not_returned_by_another_node(world, listing, removal):
+    """A follower that is cut off serves the key until its lease ends."""
+    leader = world.leader("cache")
+    follower = next(node for node in world.nodes.values() if node is not leader)
+
+    async def list_then_get():
+        writer, lister, reader = await connect(leader), await connect(leader), await connect(follower)
+        await writer("SET", "k", "v")
+        assert await reader("GET", "k") == b"v"
+        world.isolate(follower.name)
+        writer.writer.write(said(*removal))
+        while await lister(*listing) not in ([], [b"0", []], None):
+            pass
+        return await reader("GET", "k")
+
+    assert world.run(list_then_get()).startswith("LOADING")
+
+
+def test_listings_need_one_log_entry_after_a_removal_and_none_otherwise(world):
+    leader = world.leader("cache")
+    log = leader.here.nodes["cache"].core.log
+
+    async def count_entries():
+        client = await connect(leader)
+        counts = []
+        for command in (("MSET", "k", 1, "gone", 1), ("DEL", "gone"), ("PING",)):
+            await client(*command)
+            before = log.last_index
+            assert await client("KEYS", "k") == [b"k"]
+            counts.append(log.last_index - before)
+        return counts
+
+    assert world.run(count_entries()) == [0, 1, 0]
+
+
+def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
+    node = world.nodes["n1"]
+    process, left = node.process, []
+    world.on_exit = lambda *_: left.append([task.get_name() for task in process.tasks])
+
+    async def ask_without_reading():
+        client = await connect(node)
+        await client("SET", "k", "x" * 500_000)
+        client.writer.transport.pause_reading()
+        client.writer.write(said("GET", "k") * 50)
+        return client
+
+    client = world.run(ask_without_reading())
+    world.until(lambda: "serve a client of Redis" in [task.get_name() for task in process.tasks], 5, "a task serves")
+    node.stop()
+    world.until(lambda: not node.runs, 10, "the node has stopped")
+
+    assert left == [[]] and client is not None
+
+
+async def wait_applied(leader, key):
+    """Returns when the leader has written the key, and before its answer can reach a follower."""
+    machine = leader.here.nodes["cache"].machine.inner
+    while machine.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
+        await asyncio.sleep(0.00002)
+
+
+REDLOCK = "if redis.call('get', KEYS[1]) then return 0 end redis.call('set', KEYS[1], 'A', 'PX', 1000) return 1"
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        (("SET", "k", "A", "NX", "PX", 1000), None),
+        (("EVAL", REDLOCK, 1, "k"), "ERR the command was carried out, but its key expired before this reply"),
+    ],
+    ids=["SET", "EVAL"],
+)
+def test_a_node_that_was_frozen_does_not_report_a_lock_that_another_client_holds(world, command, reply):
+    """After the freeze, the node reads a backlog of old messages. Its commit is in the first of them."""
+    leader = world.leader("cache")
+    follower = next(node for node in world.nodes.values() if node is not leader)
+
+    async def compete():
+        first, second = await connect(follower), await connect(leader)
+        first.writer.write(said(*command))
+        await wait_applied(leader, "k")
+        follower.freeze()
+        while await second("SET", "k", "B", "NX", "PX", 60_000) is None:
+            await second("SET", "other", "x" * 20_000)
+            await asyncio.sleep(0.02)
+        follower.thaw()
+        return await first.heard()
+
+    assert world.run(compete()) == reply
+
+
+def test_a_node_that_lost_its_answer_does_not_report_a_lock_that_another_client_holds(world):
+    """The node is cut off after its commit was applied. It learns the result after the lock has expired."""
+    leader = world.leader("cache")
+    follower = next(node for node in world.nodes.values() if node is not leader)
+
+    async def compete():
+        first, second = await connect(follower), await connect(leader)
+        first.writer.write(said("SET", "k", "A", "NX", "PX", 1000))
+        await wait_applied(leader, "k")
+        world.isolate(follower.name)
+        while await second("SET", "k", "B", "NX", "PX", 60_000) is None:  # noqa: ASYNC110 - as lock libraries do
+            await asyncio.sleep(0.02)
+        world.mend()
+        return await first.heard(), await second("GET", "k")
+
+    assert world.run(compete()) == (None, b"B")
