@@ -42,7 +42,8 @@ from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import NOBODY, Configuration, HardState, Index, NodeId, Role, Term
 from mufakat_server.raft.group_identity import ANY_LIFE, described_life, given_life, is_life, may_be_the_same
-from mufakat_server.raft.membership import ADD, BIND, MemberChange
+from mufakat_server.raft.membership import ADD, BIND
+from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
 from mufakat_server.raft.storage import Recovered
 

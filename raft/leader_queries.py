@@ -5,19 +5,16 @@ and without a round: it led by its own knowledge when it answered, and no more i
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from mufakat_server.raft.core.types import NOBODY, Role
+from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import Transport
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
 
 
 class Inquiries:
     """The questions of one node's service to the service of the leader."""
 
-    def __init__(self, node: "RaftNode", transport: Transport) -> None:
+    def __init__(self, node: NodeView, transport: Transport) -> None:
         self._node = node
         self._transport = transport
         #: The service's own answer where this node leads; empty where it has none.

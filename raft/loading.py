@@ -10,17 +10,31 @@ has its machine, that one leads: a node that restores its own lets it campaign f
 Clients are served later still, after the node's first linearizable read (`raft.startup_read`).
 """
 
+from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.types import NOBODY, Configuration, Index
-from mufakat_server.raft.errors import StillLoading
-from mufakat_server.raft.status import CATCHING_UP, NodeConfig
+from mufakat_server.raft.core.types import NOBODY, Configuration, Index, SnapshotMeta
+from mufakat_server.raft.errors import RaftError, StillLoading
+from mufakat_server.raft.node_view import NodeView
+from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.storage import Recovered
 
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+#: Why a node is not ready until its startup read has completed (`raft.startup_read`).
+CATCHING_UP = "it has just started and is catching up with the group"
+
+
+class _Node(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    snapshotter: Snapshotter
+    is_loading: bool
+    is_current: bool
+    why_loading: Callable[[], RaftError | None]
+
+    def expect(self, snapshot: SnapshotMeta) -> None: ...
 
 
 def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random: Random) -> RaftCore:
@@ -39,7 +53,7 @@ def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random
 class Loading:
     """How far a node is with what its disk held; `RaftNode.is_loading` until it holds all of it."""
 
-    def __init__(self, node: "RaftNode", recovered: Recovered) -> None:
+    def __init__(self, node: _Node, recovered: Recovered) -> None:
         self._node = node
         self._snapshot = recovered.snapshot
         log = node.core.log

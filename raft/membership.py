@@ -10,20 +10,18 @@ whoever did not hear an answer asks again, and a leader that died half-way is no
 
 import asyncio
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
-
-from msgspec import Struct
+from typing import Protocol
 
 from mufakat_server.common.logs import get_logger
+from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core import answering
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
 from mufakat_server.raft.core.membership import changed, described
 from mufakat_server.raft.core.types import NOBODY, Configuration, Index, NodeId, Role, Term
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
-from mufakat_server.raft.peer_messages import Transport
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node_view import NodeView
+from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply, Transport
+from mufakat_server.raft.versions import Versions
 
 #: How long a change may take, the handover of a leader that is to be removed included.
 CHANGE_SECONDS_MAX = 8.0
@@ -42,30 +40,21 @@ BIND = "bind"
 logger = get_logger("raft.membership")
 
 
-class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """How the members shall be: `member` among them, reached at `address`; or not among them."""
+class _Node(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
 
-    action: str
-    member: NodeId
-    #: `host:port` for clients; the peer port follows from it.
-    address: str = ""
-    #: Of `BIND` only.
-    incarnation: str = ""
+    config: NodeConfig
+    versions: Versions
 
+    def propose_configuration(self, configuration: Configuration) -> Index: ...
 
-class MemberChangeReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What became of a change at the node that it was put to."""
-
-    #: "done", "same" (it was so already), "refused", "elsewhere" (this node does not lead) or "unknown".
-    outcome: str
-    #: Why it was refused, in a sentence.
-    reason: str = ""
+    def transfer_leadership(self, to: NodeId) -> bool: ...
 
 
 class Membership:
     """What a `RaftNode` does about its group's members."""
 
-    def __init__(self, node: "RaftNode", transport: Transport) -> None:
+    def __init__(self, node: _Node, transport: Transport) -> None:
         self._node = node
         self._transport = transport
         #: Why nothing can be changed here any more.
@@ -238,7 +227,7 @@ def _check_address(current: Configuration, change: MemberChange, addresses: Mapp
             )
 
 
-async def hand_over(node: "RaftNode", within_seconds: float) -> bool:
+async def hand_over(node: _Node, within_seconds: float) -> bool:
     """Hand leadership to the connected voter with the longest log, within a bound, before this node stops or leaves
     the group (thesis 3.10). False where it still leads: there is nobody else, or nobody took it."""
     loop = asyncio.get_running_loop()
@@ -256,6 +245,6 @@ async def hand_over(node: "RaftNode", within_seconds: float) -> bool:
     return node.core.state.role is not Role.LEADER
 
 
-def _match_index(node: "RaftNode", peer: NodeId) -> int:
+def _match_index(node: _Node, peer: NodeId) -> int:
     progress = node.core.progress.get(peer)
     return progress.match_index if progress else 0

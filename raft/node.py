@@ -18,6 +18,7 @@ from typing import Any
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.common.runtime import settle
 from mufakat_server.raft.alarm import WAKE_MS, Alarm
+from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core import leases
 from mufakat_server.raft.core.messages import (
     AppendEntriesReply,
@@ -43,7 +44,7 @@ from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.startup_read import StartupRead
 from mufakat_server.raft.state_log import Remarks
 from mufakat_server.raft.state_machine import StateMachine
-from mufakat_server.raft.status import NodeConfig, NodeStatus, why_no_leader
+from mufakat_server.raft.status import NodeStatus, why_no_leader
 from mufakat_server.raft.storage import Recovered, Storage
 from mufakat_server.raft.transport.limits import COMMAND_BYTES_MAX, check_limits
 from mufakat_server.raft.versions import Versions

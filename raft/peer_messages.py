@@ -4,15 +4,12 @@ How they become bytes is in `raft.transport.codec`, and how large they may be in
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from msgspec import Struct
 
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
 from mufakat_server.raft.core.types import Index, NodeId, Term
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.membership import MemberChange, MemberChangeReply
 
 #: Commands and bytes that one `Forward` carries at most; the first command always fits. On a slow line a large one
 #: holds up all of its commands, and what other groups have to say.
@@ -73,6 +70,26 @@ class SnapshotChunkReply:
     refusal: str = ""
 
 
+class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """How the members shall be: `member` among them, reached at `address`; or not among them."""
+
+    action: str
+    member: NodeId
+    #: `host:port` for clients; the peer port follows from it.
+    address: str = ""
+    #: Of `BIND` only.
+    incarnation: str = ""
+
+
+class MemberChangeReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """What became of a change at the node that it was put to."""
+
+    #: "done", "same" (it was so already), "refused", "elsewhere" (this node does not lead) or "unknown".
+    outcome: str
+    #: Why it was refused, in a sentence.
+    reason: str = ""
+
+
 class Transport(Protocol):
     """How a node reaches its peers. What asks a peer raises ConnectionError or TimeoutError where no answer came."""
 
@@ -86,7 +103,7 @@ class Transport(Protocol):
 
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply: ...
 
-    async def change_members(self, to: NodeId, change: "MemberChange") -> "MemberChangeReply":
+    async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
         """Put a change to the leader."""
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:

@@ -13,20 +13,20 @@ which doubles with each failure: it asks for the next try at once.
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 from zlib import crc32
 
 from msgspec.structs import replace
 
 from mufakat_server.common.logs import get_logger
+from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core import snapshotting
-from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply
+from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
 from mufakat_server.raft.core.types import NodeId
-from mufakat_server.raft.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
+from mufakat_server.raft.disk import DiskQueue
+from mufakat_server.raft.node_view import NodeView
+from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
 
 #: Bytes of a snapshot file in one message.
 CHUNK_BYTES = 256 << 10
@@ -39,6 +39,19 @@ PAUSE_SECONDS_MAX = 5.0
 logger = get_logger("raft.snapshots")
 
 
+class TransferNode(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    config: NodeConfig
+    disk: DiskQueue
+
+    def receive(self, message: PeerMessage) -> None: ...
+
+    async def call(self, message: Message, timeout_s: float) -> Message | None: ...
+
+    def fail(self, error: BaseException) -> None: ...
+
+
 class TransferFailed(Exception):
     """The follower did not get the snapshot; the text says why."""
 
@@ -46,7 +59,7 @@ class TransferFailed(Exception):
 class SnapshotSending:
     """Leader: the transfers under way."""
 
-    def __init__(self, node: "RaftNode", storage: Storage, transport: Transport) -> None:
+    def __init__(self, node: TransferNode, storage: Storage, transport: Transport) -> None:
         self._node = node
         self._storage = storage
         self._transport = transport
@@ -136,7 +149,7 @@ class SnapshotSending:
 class SnapshotReceiving:
     """Follower: what a leader sends."""
 
-    def __init__(self, node: "RaftNode", storage: Storage) -> None:
+    def __init__(self, node: TransferNode, storage: Storage) -> None:
         self._node = node
         self._storage = storage
         #: The snapshot that pieces came of last.

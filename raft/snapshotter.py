@@ -17,7 +17,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import suppress
 from enum import Enum, auto
 from itertools import chain
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from mufakat_server.common.logs import get_logger
 from mufakat_server.common.threads import Queue
@@ -26,12 +26,10 @@ from mufakat_server.raft.core.messages import InstallSnapshot
 from mufakat_server.raft.core.types import Index, SnapshotMeta
 from mufakat_server.raft.disk import DiskClosed
 from mufakat_server.raft.peer_messages import SnapshotChunk, SnapshotChunkReply, Transport
-from mufakat_server.raft.snapshot_transfer import SnapshotReceiving, SnapshotSending
+from mufakat_server.raft.proposals import Proposals
+from mufakat_server.raft.snapshot_transfer import SnapshotReceiving, SnapshotSending, TransferNode
 from mufakat_server.raft.storage import Storage, StorageError
 from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
 
 #: Chunks encoded and not written yet.
 ENCODED_MAX = 16
@@ -60,10 +58,20 @@ class SnapshotAbandoned(StorageError):
     """The snapshot being taken was given up; the log is as before."""
 
 
+class _Node(TransferNode, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    machine: Any
+    proposals: Proposals
+    is_loading: bool
+
+    def on_restored(self, snapshot: SnapshotMeta) -> None: ...
+
+
 class Snapshotter:
     """What `RaftNode` delegates to; all methods run on its event loop."""
 
-    def __init__(self, node: "RaftNode", storage: Storage, transport: Transport) -> None:
+    def __init__(self, node: _Node, storage: Storage, transport: Transport) -> None:
         self._node = node
         self._storage = storage
         self._sending = SnapshotSending(node, storage, transport)

@@ -6,12 +6,12 @@ while the node was down. Until the read completes, the state machine may have an
 
 import asyncio
 from sys import maxsize
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from mufakat_server.raft.core.types import NOBODY
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.node_view import NodeView
+from mufakat_server.raft.read_index import ReadIndexClient
+from mufakat_server.raft.versions import Versions
 
 #: Announced once, when `RaftNode.is_current` becomes true.
 CURRENT_TOPIC = "raft.current"
@@ -19,10 +19,18 @@ CURRENT_TOPIC = "raft.current"
 RAISE_WAIT_MS_MAX = 1_000
 
 
+class _Node(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    reads: ReadIndexClient
+    versions: Versions
+    is_current: bool
+
+
 class StartupRead:
     """Sets `RaftNode.is_current`."""
 
-    def __init__(self, node: "RaftNode") -> None:
+    def __init__(self, node: _Node) -> None:
         self._node = node
         self._read: asyncio.Future[None] | None = None
         #: When the read completed; None until then.

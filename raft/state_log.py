@@ -5,14 +5,13 @@ A network or a disk that flaps cannot fill a log: between two lines of one kind 
 so then is told, with the number of changes in between.
 """
 
-from typing import TYPE_CHECKING
+
+from typing import Protocol
 
 from mufakat_server.common.logs import SPARSE_SECONDS, get_logger
 from mufakat_server.raft.core.types import NOBODY, NodeId, Term
+from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.status import why_no_leader
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
 
 #: Between two lines about the leader; an election takes about as long.
 LEADER_PAUSE_MS = 1_000
@@ -26,10 +25,19 @@ ELECTIONS_MAX = 4
 logger = get_logger("raft.node")
 
 
+class _Node(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
+
+    is_disk_full: bool
+
+    @property
+    def is_member(self) -> bool: ...
+
+
 class Remarks:
     """Lines about one replica."""
 
-    def __init__(self, node: "RaftNode") -> None:
+    def __init__(self, node: _Node) -> None:
         self._node = node
         #: When to call `observe` next, at a turn's end.
         self.due_ms = node.now_ms()

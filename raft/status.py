@@ -1,52 +1,45 @@
-"""Configuration and status of a node."""
+"""Reports the status of a Raft node, and the reason why it is not ready."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import Protocol
 
 from mufakat_server.raft.core import leases
-from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.ready import CoreStatus
 from mufakat_server.raft.core.types import NOBODY, Index, NodeId
+from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.errors import NoLeader, NoQuorum, RaftError
 from mufakat_server.raft.group_identity import is_life
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.loading import CATCHING_UP, Loading
+from mufakat_server.raft.node_view import NodeView
+from mufakat_server.raft.proposals import Proposals
+from mufakat_server.raft.read_index import ReadIndexClient
+from mufakat_server.raft.snapshotter import Snapshotter
 
 #: A node that lacks more than this of the entries that it knows the leader to have committed is not ready to serve.
 READY_LAG_MAX = 1000
-#: Why a node is not ready until its startup read has completed (`raft.startup_read`).
-CATCHING_UP = "it has just started and is catching up with the group"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeConfig:
-    """One replica's settings beyond the core's. Times are milliseconds."""
+class _Node(NodeView, Protocol):
+    """The members of `RaftNode` that this module uses."""
 
-    group: str
-    core: CoreConfig
-    #: The members to start with; what the log says later overrides it.
-    voters: tuple[NodeId, ...]
-    #: Where the settings say that nodes are reached, `host:port` for clients.
-    addresses: Mapping[NodeId, str] = field(default_factory=dict)
-    #: How long a request may wait for a leader to be known.
-    leader_wait_ms: int = 1500
-    #: How long a request may wait for its outcome.
-    request_timeout_ms: int = 1800
-    #: Commands that may be under way at this node, and what they may take in memory; the first one always may.
-    proposals_max: int = 10_000
-    proposals_bytes_max: int = 64 << 20
-    #: A snapshot is taken once the log holds this many applied entries or bytes since the last one, or entries that
-    #: cost so much work (`Applier.work`), which a restart does again: a few seconds of it.
-    snapshot_entries: int = 100_000
-    snapshot_bytes: int = 64 << 20
-    snapshot_work: int = 500_000
-    #: Entries and bytes of them, as counted in memory, kept behind a snapshot for followers that lag a little.
-    snapshot_retain_entries: int = 5_000
-    snapshot_retain_bytes_max: int = 32 << 20
+    disk: DiskQueue
+    loading: Loading
+    snapshotter: Snapshotter
+    proposals: Proposals
+    reads: ReadIndexClient
+    admitted: bool
+    is_current: bool
+    incarnation: str
+    hindrance: str
+    stalls: int
+    started_ms: int
+
+    @property
+    def life(self) -> str: ...
+
+    def cluster_time_ms(self) -> int: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +87,7 @@ class NodeStatus:
         return not self.not_ready_reason
 
     @classmethod
-    def of(cls, node: RaftNode, now_ms: int) -> NodeStatus:
+    def of(cls, node: _Node, now_ms: int) -> NodeStatus:
         core = node.core.status()
         return cls(
             group=node.group,
@@ -125,7 +118,7 @@ class NodeStatus:
         )
 
 
-def _membership(node: RaftNode, core: CoreStatus) -> str:
+def _membership(node: _Node, core: CoreStatus) -> str:
     if not node.admitted:
         # Its settings may name it, but its disk is empty and the group has not taken it in.
         return "none"
@@ -134,11 +127,11 @@ def _membership(node: RaftNode, core: CoreStatus) -> str:
     return "learner" if node.id in core.learners else "none"
 
 
-def _lag(node: RaftNode, core: CoreStatus) -> int:
+def _lag(node: _Node, core: CoreStatus) -> int:
     return max(0, max(core.commit_index, core.heard_commit_index) - node.applier.applied_index)
 
 
-def _not_ready_reason(node: RaftNode, core: CoreStatus) -> str:
+def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
     if node.closed is not None:
         return str(node.closed)
     if node.disk.statistics().full:
@@ -168,7 +161,7 @@ def _not_ready_reason(node: RaftNode, core: CoreStatus) -> str:
     return "" if node.is_current else CATCHING_UP
 
 
-def why_no_leader(node: RaftNode) -> RaftError:
+def why_no_leader(node: NodeView) -> RaftError:
     """What a client is told whose request found no leader in time."""
     voters = node.core.configuration.voters
     reachable = len(set(voters) & {node.id, *node.connected_peers()})

@@ -12,20 +12,17 @@ and so are whether a node knows enough, and the configuration that takes it in. 
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.types import Index, NodeId, Role, Term
+from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.state_machine import FIRST_VERSION
-
-if TYPE_CHECKING:
-    from mufakat_server.raft.node import RaftNode
 
 
 class Versions:
     """What a `RaftNode` does about its group's version. The wiring sets the first three."""
 
-    def __init__(self, node: "RaftNode") -> None:
+    def __init__(self, node: NodeView) -> None:
         self._node = node
         #: What this node knows.
         self.known = FIRST_VERSION

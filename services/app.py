@@ -27,11 +27,11 @@ from mufakat_server.common.logs import configure_logs, get_logger, reopen_log_fi
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.runtime import Tasks, freeze_garbage, measure_loop_lag, on_hangup, on_stop_signals
 from mufakat_server.raft.cluster_id import ClusterId
+from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.joining import Admission, is_empty
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.status import NodeConfig
 from mufakat_server.raft.storage import DataDirectoryGone, StorageError, UnknownFormat, open_storage
 from mufakat_server.raft.storage.cluster import check_cluster, keep_cluster
 from mufakat_server.raft.storage.incarnation import keep_life, kept_life, take_incarnation

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from mufakat_server.common.clock import now_ms
+from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.messages import Message
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.status import NodeConfig
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.services.queue.replicated.commands import EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine

@@ -33,10 +33,17 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, ReadIndex, RequestVote
 from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.group_identity import is_life
-from mufakat_server.raft.membership import CHANGE_SECONDS_MAX, MemberChange, MemberChangeReply
+from mufakat_server.raft.membership import CHANGE_SECONDS_MAX
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.observers import UNOBSERVED, Observers
-from mufakat_server.raft.peer_messages import Forward, PeerMessage, SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.peer_messages import (
+    Forward,
+    MemberChange,
+    MemberChangeReply,
+    PeerMessage,
+    SnapshotChunk,
+    SnapshotChunkReply,
+)
 from mufakat_server.raft.transport.codec import (
     FRAME_HEAD_BYTES,
     decode,

@@ -32,8 +32,15 @@ from mufakat_server.raft.core.messages import (
 )
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
 from mufakat_server.raft.joining import ADMITTED, EMPTY, TOO_OLD, AdmissionReply, AdmissionRequest
-from mufakat_server.raft.membership import MemberChange, MemberChangeReply
-from mufakat_server.raft.peer_messages import Forward, ForwardReply, PeerMessage, SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.peer_messages import (
+    Forward,
+    ForwardReply,
+    MemberChange,
+    MemberChangeReply,
+    PeerMessage,
+    SnapshotChunk,
+    SnapshotChunkReply,
+)
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.raft.transport.limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
 

@@ -16,10 +16,15 @@ from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.wire import WireError
 from mufakat_server.raft.core.types import Configuration, NodeId
 from mufakat_server.raft.joining import OTHER_CLUSTER, AdmissionReply, AdmissionRequest
-from mufakat_server.raft.membership import MemberChange, MemberChangeReply
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.observers import UNOBSERVED, Observers
-from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.peer_messages import (
+    MemberChange,
+    MemberChangeReply,
+    PeerMessage,
+    SnapshotChunk,
+    SnapshotChunkReply,
+)
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request
 from mufakat_server.raft.transport.endpoint import PeerTls, Way

@@ -14,8 +14,9 @@ from mufakat_server.common.config import PEER_PORT_OFFSET
 from mufakat_server.common.logs import get_logger
 from mufakat_server.common.parsers import join_address, parse_address, parse_node_id
 from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError
-from mufakat_server.raft.membership import ADD, REMOVE, MemberChange
+from mufakat_server.raft.membership import ADD, REMOVE
 from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.services.api.answers import Answer, NotDone
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import READ, refused, sentence_of

@@ -1,11 +1,11 @@
 """The state of one client, and its commands: who may use them, and how each is answered."""
 
 from asyncio import Future
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.parsers import Address
@@ -22,15 +22,20 @@ from mufakat_server.services.redis.table import Arguments, Command, find
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
 from mufakat_server.services.redis.watches import Watch, Watches
 
-if TYPE_CHECKING:
-    from mufakat_server.services.redis.connection import Connection
-
 #: Commands that `MULTI` does not queue.
 _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})
 #: Maximum number of keys of `MGET`.
 READ_KEYS_MAX = 10_000
 #: Commands for a client of RESP2 that has subscribed to messages.
 _WHILE_LISTENING = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
+
+
+class PushTarget(Protocol):
+    """The client's connection, as the destination of messages that are not replies."""
+
+    def tell(self, message: Any) -> None: ...
+
+    def tell_soon(self, saying: Callable[[], Any]) -> None: ...
 
 
 @dataclass(slots=True)
@@ -49,7 +54,7 @@ class Session:
     id: int
     #: Whether clients need a token.
     has_tokens: bool
-    connection: "Connection"
+    connection: PushTarget
     #: The address at which the client has reached this node.
     reached: Address
     #: 2 or 3.

@@ -8,7 +8,7 @@ All functions here are synchronous, so each command is written once: it runs in 
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.names import check_name
@@ -18,9 +18,6 @@ from mufakat_server.services.cache.replicated.scripts import FLUSH, digest_of
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import from_json, to_json
-
-if TYPE_CHECKING:
-    from mufakat_server.services.redis.scripts.lua import Interpreter
 
 #: Maximum bytes of values that one command, transaction or script reads and writes. It bounds the reply, and the time
 #: for which the event loop is blocked.
@@ -33,6 +30,23 @@ CHANGED = -1
 
 class Unread(Exception):
     """The row of a key was not read, or not its expiry."""
+
+
+class ScriptRunner(Protocol):
+    """Runs Lua scripts. `services.redis.scripts.lua.Interpreter` implements it."""
+
+    def run(
+        self,
+        draft: "Draft",
+        text: bytes,
+        digest: str,
+        keys: list[bytes],
+        arguments: list[bytes],
+        *,
+        is_read_only: bool = False,
+    ) -> Any: ...
+
+    def check(self, text: bytes) -> None: ...
 
 
 class Draft:
@@ -55,7 +69,7 @@ class Draft:
         wall_ms: int,
         name_bytes_max: int,
         value_bytes_max: int,
-        interpreter: "Interpreter",
+        interpreter: ScriptRunner,
         find_script: Callable[[str], bytes | None],
     ) -> None:
         self._find = find

@@ -6,15 +6,12 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mufakat_server.services.api.operation import Right
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import Draft
 from mufakat_server.services.redis.unsupported import sentence_for
-
-if TYPE_CHECKING:
-    from mufakat_server.services.redis.session import Session
 
 Arguments = list[bytes]
 #: Where the keys stand among the arguments: the first, the last (-1: to the end) and the step. 0, 0, 0: nowhere.
@@ -24,7 +21,8 @@ ALL_KEYS: Places = (1, -1, 1)
 NO_KEYS: Places = (0, 0, 0)
 
 OnDraft = Callable[[Draft, Arguments], Any]
-OnSession = Callable[["Session", Arguments], Any]
+#: The first argument is the client's `Session`, which looks its commands up in this table.
+OnSession = Callable[[Any, Arguments], Any]
 
 
 @dataclass(slots=True)

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 from mufakat_server.common.clock import now_ms
+from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.disk import DiskQueue
@@ -18,7 +19,6 @@ from mufakat_server.raft.group_identity import UNKNOWN_LIFE
 from mufakat_server.raft.joining import is_empty
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.raft.status import NodeConfig
 from tests.helpers import POLL_SECONDS, eventually
 from tests.node.network import MemoryNetwork
 from tests.storage.memory import MemoryFiles, open_memory_storage

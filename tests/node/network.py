@@ -6,9 +6,14 @@ from mufakat_server.raft import joining as admission
 from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.group_identity import ANY_LIFE, may_be_the_same
 from mufakat_server.raft.joining import AdmissionReply, AdmissionRequest
-from mufakat_server.raft.membership import MemberChange, MemberChangeReply
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply
+from mufakat_server.raft.peer_messages import (
+    MemberChange,
+    MemberChangeReply,
+    PeerMessage,
+    SnapshotChunk,
+    SnapshotChunkReply,
+)
 from mufakat_server.raft.transport.codec import decode, encode
 
 

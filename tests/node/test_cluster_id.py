@@ -12,7 +12,8 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
 from mufakat_server.raft.core.types import NOBODY
 from mufakat_server.raft.joining import OTHER_CLUSTER, AdmissionRequest
-from mufakat_server.raft.membership import ADD, MemberChange, MemberChangeReply
+from mufakat_server.raft.membership import ADD
+from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply
 from mufakat_server.raft.transport import peers
 from mufakat_server.raft.transport.codec import encode
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity

@@ -17,7 +17,8 @@ from mufakat_server.raft.group_identity import (
     may_be_the_same,
     restored_life,
 )
-from mufakat_server.raft.membership import ADD, MemberChange
+from mufakat_server.raft.membership import ADD
+from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.raft.storage.incarnation import LIFE_NAME, keep_life, kept_life
 from mufakat_server.raft.transport.codec import decode, encode
 from tests.helpers import eventually

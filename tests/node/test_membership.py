@@ -10,8 +10,9 @@ from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
 from mufakat_server.raft.core.types import NOBODY
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.joining import TOO_OLD, WAIT, AdmissionReply, AdmissionRequest, answer
-from mufakat_server.raft.membership import ADD, CHANGE_SECONDS_MAX, REMOVE, MemberChange
+from mufakat_server.raft.membership import ADD, CHANGE_SECONDS_MAX, REMOVE
 from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.peer_messages import MemberChange
 from tests.helpers import eventually
 from tests.node.admitting import AdmittingGroup
 

@@ -11,7 +11,8 @@ from aiohttp.test_utils import TestClient
 
 from mufakat_server.common.config import load_settings
 from mufakat_server.raft.errors import NoLeader, RaftError, Stopping
-from mufakat_server.raft.membership import MemberChange, Membership
+from mufakat_server.raft.membership import Membership
+from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.backup import verify_backup
 from mufakat_server.services.app import create_app

@@ -1,0 +1,27 @@
+"""The interface through which the parts of a `RaftNode` use their node, without importing it.
+
+A part that needs more than this extends the protocol in its own module.
+"""
+
+from collections.abc import Callable
+from typing import Protocol
+
+from mufakat_server.raft.applier import Applier
+from mufakat_server.raft.core.raft import RaftCore
+from mufakat_server.raft.core.types import NodeId
+from mufakat_server.raft.errors import RaftError
+
+
+class NodeView(Protocol):
+    """`raft.node.RaftNode` documents these members."""
+
+    id: NodeId
+    group: str
+    core: RaftCore
+    applier: Applier
+    now_ms: Callable[[], int]
+    closed: RaftError | None
+
+    def wake(self) -> None: ...
+
+    def connected_peers(self) -> tuple[NodeId, ...]: ...
