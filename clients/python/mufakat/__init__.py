@@ -1,11 +1,11 @@
-"""Mufakat for applications: locks, queues and a cache that agree on what they hold.
+"""Python client for Mufakat: distributed locks, queues and a consistent cache.
 
     async with mufakat.connect("http://a:8000,http://b:8000") as mk:
         async with mk.lock("invoice:42") as held: ...
         await mk.queue("mail").send({"to": "arya@example.org"})
         await mk.cache().get_or_set("answer", compute)
 
-`mufakat.sync` has the same for programs without asyncio.
+`mufakat.sync` offers the same API for programs without asyncio.
 """
 
 from mufakat.backoff import Backoff

@@ -1,4 +1,4 @@
-"""What the adapters for other frameworks share."""
+"""Helpers for the Celery, taskiq and dogpile.cache adapters."""
 
 from __future__ import annotations
 
@@ -10,15 +10,14 @@ from typing import Any
 from mufakat._connection import Connection
 from mufakat.errors import MufakatError
 
-#: After trouble that may pass.
+#: Delay before a retry after a temporary error.
 PAUSE_SECONDS = 1.0
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
 def as_value(data: bytes) -> str | dict[str, str]:
-    """Bytes of another library as a value that JSON can say. Text stays text, so that people can read it in the
-    cluster."""
+    """Converts bytes to a JSON value. UTF-8 text stays text, so that operators can read it in the cluster."""
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -26,15 +25,15 @@ def as_value(data: bytes) -> str | dict[str, str]:
 
 
 def as_bytes(value: Any) -> bytes:
-    """What `as_value` was given."""
+    """Reverses `as_value`."""
     return value.encode() if isinstance(value, str) else b64decode(value["base64"])
 
 
 async def pause_after(error: MufakatError, queue: str, client: Connection) -> None:
-    """Wait a moment, and go on: work that is under way need not suffer from trouble that passes.
+    """Logs a failed receive and sleeps before the retry, so that a temporary error does not abort running tasks.
 
     Raises:
-        MufakatError: it does not pass.
+        MufakatError: the error is permanent, because access was denied or the client is closed.
     """
     if error.reason in ("unauthenticated", "forbidden") or client.calls.nodes.is_closed:
         raise error
@@ -43,6 +42,6 @@ async def pause_after(error: MufakatError, queue: str, client: Connection) -> No
 
 
 async def acknowledge(taken: Any) -> None:
-    """Say that a message is done, or what stands for one."""
+    """Acknowledges a message, and logs a warning if the message had already been requeued."""
     if not await taken.ack():
         logger.warning("%r had come back to its queue before it was done: it is done again", taken)

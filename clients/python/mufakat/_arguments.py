@@ -1,7 +1,6 @@
-"""What a program gives to the library, before the cluster is asked.
+"""Validates the arguments of public methods before a request is sent.
 
-The rule of the file: what cannot be meant is told at once, by an error that names the argument and says what to
-write.
+Each error names the argument and explains how to correct it.
 """
 
 from __future__ import annotations
@@ -16,18 +15,18 @@ from numbers import Real
 from typing import TypeVar
 from urllib.parse import urlsplit
 
-#: Characters of a key by which the cluster knows what was asked before.
+#: Maximum length of an idempotency key, in characters.
 KEY_MAX = 128
-#: Messages that one consumer may have; the cluster counts no further.
+#: Maximum number of unacknowledged messages per consumer that the cluster supports.
 CONCURRENCY_MAX = 1_000_000
-#: Names the file with the authorities to trust, for who is given none.
+#: Environment variable with the path of the CA file. The `ca` argument overrides it.
 CA_VARIABLE = "MUFAKAT_TLS_CA"
 
 Each = TypeVar("Each")
 
 
 def text(value: object, name: str) -> str:
-    """Raises: TypeError: it is no text."""
+    """Returns the value if it is a string. Raises `TypeError` otherwise."""
     if not isinstance(value, str):
         such = f', such as "{value}"' if isinstance(value, int) else ""
         raise TypeError(f"`{name}` is {value!r}, and must be text{such}.")
@@ -35,29 +34,29 @@ def text(value: object, name: str) -> str:
 
 
 def several(values: Iterable[Each], name: str) -> Iterable[Each]:
-    """Raises: TypeError: it is one text, which would be taken for its letters."""
+    """Raises `TypeError` for a single string, because iterating over it would yield its characters."""
     if isinstance(values, str):
         raise TypeError(f'`{name}` is one text, and must be a list: {name}=["{values:.40}"].')
     return values
 
 
 def seconds(value: object, name: str, *, above: bool = False, most: float = inf) -> float:
-    """A time.
+    """Validates a duration in seconds.
 
     Args:
-        above: it may not be 0.
-        most: it may not be more.
+        above: reject 0.
+        most: the largest allowed value.
 
     Raises:
-        TypeError: it is no number.
-        ValueError: it is too short or too long, or has no end.
+        TypeError: the value is not a number.
+        ValueError: the value is out of range or not finite.
     """
     if isinstance(value, timedelta):
         raise TypeError(f"`{name}` is a timedelta, and must be a number of seconds: call its `total_seconds()`.")
     if not isinstance(value, Real) or isinstance(value, bool):
         raise TypeError(f"`{name}` is {value!r}, and must be a number of seconds, such as 30.")
     number = float(value)
-    # JSON has no infinity: the cluster would be told of no time at all.
+    # JSON has no infinity, so an infinite duration cannot be sent to the cluster.
     if not isfinite(number) or number < 0 or (above and not number):
         raise ValueError(f"`{name}` is {number:g}; it must be a number of seconds{' above 0' * above}.")
     if number > most:
@@ -66,11 +65,11 @@ def seconds(value: object, name: str, *, above: bool = False, most: float = inf)
 
 
 def key_of(value: str | None) -> str | None:
-    """A key by which the cluster knows what was asked before; None: there is none.
+    """Validates an optional idempotency key.
 
     Raises:
-        TypeError: it is no text.
-        ValueError: the cluster takes no such key.
+        TypeError: the key is not a string.
+        ValueError: the cluster would reject the key.
     """
     if value is not None and not (
         0 < len(text(value, "key")) <= KEY_MAX and value.isascii() and value.isprintable()
@@ -83,18 +82,14 @@ def key_of(value: str | None) -> str | None:
 
 
 def token_of(value: str | None) -> str | None:
-    """A token for the cluster; None: there is none.
-
-    Raises:
-        ValueError: no request could carry it.
-    """
+    """Validates an optional access token. Raises `ValueError` if an HTTP header cannot carry it."""
     if value is not None and not value.isprintable():
         raise ValueError("The token has a character that no request can carry; perhaps a line end came along.")
     return value
 
 
 def concurrency_of(value: int) -> int:
-    """Raises: TypeError: it is no whole number; ValueError: it is too small or too large."""
+    """Raises `TypeError` if the value is not an integer, and `ValueError` if it is out of range."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"`concurrency` is {value!r}, and must be a whole number.")
     if not 1 <= value <= CONCURRENCY_MAX:
@@ -103,15 +98,15 @@ def concurrency_of(value: int) -> int:
 
 
 def normal_address(address: str) -> str:
-    """`http://a:8000` for `a:8000`, `http://a:8000/` and the like.
+    """Normalizes a node address: `a:8000` and `http://a:8000/` both become `http://a:8000`.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the address is invalid.
     """
     text = address.strip().rstrip("/")
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
-        # A port that is none is told of when somebody asks for it.
+        # Reading `parts.port` raises `ValueError` if the port is invalid.
         is_address = parts.port != 0 and bool(parts.hostname) and parts.scheme in ("http", "https")
     except ValueError:
         is_address = False
@@ -124,11 +119,11 @@ def normal_address(address: str) -> str:
 
 
 def addresses_of(text: str | Sequence[str]) -> list[str]:
-    """The addresses in a list, or in a text with commas between them.
+    """Parses node addresses from a list or a comma-separated string.
 
     Raises:
-        TypeError: it is neither.
-        ValueError: there are none, or one of them is none.
+        TypeError: the argument is neither a string nor a list of strings.
+        ValueError: no address is given, or an address is invalid.
     """
     parts = text.split(",") if isinstance(text, str) else [*text] if isinstance(text, Iterable) else [text]
     if not all(isinstance(each, str) for each in parts):
@@ -140,11 +135,12 @@ def addresses_of(text: str | Sequence[str]) -> list[str]:
 
 
 def trusting(ca: str | os.PathLike[str] | None) -> ssl.SSLContext | None:
-    """For the authorities in this file, else in the one that `CA_VARIABLE` names; None: for those that the system
-    trusts.
+    """Returns an SSL context that trusts the CA file `ca`, or else the file that `CA_VARIABLE` names.
+
+    Returns None if neither is set. The system's certificate authorities are then trusted.
 
     Raises:
-        ValueError: there are none in it.
+        ValueError: the file cannot be read or contains no certificate.
     """
     path = ca or os.environ.get(CA_VARIABLE)
     if not path:
@@ -155,6 +151,6 @@ def trusting(ca: str | os.PathLike[str] | None) -> ssl.SSLContext | None:
         named = "`ca`" if ca else CA_VARIABLE
         why = error.strerror if isinstance(error, FileNotFoundError | PermissionError) else "no certificate is in it"
         raise ValueError(f"{named} names {os.fspath(path)}, which cannot be used: {why}.") from None
-    # Since Python 3.13 an authority as `openssl req -x509` makes it would not do: it names no key usage.
+    # The strict mode of Python 3.13+ rejects a CA made by `openssl req -x509`, which has no key usage extension.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

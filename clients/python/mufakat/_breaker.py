@@ -1,12 +1,14 @@
-"""A circuit breaker: who can do without a group of the cluster does not wait for it while it cannot help.
+"""A circuit breaker for callers that can work without a Raft group, such as `Cache.get_or_set`.
 
-    asked ──answered──> it helps
-      └──no answer for a moment──> a look: something small is asked besides
-            ├──answered──> it helps, and somebody is waited for: wait on
-            └──not answered──> all go without it ──a look is answered──> it helps again
+A slow call may be waiting for another client, or the group may be down. A probe (a small extra request) decides:
 
-The rule of the file: a look takes the way that calls take, so that it fails where they would. While the group cannot
-help, nothing but looks is asked.
+    call ──response──> the group is available
+      └──no response after `LOOK_SECONDS`──> send a probe
+            ├──probe succeeds──> the call keeps waiting
+            └──probe fails──> all calls fail fast ──a later probe succeeds──> the group is available again
+
+Probes use the same connection as calls, so they fail whenever calls would. Only probes are sent while the group is
+unavailable.
 """
 
 from __future__ import annotations
@@ -21,22 +23,22 @@ from mufakat._link import Undo
 from mufakat.backoff import Backoff
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 
-#: How long the group may take for an answer that needs nobody else: less than a second, and longer than a restart of
-#: its leader takes. The next one writes nothing to the cache until the leases of the one before have ended (0.65 s).
+#: Timeout for a request that does not wait for other clients. It is under a second, but longer than a leader
+#: restart: a new leader accepts no cache writes until the leases of the old leader have expired (0.65 s).
 ANSWER_SECONDS = 0.85
-#: How long one node may take. Then the next one is asked, which is in time where only the first one stands still.
+#: Timeout per node. If one node hangs, enough time remains to try the next node.
 ANSWER_EACH_SECONDS = 0.25
-#: After so long without an answer the client looks.
+#: A call that has no response after this time triggers a probe.
 LOOK_SECONDS = 0.2
-#: Between two looks. They become rarer while none is answered: all clients of a cluster look then.
+#: Delay between probes. It grows while probes fail, because all clients of the cluster are then probing.
 BETWEEN_LOOKS = Backoff(first=LOOK_SECONDS, factor=1.5, longest=2.0)
 
-#: Refusals that are about who asks, or whom, and not about what was asked.
+#: Error reasons that depend on the client or the node, and would therefore reject every request.
 REFUSED_TO_ALL = ("unauthenticated", "forbidden", "no_such_route")
 
-#: After so long somebody tries again whether a value is taken that the cache has refused.
+#: Time before the client tries again to store a value that the cache has rejected.
 REFUSED_SECONDS = 60.0
-#: Values that a client keeps in mind as refused.
+#: Maximum number of rejected keys that a client remembers.
 REFUSED_MAX = 1_000
 
 Result = TypeVar("Result")
@@ -45,11 +47,11 @@ logger = logging.getLogger("mufakat")
 
 
 class Breaker:
-    """See the module.
+    """The circuit breaker of one Raft group.
 
     Args:
-        name: of the group, for people.
-        operation: what a look asks, with this `body`.
+        name: the name of the group in log messages and errors.
+        operation, body: the probe request.
     """
 
     def __init__(self, calls: Calls, name: str, operation: str, body: Mapping[str, Any]) -> None:
@@ -58,24 +60,23 @@ class Breaker:
         self._look_for = operation, body
         self._helps = asyncio.Event()
         self._helps.set()
-        #: Those who have had no answer for a moment.
+        #: Timeouts of the calls that have waited longer than `LOOK_SECONDS`.
         self._late: set[asyncio.Timeout] = set()
         self._looking: asyncio.Task[None] | None = None
-        #: A look is not answered yet.
+        #: True while a probe is in flight.
         self._is_unsure = False
 
     @property
     def helps(self) -> bool:
-        """Whether the group helps, as far as is known."""
+        """True unless the latest probe or call has shown that the group is down."""
         return self._helps.is_set()
 
     @property
     def is_sure(self) -> bool:
-        """Whether it helps, and nobody has reason to doubt it."""
+        """True if the group is available and no probe is in flight."""
         return self.helps and not self._is_unsure
 
     async def wait_helps(self) -> None:
-        """Return once the group helps."""
         await self._helps.wait()
 
     async def ask(
@@ -87,11 +88,11 @@ class Breaker:
         key: str | None = None,
         undo: Undo | None = None,
     ) -> dict[str, Any]:
-        """As `Calls.ask`, within a second.
+        """Like `Calls.ask`, but returns or fails within a second.
 
         Raises:
-            Unavailable: the group cannot help, and nothing was done.
-            MufakatError: as `Calls.ask`.
+            Unavailable: the group is unavailable, and the request had no effect.
+            MufakatError: see `Calls.ask`.
         """
         self._check()
         try:
@@ -104,12 +105,12 @@ class Breaker:
             raise
 
     async def run(self, work: Coroutine[Any, Any, Result]) -> Result:
-        """Do this, which may wait for others in the group, for as long as that helps.
+        """Runs a coroutine that may wait for other clients, and cancels it if the group becomes unavailable.
 
         Raises:
-            Unavailable: it does not, and the work has not begun.
-            OutcomeUnknown: it does not any more, and the work was cancelled.
-            MufakatError: the work raised it.
+            Unavailable: the group was already unavailable, so `work` did not start.
+            OutcomeUnknown: the group became unavailable, and `work` was cancelled.
+            MufakatError: `work` raised this error.
         """
         if not self.helps:
             work.close()
@@ -130,13 +131,13 @@ class Breaker:
             raise
 
     async def close(self) -> None:
-        """Look no more."""
+        """Stops probing."""
         if self._looking is not None:
             self._looking.cancel()
             await asyncio.wait({self._looking})
 
     def _check(self) -> None:
-        """Raises: Unavailable: the group cannot help."""
+        """Raises `Unavailable` if the group is unavailable."""
         if not self.helps:
             self._begin_looking()
             raise Unavailable(f"{self._name} cannot help now.")
@@ -153,7 +154,7 @@ class Breaker:
             self._looking = asyncio.create_task(self._look(), name=f"mufakat looks whether {self._name} helps")
 
     async def _look(self) -> None:
-        """Look again and again, as long as somebody waits or goes without the group."""
+        """Sends probes for as long as a slow call is waiting or the group is unavailable."""
         operation, body = self._look_for
         attempt = 1
         while (self._late or not self.helps) and not self._calls.nodes.is_closed:
@@ -175,7 +176,7 @@ class Breaker:
     def _on_trouble(self, error: MufakatError) -> None:
         if self.helps:
             self._helps.clear()
-            # Whether anything was done matters to nobody here.
+            # The text of `OutcomeUnknown` is about the outcome of one request, which is irrelevant in this warning.
             why = "No node answers in time." if isinstance(error, OutcomeUnknown) else error
             logger.warning("%s cannot help, and this program goes on without it until it can: %s", self._name, why)
         late, self._late = self._late, set()
@@ -190,24 +191,29 @@ class Breaker:
 
 
 def _is_trouble(error: MufakatError) -> bool:
-    """Whether an error says that the group cannot help, and not only that something was refused."""
+    """Returns True if the error means that the group is unusable, and not just that one request was rejected."""
     return isinstance(error, Unavailable | Overloaded | OutcomeUnknown) or error.reason in REFUSED_TO_ALL
 
 
 class RefusedValues:
-    """Values that the cache does not take, such as one that is too large. Nobody waits for them."""
+    """Remembers the keys of values that the cache has rejected, for example as too large.
+
+    Callers compute these values themselves and do not wait for each other.
+    """
 
     def __init__(self) -> None:
-        #: By name, until when nobody is to try again.
+        #: Maps each key to the time of the next allowed attempt.
         self._until_s: dict[str, float] = {}
 
     def __contains__(self, name: str) -> bool:
-        """Whether it is of no use to ask for this one."""
+        """Returns True if the key was rejected recently."""
         return now_s() < self._until_s.get(name, 0.0)
 
     def may_try(self, name: str) -> bool:
-        """Whether to try this one, for who may compute it for all. Of those who wait for it, only one is to try again
-        now and then."""
+        """Returns True if the holder of the fill lease or lock should try to store this key.
+
+        A rejected key gets one attempt every `REFUSED_SECONDS`, even if many callers are waiting.
+        """
         if name in self:
             return False
         if name in self._until_s:
@@ -215,7 +221,7 @@ class RefusedValues:
         return True
 
     def on_error(self, name: str, error: Exception) -> None:
-        """Keep it in mind where this value, or its key, would be refused each time."""
+        """Remembers the key if the error shows that the key or its value would be rejected every time."""
         if isinstance(error, MufakatError) and (
             not isinstance(error, Refused) or error.reason in REFUSED_TO_ALL
         ):

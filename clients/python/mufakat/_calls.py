@@ -1,12 +1,13 @@
-"""One call of an application, however its nodes fare: asked under one key, of as many nodes as it takes.
+"""Sends one library call to the cluster, and retries it on other nodes with the same idempotency key.
 
-    asked ──200──> answered
-     │ ^── 503, refused connection: not done; 504, lost connection: perhaps done, asked again under the same key
-     │ ^── 429: not done, after as long as the node says
-     ├──another status──> its error
-     └──the time is over──> OutcomeUnknown where it may have been done, else Unavailable or Overloaded
+    200                       return the response
+    503, connection refused   not executed: retry
+    504, connection lost      possibly executed: retry with the same key
+    429                       not executed: retry after the delay that the node requests
+    other errors              raise the matching exception
+    timeout                   raise OutcomeUnknown if possibly executed, else Unavailable or Overloaded
 
-The rule of the file: an answer of the cluster goes by its status and its reason, as docs/clients.md has them.
+The status and the reason of a response decide how it is handled; see docs/clients.md.
 """
 
 from __future__ import annotations
@@ -24,48 +25,47 @@ from mufakat._nodes import Link, Nodes
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
 
-#: A node answers within 1.8 s, and what the request lets it wait. One that takes so much longer is asked no more.
+#: Timeout per node, in addition to the request's `wait`. A healthy node responds within 1.8 s plus `wait`.
 ANSWER_SECONDS = 3.0
-#: Pause after no node could be told something, in the time that a call may take.
+#: Delay before `ask_until_answered` repeats a call that has timed out.
 SAID_AGAIN_SECONDS = 1.0
-#: What is left of a wait that is over. None at all would make another request of it, under the same key.
+#: Smallest `wait` of a retry. With a `wait` of 0, it would count as a different request under the same key.
 WAIT_SECONDS_MIN = 0.001
-#: Operations that accept a shorter `wait` under the same idempotency key. All others are retried with the same body:
-#: the cluster would refuse a changed one with `idempotency_key_reused`.
+#: Operations that accept a shorter `wait` under the same idempotency key. All others are retried with the same
+#: body, because the cluster would reject a changed body with `idempotency_key_reused`.
 WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
 
-#: Of Linux, and of macOS, where CLOCK_MONOTONIC may step back.
+#: CLOCK_BOOTTIME on Linux. CLOCK_MONOTONIC_RAW on macOS, where CLOCK_MONOTONIC can step backwards.
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", None))
 
 
 def now_s() -> float:
-    """Seconds that pass also while this machine is suspended, which an event loop's do not on every system."""
+    """Returns a monotonic time that includes suspension of the host. The event loop's clock may exclude it."""
     return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
 
 
 @dataclass(slots=True)
 class Try:
-    """How a call stands between two tries."""
+    """The result of a failed attempt that can be retried."""
 
-    #: Why there is no answer yet.
     error: MufakatError
-    #: It may have been done.
+    #: True if the request may have been executed.
     is_unknown: bool = False
-    #: Seconds that the cluster asks to wait.
+    #: Delay that the cluster requests before the next attempt.
     pause_s: float = 0.0
 
 
 class Calls:
-    """Asks the cluster for whatever the library does.
+    """Sends all requests of one client, with retries and failover.
 
     Args:
-        seconds: how long a call may take, beyond what it lets the cluster wait.
+        seconds: the timeout of a call, in addition to its `wait`.
     """
 
     def __init__(self, nodes: Nodes, seconds: float) -> None:
         self.nodes = nodes
         self.seconds = seconds
-        #: Calls that have not ended, and who waits until none has not.
+        #: Number of calls in progress, and an event that is set when the number drops to 0.
         self._under_way = 0
         self._has_ended: asyncio.Event | None = None
         self._keys = map((token_hex(8) + "-%d").__mod__, count())
@@ -81,17 +81,17 @@ class Calls:
         undo: Undo | None = None,
         each: float = ANSWER_SECONDS,
     ) -> dict[str, Any]:
-        """The answer to an operation, whose `ok` may be false.
+        """Calls an operation and returns the response body, in which `ok` may be false.
 
         Args:
-            changes: whether it changes something, and so takes a key.
-            wait: how long the request lets the cluster wait.
-            key: instead of one that is made for this call.
+            changes: True if the operation changes state and therefore needs an idempotency key.
+            wait: seconds that the request may wait in the cluster.
+            key: the idempotency key. By default, a new key is generated.
             undo: see `WebSocketLink.ask`.
-            each: how long one node may take beyond `wait`; then the next one is asked.
+            each: the timeout per node, in addition to `wait`. The next node is tried after it.
 
         Raises:
-            MufakatError: see `errors`; not `LockTimeout` nor `LockLost`.
+            MufakatError: any error in `errors` except `LockTimeout` and `LockLost`.
         """
         if changes and key is None:
             key = next(self._keys)
@@ -102,7 +102,8 @@ class Calls:
         self._under_way += 1
         try:
             if link is not None and (undo is None or each < self.seconds):
-                # Nearly every call ends here. What has to be undone must not end here late.
+                # Fast path for nearly all calls. A call with `undo` skips it if this attempt could use up the whole
+                # timeout, because a late response might then not be undone.
                 found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
                 if not isinstance(found, Try):
                     return found
@@ -121,14 +122,16 @@ class Calls:
         key: str | None = None,
         ready: Callable[[], Awaitable[object]] | None = None,
     ) -> dict[str, Any]:
-        """The answer, however long it takes; an empty one where the client was closed before. All tries have one key,
-        so it is done once.
+        """Retries a call without a time limit. Returns the response, or an empty dict if the client is closed
+        first.
+
+        All attempts use the same idempotency key, so the operation is executed once.
 
         Args:
-            ready: what is waited for before each try.
+            ready: awaited before each attempt.
 
         Raises:
-            MufakatError: the cluster refuses it.
+            MufakatError: the cluster rejected the request.
         """
         key = next(self._keys) if key is None else key
         while not self.nodes.is_closed:
@@ -141,7 +144,7 @@ class Calls:
         return {}
 
     async def wait_end(self) -> None:
-        """Return once no call is under way."""
+        """Waits until no call is in progress."""
         if self._under_way:
             self._has_ended = asyncio.Event()
             await self._has_ended.wait()
@@ -158,7 +161,7 @@ class Calls:
         tried: Try | None,
         until_s: float,
     ) -> dict[str, Any]:
-        """Ask until there is an answer, or the time is over: then what is under way is withdrawn."""
+        """Retries until a response arrives. At the deadline, cancels the pending request and raises an error."""
         loop = asyncio.get_running_loop()
         is_unknown = is_asked = False
         try:
@@ -167,7 +170,7 @@ class Calls:
                     if tried is not None:
                         is_unknown |= tried.is_unknown
                         left_s = until_s - loop.time()
-                        # A pause is no reason to give up before the time is over.
+                        # Shorten the backoff near the deadline, so that the call does not give up early.
                         pause_s = max(min(BETWEEN_CALLS.delay(attempt), left_s / 2), tried.pause_s)
                         if self.nodes.is_closed or left_s < BETWEEN_CALLS.first or pause_s >= left_s:
                             break
@@ -178,7 +181,7 @@ class Calls:
                         tried = Try(Unavailable(f"No node of `{group}` can be reached ({error})."))
                         continue
                     if wait and tried is not None and (key is None or operation in WAIT_MAY_CHANGE):
-                        # The loss of a node must not make the wait longer.
+                        # A failover must not extend the total wait.
                         wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
                         body = {**body, "wait": wait}
                     is_asked = True
@@ -208,7 +211,8 @@ class Calls:
         seconds: float,
         undo: Undo | None,
     ) -> dict[str, Any] | Try:
-        """Ask one node: the answer, or why there is none yet. Raises: MufakatError: it is final."""
+        """Sends the request to one node. Returns the response body or a retryable failure; raises on a final error.
+        """
         try:
             answer = await link.ask(operation, body, key, seconds, undo)
         except NodeLost as lost:
@@ -220,11 +224,8 @@ class Calls:
         return Try(Unavailable(f"A node was lost ({lost})."), is_unknown=True)
 
     def judge(self, group: str, link: Link, answer: Answer) -> Try:
-        """What to do about an answer that is none yet.
-
-        Raises:
-            MufakatError: it is final.
-        """
+        """Classifies an error response: returns a retryable failure, or raises `MufakatError` if the error is
+        final."""
         status, body = answer
         if status in (408, 429):
             pause_s = float(body.get("retry_after_s", 1))
@@ -234,7 +235,8 @@ class Calls:
             return Try(Unavailable(body["detail"], reason=body["reason"]), is_unknown=status != 503)
         site = {group: body.get("addresses", ())}
         if status == 404 and body.get("group") == group and self.nodes.learn(link, site):
-            # Where no other node can be reached, this one is asked again, and its answer is the last.
+            # This node does not host the group. If the nodes that it names are unreachable, the call returns to
+            # this node and ends with this error.
             known = ", ".join(site[group])
             return Try(Unavailable(f"No node of `{group}` can be reached ({known})."))
         raise error_of(body)

@@ -1,6 +1,6 @@
-"""The address of Celery's broker: `mufakat://:TOKEN@a:8000,b:8000//`.
+"""Parses the Celery broker URL, `mufakat://:TOKEN@a:8000,b:8000//`, and creates its client.
 
-The rule of the file: whatever stands before the last `@` is shown to nobody.
+The text before the last `@` is secret and must never be displayed.
 """
 
 from __future__ import annotations
@@ -17,31 +17,31 @@ _ADDRESS = re.compile(r"(?P<scheme>\w+://)?(?:[^:@]*:?(?P<token>.*)@)?(?P<nodes>
 
 
 def without_token(address: str) -> tuple[str, str]:
-    """The address for people to read, and the token in it as it was typed."""
+    """Returns the URL without its credentials, and the token, which is not percent-decoded."""
     found = _ADDRESS.fullmatch(address)
     assert found is not None, "it matches anything"
     return (found["scheme"] or "") + found["nodes"], found["token"] or ""
 
 
 def with_token(address: str, token: str) -> str:
-    """The same the other way round."""
+    """Reverses `without_token`."""
     return re.sub(r"^(\w+://)?", lambda scheme: f"{scheme[0]}:{token}@", address, count=1)
 
 
 @cache
 def client_of(address: str, typed: str) -> sync.Client:
-    """One for all connections of this process, and of those that are forked from it.
+    """Returns the client that all kombu connections of this process and of its forked children share.
 
     Raises:
-        MufakatError: the token can be read in two ways, and no node says which is right.
+        MufakatError: the token may or may not be percent-encoded, and no node can be reached to find out.
     """
     nodes = address.removeprefix("mufakat://").rstrip("/")
     token = unquote(typed)
     if token != typed and not (token.isprintable() and _is_known(nodes, token)):
-        # It has a `%` of its own, and was not encoded.
+        # The token contains a literal `%` and was not percent-encoded.
         token = typed
     client = sync.connect(nodes, token=token or None)
-    # After kombu has given back what was not acknowledged, which has the priority 1; and not in a forked process.
+    # Priority 0 runs after kombu has requeued unacknowledged messages (priority 1). Forked children skip it.
     Finalize(None, client.close, exitpriority=0)
     return client
 

@@ -1,11 +1,11 @@
-"""What a channel of Celery takes from its queues.
+"""Prefetches messages from the queues of one Celery channel.
 
-    in line ──there is room──> asked ──a message──> came ──> delivered
-       ^                         └──nothing there, or others wait──┐
-       └───────────────────────────────────────────────────────────┘
+    wait list of queues ──free capacity──> request sent ──a message──> buffered ──> delivered to Celery
+       ^                                        └──the queue is empty, or other queues are waiting──┐
+       └────────────────────────────────────────────────────────────────────────────────────────────┘
 
-The rule of the file: what is asked for and what came take room like what the program has. Where there is less room
-than there are queues, these take turns.
+Requested and buffered messages count against the prefetch limit, like delivered messages. If the free capacity is
+smaller than the number of queues, the queues are polled in round-robin order.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ from mufakat._arguments import seconds
 from mufakat.errors import MufakatError
 from mufakat.messages import Consumer
 
-#: How long one request waits for a message; then another one does.
+#: Duration of one long poll.
 WAIT_SECONDS = 60.0
-#: The same where other queues wait for their turn.
+#: Duration of a poll while other queues are waiting to be polled.
 TURN_SECONDS = 0.1
 
 
 class Bell:
-    """Wakes a thread that waits, or the event loop of a Celery worker, which can wait for files alone."""
+    """A socket pair that wakes a waiting thread or Celery's event loop, which can only wait for file descriptors."""
 
     def __init__(self) -> None:
         self._reader, self._writer = socket.socketpair()
         self._writer.setblocking(False)
 
     def ring(self) -> None:
-        # It may be closed. Where it is full it has rung often enough.
+        # The socket may be closed. If its buffer is full, a wakeup is already pending.
         with suppress(OSError):
             self._writer.send(b"\0")
 
     def wait(self, seconds: float | None) -> None:
-        """Raises: TimeoutError: it did not ring in time."""
+        """Waits for `ring`. Raises `TimeoutError` after `seconds`."""
         self._reader.settimeout(seconds)
         try:
             self._reader.recv(4096)
@@ -63,37 +63,38 @@ class Bell:
 
 
 class Asked(NamedTuple):
-    """A request for messages of one queue."""
+    """A pending request for messages of one queue."""
 
-    #: Whether the queue was empty.
+    #: Resolves to True if the queue was empty.
     answer: Future[bool]
-    #: So many messages may come.
+    #: Maximum number of messages that the request can return.
     messages: int
-    #: It waits for long.
+    #: True if the request is a long poll.
     is_resting: bool
 
 
 class Intake:
-    """The queues of one channel. `ring` is called when there is something to look at."""
+    """Fetches messages from the queues of one channel. Calls `ring` whenever a request finishes."""
 
     def __init__(self, site: sync.Client, visibility: float, ring: Callable[[], None]) -> None:
         self._site = site
         self._visibility = visibility
         self._ring = ring
-        #: Whether each queue was empty when it was asked last, which was the longest ago for the first.
+        #: The wait list of queues, least recently polled first. True means that the last poll found the queue
+        #: empty.
         self._line: dict[str, bool] = {}
         self._asked: dict[str, Asked] = {}
         self._came: deque[mufakat.Message[Any]] = deque()
-        #: Whether a queue is in line decides where its message goes.
+        #: Ensures that no message is buffered for a queue that is being removed from the wait list.
         self._lock = Lock()
         self._consumers: dict[str, Consumer] = {}
 
     def add(self, queue: str) -> None:
-        """Take from this queue, too."""
+        """Starts consuming from the queue."""
         self._line.setdefault(queue, False)
 
     def remove(self, queue: str) -> list[mufakat.Message[Any]]:
-        """Take no more from it; what came and was not delivered."""
+        """Stops consuming from the queue, and returns its buffered messages."""
         with self._lock:
             self._line.pop(queue, None)
             left = [each for each in self._came if each.queue == queue]
@@ -104,15 +105,15 @@ class Intake:
         return left
 
     def next(self) -> mufakat.Message[Any] | None:
-        """What came first."""
+        """Returns the oldest buffered message, or None."""
         return self._came.popleft() if self._came else None
 
     def get(self, queue: str) -> mufakat.Message[Any] | None:
-        """A message that is there now, whether the queue is in line or not."""
+        """Fetches one message without waiting. The queue need not be in the wait list."""
         return self._site.begin(lambda client: client.queue(queue, visibility=self._visibility).take()).result()
 
     def ask(self, room: float) -> None:
-        """Ask for what there is room for beside what the program has."""
+        """Requests more messages. `room` is the number of further messages that the channel may deliver."""
         self._look()
         free = room - len(self._came) - sum(asked.messages for asked in self._asked.values())
         waiting = [queue for queue in self._line if queue not in self._asked]
@@ -120,10 +121,11 @@ class Intake:
         chosen, left = waiting[:places], waiting[places:]
         if left:
             for asked in self._asked.values():
-                # It has found nothing so far.
+                # Cancel idle long polls, to free their capacity for the waiting queues.
                 if asked.is_resting:
                     asked.answer.cancel()
-        # Who may have something gets what room is left beyond one message for each, and waits for nobody.
+        # Each chosen queue may return one message. Queues that were not empty share the remaining capacity, and
+        # never use a long poll.
         full = sum(not self._line[queue] for queue in chosen)
         more = int(free - places) // full if full and free < inf else 0
         turn = TURN_SECONDS if all(self._line[queue] for queue in left) else 0.0
@@ -140,14 +142,14 @@ class Intake:
         answer.add_done_callback(lambda _: self._ring())
 
     def _look(self) -> None:
-        """Raises: MufakatError: the cluster does not let this program take messages."""
+        """Collects finished requests. Raises `MufakatError` if the cluster denies access to a queue."""
         for queue, asked in tuple(self._asked.items()):
             if asked.answer.done():
                 del self._asked[queue]
                 self._line[queue] = asked.answer.cancelled() or asked.answer.result()
 
     async def _take(self, queue: str, count: int, wait: float, client: mufakat.Client) -> bool:
-        """Whether the queue was empty."""
+        """Fetches messages into the buffer. Returns True if the queue was empty."""
         try:
             taken = await self._consumer(queue, client).take_to_run(count, wait)
         except MufakatError as error:

@@ -1,10 +1,10 @@
-"""What is told to programs that run now, and to nobody later: broadcasts to workers, their answers, and results.
+"""Carries Celery's transient messages: broadcasts to workers, their replies, and task results.
 
-    told at an exchange ──> all who listen
-    told at a queue for answers ──> the program that reads it ──done──> removed
+    published to a fanout exchange ──> every current listener
+    published to a reply queue ──> the program that reads it ──acknowledged──> deleted
 
-The rule of the file: this lies in the cache, where time removes what nobody has fetched. A queue of its own for each
-program would stay behind when the program is gone.
+Only programs that are running now need these messages, so they are stored in the cache, where unread entries
+expire. A real queue per program would be left behind when the program exits.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from mufakat._adapters import pause_after
 from mufakat.caches import Change
 from mufakat.errors import MufakatError
 
-#: Whoever listens has so long to read a broadcast, and whoever asked workers, to read what they answer.
+#: TTL of a broadcast, and of the workers' replies to it.
 BROADCAST_SECONDS = 60.0
-#: How long a result is kept for whoever asked for the task.
+#: TTL of a task result.
 RESULT_SECONDS = 86_400.0
-#: Answers that are looked up at one time.
+#: Page size for listing stored replies.
 PAGE_MAX = 1_000
 
-#: What Celery and kombu call the queues in which a program gets answers. They make these names anew for each program
-#: (`kombu.common.oid_from`, `queue_declare`), so a queue that somebody has named himself is none of them.
+#: Names of reply queues. Celery and kombu generate them for each program (`kombu.common.oid_from`,
+#: `queue_declare`), so queues that a user has named do not match.
 _FOR_RESULTS = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 _FOR_ANSWERS = re.compile(rf"(amq\.gen-.*|{_FOR_RESULTS.pattern})(\.reply\..*\.pidbox)?")
-#: A task asks for its result under a name that ends so. A program with an earlier release of the library asks without
-#: it, and waits for a message in a queue.
+#: The sender of a task appends this suffix to `reply_to` to get the result through the cache. Older releases of
+#: this library omit the suffix and expect the result in a real queue.
 TOLD = ".told"
 
 
 def is_for_results(queue: str) -> bool:
-    """Whether a program of Celery gets the results of its tasks there."""
+    """Returns True if Celery generated this queue name for task results."""
     return _FOR_RESULTS.fullmatch(queue) is not None
 
 
@@ -48,15 +48,15 @@ def is_for_answers(queue: str) -> bool:
 
 
 def tell(site: sync.Client, name: str, message: Mapping[str, Any], ttl: float | None = None) -> None:
-    """Tell something at an exchange, or at a queue for answers."""
+    """Publishes a transient message to the exchange or reply queue `name`."""
     is_result = is_for_answers(name) and not name.endswith(".pidbox")
     ttl = ttl or (RESULT_SECONDS if is_result else BROADCAST_SECONDS)
-    # By these keys it is read in the order in which it was told.
+    # Keys begin with a timestamp, so that messages are read in the order of publication.
     site.cache(prefix=_prefix(name)).put(f"{time_ns():016x}{token_hex(4)}", message, ttl=ttl)
 
 
 class Told:
-    """Something that was told to this program. It ends as a message does."""
+    """A received transient message. It has the same acknowledgement methods as `mufakat.Message`."""
 
     delivery = 1
 
@@ -82,10 +82,10 @@ class Told:
 
 
 class Place:
-    """Where a queue gets what is told.
+    """Receives the transient messages of one kombu queue.
 
     Args:
-        exchange: whose broadcasts it gets; None: the queue is for answers, which this program alone reads.
+        exchange: the fanout exchange that the queue is bound to. None for a reply queue, which has only one reader.
     """
 
     def __init__(self, client: mufakat.Client, queue: str, exchange: str | None = None) -> None:
@@ -94,13 +94,13 @@ class Place:
         self._is_alone = exchange is None
         self._prefix = _prefix(exchange or queue)
         self._cache = client.cache(prefix=self._prefix)
-        #: Answers that are known to be there, the oldest first; and those that the program has.
+        #: Keys of unread replies, oldest first, and keys of delivered replies that are not acknowledged yet.
         self._found: deque[str] = deque()
         self._taken: set[str] = set()
         self._on_told: Callable[[Told], None] | None = None
 
     async def listen(self, on_told: Callable[[Told], None]) -> None:
-        """Hear what is told from now on, and which answers are there already, until this is cancelled."""
+        """Passes all stored replies and all new messages to the callback, until the task is cancelled."""
         self._on_told = on_told
         position: str | None = None
         try:
@@ -117,7 +117,7 @@ class Place:
             self._on_told = None
 
     async def take(self) -> Told | None:
-        """The oldest answer that is there."""
+        """Returns the oldest stored reply, or None."""
         if not self._found:
             self._found += await self._keys()
         while self._found:
@@ -131,19 +131,20 @@ class Place:
             self._taken.discard(key)
 
     def put_back(self, told: Told) -> None:
-        """It is to be read again."""
+        """Makes the message available for redelivery."""
         self._taken.discard(told.id)
         if self._on_told is not None:
             self._on_told(told)
 
     async def _keys_in(self, change: Change) -> list[str]:
-        # A watch begins with a `gap`, and has one where it may have missed something.
+        # A watch reports a `gap` at its start, and whenever it may have missed changes.
         if change.cause == "gap":
             return await self._keys()
         return [change.key] if change.cause == "write" else []
 
     async def _keys(self) -> list[str]:
-        """Of the answers that are there. A broadcast of before is not for whoever begins to listen."""
+        """Returns the keys of the stored replies. Broadcasts are excluded, because a new listener must not get old
+        ones."""
         if not self._is_alone:
             return []
         keys: list[str] = []
@@ -158,7 +159,7 @@ class Place:
     async def _read(self, key: str) -> Told | None:
         if key in self._taken:
             return None
-        # It is written once, so a node that has it at all has what is right.
+        # Each key is written only once, so a stale read that finds a value returns the correct value.
         body = {"key": self._prefix + key, "stale_ok": True}
         payload = (await self._client.ask("cache.get", body, changes=False))["val"] or await self._cache.get(key)
         if payload is None:

@@ -1,7 +1,7 @@
-"""What one application has of a cluster: names, connections, and what ends with them.
+"""The base class of `Client`: its connections, lock owner names, background tasks and shutdown.
 
-The rule of the file: connections and tasks belong to one process and to one event loop. In the next one a client
-begins anew, and nobody has to make another one for that.
+Connections and tasks belong to one process and one event loop. After a fork, or in a new event loop, the client
+resets them automatically, so the application can keep using the same client.
 """
 
 from __future__ import annotations
@@ -27,35 +27,37 @@ from mufakat._tasks import Background
 from mufakat._threads import THREAD
 from mufakat.errors import Deadlock
 
-#: How long a call may take beyond what it lets the cluster wait: enough for an election.
+#: Default timeout of a call, in addition to its `wait`. It is long enough for a leader election.
 TIMEOUT_SECONDS = 10.0
-#: How long a client that is closed waits for what it still has to say.
+#: How long `close` waits for pending background requests.
 CLOSE_SECONDS = 2.0
-#: What a client asks for that looks whether a group helps, and how long it has that.
+#: Key and TTL of the circuit breakers' probe requests.
 LOOK_NAME = "mufakat:look"
 LOOK_TTL_SECONDS = 1.0
-#: Of a loop that ends: until all its generators have asked what they want to.
+#: Event loop iterations that async generators get to start their last requests when the loop shuts down.
 TURNS_TO_ASK = 5
 
 
 class Owners:
-    """Under which name each task asks, or each thread of a program without asyncio.
+    """Assigns lock owner names to tasks, or to threads in the sync client.
 
-    Whoever waits while it holds something must have one name, or the cluster could see no deadlock. It does not ask
-    by it for a lock that the cluster may still have for it: a release that is late would end this time's hold.
+    A task that waits for a lock while it holds others must use one name, so that the cluster can detect deadlocks.
+    But a task gets a new name if the cluster may still have the requested lock under the old name: a delayed
+    release would otherwise end the new hold.
     """
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._numbers = 0
-        #: Of each that holds locks or waits for one: its name, what it holds, and what the cluster may have by it.
+        #: Per task or thread: its owner name, the keys that it holds or waits for, and the keys that the cluster
+        #: may still have under this name.
         self._asking: WeakKeyDictionary[object, tuple[str, set[str], set[str]]] = WeakKeyDictionary()
 
     def begin(self, asker: object, keys: Sequence[str]) -> str:
-        """The name under which `asker` asks for all of these.
+        """Records that `asker` requests these locks, and returns the owner name to use.
 
         Raises:
-            Deadlock: it holds one of the locks itself. Nothing has begun.
+            Deadlock: `asker` already holds one of the locks. The request is not recorded.
         """
         owner, held, asked = self._asking.get(asker, ("", set[str](), set[str]()))
         for key in keys:
@@ -70,34 +72,34 @@ class Owners:
         return owner
 
     def end(self, asker: object, key: str) -> None:
-        """It holds the lock no more, nor waits for it."""
+        """Records that `asker` no longer holds the lock or waits for it."""
         if asker in self._asking:
             self._asking[asker][1].discard(key)
 
     def on_free(self, asker: object, key: str, owner: str) -> None:
-        """The cluster says that this name has nothing of the lock."""
+        """Records the cluster's confirmation that `owner` neither holds the lock nor waits for it."""
         name, _, asked = self._asking.get(asker, ("", set[str](), set[str]()))
         if name == owner:
             asked.discard(key)
 
 
 def asker() -> object:
-    """Who asks for a lock now."""
+    """Returns the calling thread for the sync client, otherwise the current task."""
     return THREAD.get() or asyncio.current_task()
 
 
 class Holder:
-    """Who has something of the cluster for as long as the client is there."""
+    """Base class of held locks and consumers, which the client notifies of lost connections and of its shutdown."""
 
     def on_lost(self) -> None:
-        """A connection is lost, or the client was closed."""
+        """Called when a connection is lost, and after the client has closed."""
 
     def on_closed(self) -> None:
-        """The client is closed, and can ask a last time."""
+        """Called at the start of `Client.close`, while requests can still be sent."""
 
 
 class Connection:
-    """See the module. Locks, queues and the cache begin at a `Client`, which is one."""
+    """The state that the locks, queues and caches of one `Client` share."""
 
     def __init__(
         self,
@@ -116,17 +118,17 @@ class Connection:
         self._headers = {} if token_of(token) is None else {"Authorization": f"Bearer {token}"}
         self._timeout = seconds(timeout, "timeout", above=True)
         self.refused_values: RefusedValues = RefusedValues()
-        #: What `Client.run` runs.
+        #: The workers that `Client.run` starts.
         self.workers: list[Callable[[], Coroutine[Any, Any, None]]] = []
         self._begin()
         _connections.add(self)
 
     def _begin(self) -> None:
-        """Have names, keys and connections that no other process has."""
+        """Creates new owner names, idempotency keys and connections, which no other process shares."""
         self.name: str = self._given_name or f"{socket.gethostname()}-{os.getpid()}"
-        #: In the order in which they began: a simulation ends them in the same one each time.
+        #: A dict keeps the creation order, so that simulations close the holders in a deterministic order.
         self.holders: WeakKeyDictionary[Holder, None] = WeakKeyDictionary()
-        # Connections are not to keep the client: one that nobody has any more hangs up.
+        # The callback must not reference `self`, so that an unused client is garbage-collected and disconnects.
         holders = self.holders
 
         def on_lost() -> None:
@@ -138,21 +140,21 @@ class Connection:
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
-        # A look takes what nobody wants, a lease or a lock, and that ends by itself.
+        # A probe acquires a fill lease or lock on a reserved key. Both expire, so no cleanup is needed.
         look = {"key": LOOK_NAME, "lease_ttl": LOOK_TTL_SECONDS}
         self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", look)
         look = {"key": LOOK_NAME, "client_id": LOOK_NAME, "ttl": LOOK_TTL_SECONDS}
         self.lock_breaker: Breaker = Breaker(self._calls, "The lock service", "lock.acquire", look)
-        #: To which all this belongs, once something was asked.
+        #: The event loop that owns this state. The first call sets it.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._with_loop: AsyncGenerator[None, None] | None = None
 
     @property
     def calls(self) -> Calls:
-        """What asks the cluster, in the loop that runs.
+        """The request sender. Reading this property binds the client to the running event loop.
 
         Raises:
-            RuntimeError: the client belongs to another loop, which may go on.
+            RuntimeError: the client belongs to another event loop that is not closed.
         """
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
@@ -168,7 +170,7 @@ class Connection:
                 )
             self._begin()
         self._loop = loop
-        # A loop that ends in good order, as that of `asyncio.run` does, ends the generators that began in it.
+        # `asyncio.run` closes all async generators at shutdown. This generator uses that hook to close the client.
         self._with_loop = self._close_with_loop(self._calls)
         with suppress(StopIteration):
             self._with_loop.asend(None).send(None)
@@ -177,7 +179,7 @@ class Connection:
         try:
             yield
         finally:
-            # A process that was forked in the loop leaves them to its parent.
+            # A forked child has new `calls`, and must not close the connections of its parent.
             if calls is self._calls and not calls.nodes.is_closed:
                 await _end_of(calls)
                 await self.close()
@@ -191,16 +193,16 @@ class Connection:
         wait: float = 0.0,
         key: str | None = None,
     ) -> dict[str, Any]:
-        """Any operation of the reference, such as `lock.status`, tried again as all calls are.
+        """Calls any operation of the API reference, such as `lock.status`, with the usual retries.
 
         Args:
-            body: its fields.
-            changes: False for one that only reads.
-            wait: the `wait` that the body has.
-            key: the idempotency key, of 1 to 128 printable ASCII characters; None: one is made for this call.
+            body: the fields of the request.
+            changes: False for a read-only operation.
+            wait: the value of the `wait` field in `body`, if there is one.
+            key: the idempotency key, 1 to 128 printable ASCII characters. By default, a new key is generated.
 
         Returns:
-            The answer, whose `ok` may be false.
+            The response body, in which `ok` may be false.
 
         Raises:
             MufakatError: see `errors`.
@@ -209,8 +211,7 @@ class Connection:
         return await self.calls.ask(operation, body or {}, changes=changes, wait=wait, key=key_of(key))
 
     async def close(self) -> None:
-        """Give back the locks that are still held and the messages that were not begun, say what else is left to be
-        said, and hang up."""
+        """Releases held locks, requeues buffered messages, finishes pending background requests, and disconnects."""
         calls = self.calls
         for each in tuple(self.holders):
             each.on_closed()
@@ -220,7 +221,7 @@ class Connection:
         await calls.nodes.close()
 
     async def see_through(self, work: Coroutine[Any, Any, object], seconds: float) -> None:
-        """Do this also where the caller is cancelled, who waits for it at most so long."""
+        """Runs `work` in the background and waits up to `seconds` for it. Cancelling the caller does not stop it."""
         task = self.background.start(work, "mufakat ends what its caller began")
         await asyncio.wait({task}, timeout=seconds)
 
@@ -234,7 +235,7 @@ class Connection:
 
 
 async def _end_of(calls: Calls) -> None:
-    """A program's own generators end at the same moment, and may have something to ask still."""
+    """Waits for the last requests of the application's async generators, which the loop closes at the same time."""
     for _ in range(TURNS_TO_ASK):
         await asyncio.sleep(0)
     with suppress(TimeoutError):
@@ -242,9 +243,9 @@ async def _end_of(calls: Calls) -> None:
             await calls.wait_end()
 
 
-#: All of this process.
+#: All clients of this process.
 _connections: WeakSet[Connection] = WeakSet()
-#: What clients had in the process from which this one was forked. It is used there, so nothing may clean it up here.
+#: Client state inherited through a fork. The parent still uses it, so the child must never finalize it.
 _of_parent: list[object] = []
 
 

@@ -1,6 +1,6 @@
-"""Encodes values as JSON, and refuses the numbers that JSON does not have.
+"""Encodes values as JSON, and rejects NaN and infinity.
 
-msgspec writes NaN and infinity as `null`, which changes the value without an error. So all requests are encoded here.
+msgspec writes these numbers as `null`, which silently changes the value. All requests are therefore encoded here.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import msgspec
 
 _as_json = msgspec.json.Encoder().encode
 _as_msgpack = msgspec.msgpack.Encoder().encode
-#: Finds a float of MessagePack whose exponent bits are all set. Other data can contain the same bytes.
+#: Finds a MessagePack float with all exponent bits set. Other data can contain the same bytes.
 _find_non_finite = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]").search
 
 
@@ -27,8 +27,8 @@ def encode(value: Any) -> bytes:
     """Returns the value as JSON.
 
     Raises:
-        NotFinite: it contains NaN or infinity.
-        TypeError: JSON has no form for its type.
+        NotFinite: the value contains NaN or infinity.
+        TypeError: the value has a type that JSON cannot represent.
     """
     data = _as_json(value)
     if b"null" in data:
@@ -38,8 +38,8 @@ def encode(value: Any) -> bytes:
 
 def check_finite(value: Any) -> None:
     """Raises `NotFinite` if the value contains NaN or infinity, at any depth."""
-    # MessagePack keeps these numbers, and a search in it is many times faster than the loop below. It cannot encode
-    # all values, such as integers of more than 64 bits.
+    # Fast path: MessagePack preserves these numbers, and searching its bytes is many times faster than the loop
+    # below. MessagePack cannot encode some values, such as integers of more than 64 bits.
     with suppress(OverflowError, TypeError):
         if not _find_non_finite(_as_msgpack(value)):
             return
@@ -55,6 +55,6 @@ def check_finite(value: Any) -> None:
 
 
 def decoded_with_non_finite(value: Any) -> Any:
-    """Returns what encoding and decoding make of the value, except that NaN and infinity stay."""
+    """Returns the value after a JSON round trip that preserves NaN and infinity."""
     builtins = msgspec.to_builtins(value, str_keys=True, enc_hook=msgspec.json.decode)
     return json.loads(json.dumps(builtins))

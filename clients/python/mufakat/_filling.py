@@ -1,14 +1,16 @@
-"""Of all who want a value that is not in the cache, one computes it, and the others wait for that.
+"""Implements `Cache.get_or_set`: on a cache miss, one caller computes the value while the others wait.
 
-    read ──hit──> value
-     │ ^──waits── somebody else computes it
-     ├──got the lease──> computed ──put under the lease──> value for all
-     │                      └──fails, or is not taken──> the lease goes to the next one
-     └──the cache cannot help──> computed for this caller alone
+The cluster chooses that caller by granting it the fill lease, the right to store a value for the missing key.
 
-The rule of the file: what was computed from something that changed meanwhile is not kept, so nothing is written
-without a lease. A lease that nobody uses is given back, however long that takes: the others wait for it, and its time
-stands still while the cluster has no leader.
+    read ──hit──> return the value
+     │ ^──wait── another caller has the lease
+     ├──lease granted──> compute ──put with the lease──> all callers get the value
+     │                      └──failed or rejected──> the next caller gets the lease
+     └──cache unavailable──> compute for this caller only
+
+A value is never written without a lease, because its source data may have changed during the computation. An unused
+lease is released with unlimited retries: other callers wait for it, and it does not expire while the cluster has no
+leader.
 """
 
 from __future__ import annotations
@@ -32,9 +34,9 @@ from mufakat._values import as_type, computed
 from mufakat.errors import MufakatError, OutcomeUnknown, Refused, VersionMismatch
 from mufakat.locks import DRIFT_SHARE
 
-#: How long others wait for whoever computes a value at one time; then they ask again.
+#: Duration of one long poll for a value that another caller is computing.
 WAIT_SECONDS = 10.0
-#: How often a value is computed anew because what it was made of has changed meanwhile.
+#: Maximum number of computations in one call, if the key is invalidated during each of them.
 COMPUTED_MAX = 3
 
 Value = TypeVar("Value")
@@ -45,22 +47,22 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A value that was there, which may be None."""
+    """A cache hit. The value may be None."""
 
     value: Any
     version: int
 
 
 class Filling(Generic[Value]):
-    """One call that wants a value.
+    """One call of `Cache.get_or_set`.
 
     Args:
-        name: of the value in the cluster.
-        load: computes it.
-        kind: what it is to become.
+        name: the cache key, including the prefix.
+        load: the function that computes the value.
+        kind: the type to convert the value to.
         lease: seconds that `load` may take.
-        described: what else is said with the value.
-        required: raise an error where the cache cannot help.
+        described: further fields of the `cache.put` request.
+        required: raise an error if the cache is unavailable.
     """
 
     def __init__(
@@ -75,7 +77,7 @@ class Filling(Generic[Value]):
         required: bool,
     ) -> None:
         self._client = client
-        # It belongs to this loop.
+        # Reading `calls` binds the client to this event loop, which may replace the breaker.
         self._calls = client.calls
         self._breaker = client.cache_breaker
         self._name = name
@@ -86,7 +88,7 @@ class Filling(Generic[Value]):
         self._is_required = required
 
     async def value(self) -> Value:
-        """Raises: see `Cache.get_or_set`."""
+        """Returns the cached or computed value. `Cache.get_or_set` lists the errors."""
         for count in itertools.count(1):
             found = await self._find() if count <= COMPUTED_MAX else None
             if found is None:
@@ -94,7 +96,7 @@ class Filling(Generic[Value]):
             if isinstance(found, Found):
                 with suppress(msgspec.ValidationError):
                     return cast(Value, as_type(found.value, self._kind))
-                # Another version of the program has kept it.
+                # The value has the wrong type, probably because another version of the program stored it.
                 await self._remove(found.version)
                 continue
             value, is_final = await self._fill(found)
@@ -102,10 +104,10 @@ class Filling(Generic[Value]):
                 return value
         raise AssertionError("it counts for ever")
 
-    # What is there
+    # Reading
 
     async def _find(self) -> Found | int | None:
-        """The value, or the number of the lease to fill it; None: the cache cannot help."""
+        """Returns a hit, the number of a granted fill lease, or None if the cache cannot be used."""
         refused = self._client.refused_values
         if not self._is_required and (not self._breaker.helps or self._name in refused):
             return None
@@ -124,13 +126,13 @@ class Filling(Generic[Value]):
                 lease = int(answer["lease"])
                 if self._is_required or refused.may_try(self._name):
                     return lease
-                # Whoever had it before has found out that the value is refused.
+                # The previous lease holder found that the cache rejects this value.
                 self._start(self._give_back(lease))
                 return None
             wait = WAIT_SECONDS
 
     async def _read(self, wait: float) -> dict[str, Any]:
-        """Ask for the value, or for the lease; `wait`: for somebody else who has it."""
+        """Requests the value or its fill lease. Waits up to `wait` seconds if another caller has the lease."""
         key = token_hex(16)
         body = {"key": self._name, "wait": wait, "lease_ttl": self._lease_seconds}
         undo = partial(self._undo, key)
@@ -144,24 +146,24 @@ class Filling(Generic[Value]):
             raise
         except asyncio.CancelledError:
             if not self._breaker.is_sure:
-                # An earlier try may have taken the lease, and only the last one is undone.
+                # An earlier attempt may have taken the lease, but `undo` is called only for the last attempt.
                 self._undo(key, None)
             raise
 
     async def _remove(self, version: int) -> None:
-        """Remove a value that is of no use."""
+        """Deletes the cached value if it still has this version."""
         with suppress(VersionMismatch if self._is_required else MufakatError):
             await self._ask("cache.delete", {"key": self._name, "if_version": version})
 
     @property
     def _ask(self) -> Callable[..., Awaitable[dict[str, Any]]]:
-        """Asks for as long as a call may take, or only for a moment."""
+        """The request function: with the full timeout if the cache is required, else with the breaker's short one."""
         return self._calls.ask if self._is_required else self._breaker.ask
 
-    # What is computed
+    # Computing
 
     async def _fill(self, lease: int) -> tuple[Value, bool]:
-        """Compute the value, and keep it for all. False where it may be out of date already."""
+        """Computes and stores the value. Returns the value, and False if it may already be stale."""
         begun_s = now_s()
         try:
             made, value = self._in_json(await self._load())
@@ -171,7 +173,8 @@ class Filling(Generic[Value]):
         if made is None:
             self._start(self._give_back(lease))
             return value, True
-        # It goes on where it takes long, and where the caller is cancelled: nothing old can come of it.
+        # The put continues in the background if it is slow or the caller is cancelled. The lease prevents stale
+        # writes.
         putting = self._start(self._put(lease, made))
         patience_s = ANSWER_SECONDS if self._breaker.helps else 0.0
         await asyncio.wait({putting}, timeout=None if self._is_required else patience_s)
@@ -187,7 +190,7 @@ class Filling(Generic[Value]):
         return value, True
 
     def _in_json(self, loaded: Value) -> tuple[bytes | None, Value]:
-        """Returns the JSON to store, or None if the value has none, and the value for the caller."""
+        """Returns the JSON to store (None if the value cannot be encoded) and the value for the caller."""
         value, encoded = computed(loaded, self._kind)
         if isinstance(encoded, bytes):
             return encoded, value
@@ -197,8 +200,10 @@ class Filling(Generic[Value]):
         return None, value
 
     async def _put(self, lease: int, made: bytes) -> MufakatError | None:
-        """Put the value under its lease; why it is not kept, where it is not. `VersionMismatch`: what it was made of
-        may have changed meanwhile."""
+        """Stores the value with its lease. Returns None on success, otherwise the error.
+
+        `VersionMismatch` means that the lease is no longer valid, so the value may be stale.
+        """
         try:
             await self._calls.ask(
                 "cache.put", {"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._described}
@@ -212,28 +217,28 @@ class Filling(Generic[Value]):
         self._client.refused_values.on_kept(self._name)
         return None
 
-    # Leases that nobody uses
+    # Releasing unused leases
 
     def _undo(self, key: str, answer: Mapping[str, Any] | None) -> None:
-        """Nobody waits any more for this answer to what was asked under `key`; None: it is not known."""
+        """Releases any lease granted to the abandoned request `key`. `answer` is None if its response is unknown."""
         if answer is None:
             self._start(self._settle(key))
         elif answer.get("lease") is not None:
             self._start(self._give_back(int(answer["lease"])))
 
     async def _settle(self, key: str) -> None:
-        """Give back the lease that may have been given. Whoever asks again under the same key is told of it."""
+        """Repeats the request with its idempotency key to learn if it got a lease, and releases that lease."""
         answer = await self._say("cache.get", {"key": self._name, "lease_ttl": self._lease_seconds}, key)
         if answer.get("lease") is not None:
             await self._give_back(int(answer["lease"]))
 
     async def _give_back(self, lease: int) -> None:
-        """Whoever waits next may compute the value."""
+        """Releases the lease, so that the next waiting caller can compute the value."""
         await self._say("cache.delete", {"key": self._name, "lease": lease})
 
     async def _say(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
-        """Ask until there is an answer; an empty one where the cluster refuses it."""
-        # The lease may have been used in the moment in which its holder gave up, or has ended.
+        """Retries a request until the cluster responds. Returns an empty dict if the request is rejected."""
+        # The lease may have expired, or a put may have used it just as the caller gave up.
         with suppress(Refused, VersionMismatch):
             return await self._calls.ask_until_answered(operation, body, key=key, ready=self._breaker.wait_helps)
         return {}

@@ -1,8 +1,8 @@
-"""Ends the nodes of a test cluster once the process that started them is gone. `testing` runs this file as a process.
+"""Kills the nodes of a test cluster when the test process exits. `testing` runs this file as a separate process.
 
-It leads the process group of the nodes. So there is nothing to keep in mind about them, and whoever is about to start
-one when the group has ended cannot. It asks for its parent instead of reading from a pipe: a process that was forked
-from the tests would hold the pipe open.
+This process leads the process group of the nodes. It therefore needs no list of nodes, and no new node can join
+after the group has been killed. It polls its parent id instead of reading from a pipe, because a process forked
+from the tests would keep the pipe open.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ import signal
 import sys
 import time
 
-#: How often it looks whether its parent lives.
+#: Interval between checks of the parent process.
 LOOK_SECONDS = 0.2
 
 
 def main(parent: int, folder: str) -> None:
-    # The system sends it to a group that lost its parent while one of its processes is frozen.
+    # The kernel sends SIGHUP to an orphaned process group that contains a stopped process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     while os.getppid() == parent:
         time.sleep(LOOK_SECONDS)
     shutil.rmtree(folder, ignore_errors=True)
-    # 0: this group, and so this process, too.
+    # Pid 0 means the whole process group, including this process.
     os.kill(0, signal.SIGKILL)
 
 

@@ -1,7 +1,6 @@
-"""A node asked by plain HTTP, a request of its own for each call: where a proxy lets no WebSocket through.
+"""Connects to a node over plain HTTP, with one request per call. This is the fallback if a proxy blocks WebSockets.
 
-Consumers ask for messages again and again, each time waiting for some; watchers read server-sent events (the HTML
-standard, 9.2).
+Consumers use long polling. Watchers read server-sent events (HTML standard, section 9.2).
 """
 
 from __future__ import annotations
@@ -38,17 +37,17 @@ from mufakat._link import (
 )
 
 CONNECT_SECONDS = 2.0
-#: A consumer's request waits so long for messages; then it asks again.
+#: Duration of one long poll of a consumer.
 WAIT_SECONDS = 20.0
-#: A node says at least a comment this often to who watches, twice over.
+#: Read timeout of a watch. A node sends an event or a keep-alive comment at least twice in this time.
 SILENT_SECONDS = 20.0
-#: An answer whose caller gave up may take so long still, to be undone. After that the request is withdrawn by hanging
-#: up: the node takes back what it could not tell.
+#: After the caller is cancelled, wait this long for the response so that it can be undone. Then close the
+#: connection: the node itself undoes a request if it cannot deliver the response.
 CROSSING_SECONDS = 0.5
-#: Messages that one request of a consumer takes.
+#: Maximum number of messages per long poll.
 TAKEN_MAX = 100
 
-#: All others are asked by POST.
+#: All other operations use POST.
 ASKED_BY_GET = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "admin.members", "admin.backup", "admin.hash",
@@ -59,7 +58,7 @@ _json = msgspec.json
 
 
 class HttpLink:
-    """See the module."""
+    """An HTTP connection to one node, with the same interface as `WebSocketLink`."""
 
     def __init__(
         self,
@@ -81,7 +80,7 @@ class HttpLink:
     async def ask(
         self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, undo: Undo | None = None
     ) -> Answer:
-        """As that of `WebSocketLink`."""
+        """See `WebSocketLink.ask`."""
         if undo is None:
             return await self._ask(operation, body, key, seconds)
         asking = asyncio.create_task(self._ask(operation, body, key, seconds), name=f"mufakat asks {operation}")
@@ -112,7 +111,7 @@ class HttpLink:
             raise NodeLost(f"{self.address}: {error or 'no answer in time'}") from error
 
     def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str]) -> Any:
-        """The HTTP request for an operation, to be used in an `async with`."""
+        """Returns the HTTP request for an operation, as an async context manager."""
         url = f"{self.address}/{operation.replace('.', '/')}"
         timeout = ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
         if operation in ASKED_BY_GET:
@@ -122,8 +121,8 @@ class HttpLink:
         return self._session.post(url, data=encode(body), headers=sent, timeout=timeout)
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> HttpEvents:
-        """As that of `WebSocketLink`."""
-        # Nothing is bound to a connection here, so none is lost with it.
+        """See `WebSocketLink.subscribe`."""
+        # An HTTP link has no persistent connection to lose. Only closing the client closes it.
         if not self.is_open:
             raise NodeLost(f"{self.address}: the client was closed")
         told = self._messages if operation == "queue.consume" else self._watched
@@ -164,7 +163,7 @@ class HttpLink:
 
 
 class HttpEvents(Events):
-    """Those of one operation. A task asks for them."""
+    """The events of one subscription, which a background task fetches."""
 
     def __init__(self, credit: int, on_late: OnLate) -> None:
         super().__init__(on_late)
@@ -181,12 +180,12 @@ class HttpEvents(Events):
         self._has_credit.set()
 
     def undo(self, answer: Mapping[str, Any] | None) -> None:
-        """Messages came when nobody waited for them any more."""
+        """Passes the messages of a cancelled long poll to `on_late`."""
         for message in deliveries_in(answer or {}):
             self._on_late({"event": "message", "position": "", "data": message})
 
     async def wait_credit(self) -> int:
-        """How many events may come, once there is one."""
+        """Waits for credit, and returns the number of events that may be delivered."""
         while not self._credit:
             self._has_credit.clear()
             await self._has_credit.wait()
@@ -209,7 +208,7 @@ class HttpEvents(Events):
 
 
 async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]]:
-    """The events of a response as the stream tells them."""
+    """Parses server-sent events, and yields them in the format of WebSocket events."""
     fields: dict[str, str] = {}
     while True:
         async with asyncio.timeout(SILENT_SECONDS):
@@ -228,10 +227,10 @@ async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]
 async def open_http(
     session: ClientSession, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
 ) -> HttpLink:
-    """Find out what answers at `address`.
+    """Checks that a node listens at `address`, and returns a link to it.
 
     Raises:
-        Unreachable: nobody does, or no node.
+        Unreachable: the connection failed, or the server is not a Mufakat node.
     """
     try:
         async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/health", headers=headers) as response:

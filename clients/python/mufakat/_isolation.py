@@ -1,15 +1,16 @@
 """Runs a suspect message alone, so that a crash of the process counts against that message only.
 
-The cluster marks a delivery as `suspect` if earlier ones ended without an answer. After a crash, this is true of all
-messages that the process held, not only of the one that caused it.
+The cluster marks a delivery as `suspect` if earlier deliveries ended without an ack or nack. After a crash, this
+applies to all messages that the process held, not only to the message that caused the crash.
 
-    a suspect arrives ──> all consumers of the client stop, and give back what the program has not begun
-                      ──> running messages finish ──> the suspect runs ──> the consumers continue
+    a suspect arrives ──> all consumers of the client pause and requeue their buffered messages
+                      ──> running messages finish ──> the suspect runs ──> the consumers resume
 
-Both waits have a limit, because one message may wait for another one in the same process.
+The suspect waits for running messages, and the consumers wait for the suspect. Both waits have a time limit,
+because one message may depend on another message in the same process.
 
-A consumer is *nested* while the handler of a running message reads from it. It is exempt from all of this, because
-the handler cannot finish without it.
+A consumer is *nested* while the handler of a running message reads from it. A nested consumer is never paused,
+because that handler could not finish.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 
 from mufakat.errors import MufakatError
 
-#: The limit of each wait, per delivery of the suspect. It grows, so that a crash after long work is isolated, too.
+#: Time limit of each wait. It is multiplied by the suspect's delivery count, so that a crash after long work is
+#: eventually isolated too.
 LIMIT_SECONDS = 120.0
-#: Interval at which the waits check their conditions. They are rare, so ordinary messages need not announce anything.
+#: Polling interval of the waits. Suspects are rare, and polling adds no cost to ordinary messages.
 POLL_SECONDS = 0.02
 
 Received = TypeVar("Received")
@@ -35,7 +37,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class Work(Protocol):
-    """A message that the program has."""
+    """A message that the application has received."""
 
     delivery: int
     is_entered: bool
@@ -58,12 +60,12 @@ class Member(Protocol):
     def pause(self) -> None: ...
 
 
-#: The messages that the current task or thread has entered. Tasks and calls of the sync client inherit the value.
+#: The messages that the current task or thread is handling. Child tasks and sync client calls inherit the value.
 _ENTERED: ContextVar[tuple[tuple[Isolation, ref[Work]], ...]] = ContextVar("mufakat_entered", default=())
 
 
 def _is_running(message: Work | None) -> bool:
-    """A message outside a `with` does not count: the program may collect several before it acknowledges them."""
+    """Only messages inside a `with` count as running. An application may collect others to acknowledge them later."""
     return message is not None and message.is_entered and not message.has_ended and not message.lost
 
 
@@ -72,25 +74,25 @@ class Isolation:
 
     def __init__(self) -> None:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
-        #: Tasks that give messages back.
+        #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
-        #: One for each consumer that waits for messages. Expiring it interrupts that wait.
+        #: One timeout per consumer that is waiting for messages. Expiring the timeout interrupts the wait.
         self._waits: dict[asyncio.Timeout, None] = {}
         self._is_preparing = False
         self._suspect: ref[Work] | None = None
-        #: When the program got the suspect, by the clock of the event loop.
+        #: The event loop time at which the application received the suspect.
         self._since_s = 0.0
 
     @property
     def is_active(self) -> bool:
-        """Whether other messages have to wait."""
+        """True while other messages must wait for a suspect."""
         if self._is_preparing or self._suspect is None:
             return self._is_preparing
         suspect, age_s = self._suspect(), asyncio.get_running_loop().time() - self._since_s
         if suspect is None or suspect.has_ended or age_s >= LIMIT_SECONDS * suspect.delivery:
             self._suspect = None
             return False
-        # The program needs a moment to enter it.
+        # Give the application a moment to enter the suspect's `with` block.
         return _is_running(suspect) or age_s < POLL_SECONDS
 
     def enter(self, message: Work) -> None:
@@ -101,12 +103,13 @@ class Isolation:
 
     @property
     def is_in_handler(self) -> bool:
-        """Whether the caller is part of the handler of a running message of this client."""
+        """True if the caller runs inside the handler of a running message of this client."""
         return any(isolation is self and _is_running(each()) for isolation, each in _ENTERED.get())
 
     async def receive(self, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
-        """Calls `receiving` once no suspect runs. Returns None if a suspect of another consumer interrupted it."""
-        # No event can replace the poll: the isolation also ends by time, or when the program drops the suspect.
+        """Awaits `receiving()` once no suspect is running. Returns None if a new suspect interrupts the wait."""
+        # An event cannot replace this poll: isolation also ends on a timeout, or when the suspect is
+        # garbage-collected.
         while self.is_active:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
         wait = asyncio.timeout(None)
@@ -122,11 +125,11 @@ class Isolation:
             self._waits.pop(wait, None)
 
     async def prepare(self, suspect: Work, round_trip: Callable[[], Awaitable[None]]) -> None:
-        """Returns when the suspect may run.
+        """Pauses the consumers and waits until the suspect may run.
 
         Args:
-            round_trip: a write to the queue. When it is answered, earlier acknowledgements are stored, and messages
-                that were on their way have arrived.
+            round_trip: sends a write to the queue. After its response, earlier acknowledgements are stored, and
+                messages that were in transit have arrived.
         """
         logger.warning("%r runs alone, because earlier deliveries of it ended without an answer", suspect)
         self._is_preparing = True
@@ -149,7 +152,7 @@ class Isolation:
 
     async def _wait_idle(self, suspect: Work) -> None:
         while not suspect.lost:
-            # This comes first: the task of the previous message may not have entered it yet.
+            # Sleep first, because the task of the previous message may not have entered its `with` block yet.
             await asyncio.sleep(POLL_SECONDS)
             if not any(_is_running(each) for member in self.members for each in member.working):
                 return

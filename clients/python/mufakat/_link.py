@@ -1,5 +1,7 @@
-"""What both kinds of connections to a node share: `_websocket.WebSocketLink` has one WebSocket for everything, and
-`_http.HttpLink` a request of its own for each call, where a proxy lets no WebSocket through.
+"""Types and helpers for both kinds of node connections ("links").
+
+`_websocket.WebSocketLink` sends all requests over one WebSocket. `_http.HttpLink` is the fallback if a proxy blocks
+WebSockets.
 """
 
 from __future__ import annotations
@@ -17,38 +19,38 @@ from typing import Any, NamedTuple, cast
 import msgspec
 from aiohttp import ClientConnectorError
 
-#: What to do about an answer whose caller has gone: it is called with the answer's body, or with None where nobody
-#: will ever say what the answer was.
+#: Callback that undoes a request after its caller was cancelled. It receives the response body, or None if the
+#: response will never arrive.
 Undo = Callable[[Mapping[str, Any] | None], None]
 
-#: Makes a number from its text in JSON, where that has a point or an exponent.
+#: Parses a JSON number that has a decimal point or an exponent.
 ParseFloat = Callable[[str], Any]
 
-#: Called where a connection is lost. What its node has told there is its client's as long as that says so soon, by
-#: another connection.
+#: Called when a connection is lost. The client keeps the messages that it received on this connection only if it
+#: soon extends them through another connection.
 OnLost = Callable[[], None]
 
-#: Called with an event that came after `Events.close`.
+#: Called with an event that arrives after `Events.close`.
 OnLate = Callable[[dict[str, Any]], None]
 
 
 class Answer(NamedTuple):
-    """As HTTP has them."""
+    """A response, with an HTTP status code."""
 
     status: int
     body: dict[str, Any]
 
 
 class NodeLost(Exception):
-    """The node was asked, and does not answer: what was under way may have been done, or may be yet."""
+    """The node did not respond. The request may have been executed, or may still be executed."""
 
 
 class Unreachable(Exception):
-    """The node could not be asked: nothing was done."""
+    """The node could not be reached, so the request was not sent."""
 
 
 class Ended(Exception):
-    """An operation that goes on has ended, with this answer."""
+    """The node has ended a subscription with this response."""
 
     def __init__(self, answer: Answer) -> None:
         super().__init__(answer)
@@ -56,7 +58,7 @@ class Ended(Exception):
 
 
 class Events:
-    """What an operation tells that goes on. Each kind of connection says how more may come, and how it ends."""
+    """The event buffer of one subscription. Subclasses implement credit and cancellation for their kind of link."""
 
     def __init__(self, on_late: OnLate) -> None:
         self._on_late = on_late
@@ -66,11 +68,11 @@ class Events:
         self._waiting: asyncio.Future[None] | None = None
 
     async def next(self) -> dict[str, Any]:
-        """The next event.
+        """Waits for the next event and returns it.
 
         Raises:
-            NodeLost: nothing more comes from this node.
-            Ended: the operation ended by itself.
+            NodeLost: the connection was lost.
+            Ended: the node ended the subscription.
         """
         while not self._came:
             if self._end is not None:
@@ -80,17 +82,17 @@ class Events:
         return self._came.popleft()
 
     def came(self) -> list[dict[str, Any]]:
-        """What came and was not taken yet. It is now."""
+        """Removes and returns all buffered events."""
         came = list(self._came)
         self._came.clear()
         return came
 
     def allow(self, count: int) -> None:
-        """Let so many more come."""
+        """Grants credit for `count` more events."""
         raise NotImplementedError
 
     def close(self) -> list[dict[str, Any]]:
-        """Let nothing more come; what came and was not taken by `next`."""
+        """Ends the subscription and returns the buffered events."""
         self._is_closed = True
         return self.came()
 
@@ -111,14 +113,14 @@ class Events:
 
 
 def tell_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:
-    """Tell of an answer whose caller has gone. An exception that nobody looked at would be written to the log."""
+    """Passes the response of a cancelled call to `undo`. Always retrieves the exception, or asyncio would log it."""
     is_known = not answer.cancelled() and answer.exception() is None
     if undo is not None:
         undo(answer.result().body if is_known else None)
 
 
 def why(error: Exception) -> str:
-    """Why a node could not be reached, in the words of the system."""
+    """Returns a readable reason for a connection error, preferably the operating system's text."""
     if not isinstance(error, ClientConnectorError):
         return str(error) or "no answer in time"
     cause = error.os_error
@@ -126,28 +128,28 @@ def why(error: Exception) -> str:
         return f"its certificate is not trusted: {cause.verify_message.rstrip('.')}"
     if isinstance(cause, ssl.SSLError) and cause.reason == "WRONG_VERSION_NUMBER":
         return "it speaks no TLS; write http://"
-    # The numbers of these two are not the system's.
+    # SSL and DNS errors have their own codes, which `os.strerror` does not know.
     has_words = isinstance(cause, ssl.SSLError | socket.gaierror) or not cause.errno
     return str(cause.strerror or cause) if has_words else os.strerror(cause.errno or 0)
 
 
-# What a node says
+# Decoding responses
 
-#: Number, status and body of each answer.
+#: Request id, status and body of each response in a WebSocket frame.
 Frame = list[tuple[int, int, dict[str, Any]]]
 
 _parts = msgspec.json.Decoder(list[tuple[int, int, msgspec.Raw]]).decode
 
 
 class Reader:
-    """Reads JSON, whatever numbers it holds.
+    """Decodes JSON that may contain numbers of any size.
 
-    JSON allows numbers of any size, and nodes keep them as they came. msgspec refuses some of them, but what stands
-    beside them must arrive. So these are read as Python's own `json` reads them: `1e999` is infinite. A whole number
-    of more digits than Python turns into an `int` (4,300) becomes a `Decimal`.
+    Nodes store numbers unchanged. msgspec rejects very large ones, but the rest of the response must still arrive.
+    Such a response is decoded with the `json` module: `1e999` becomes infinity, and an integer beyond Python's
+    limit of 4,300 digits becomes a `Decimal`.
 
     Args:
-        parse_float: makes a number from its text where that has a point or an exponent; None: a `float`.
+        parse_float: parses numbers that have a decimal point or an exponent. The default is `float`.
     """
 
     def __init__(self, parse_float: ParseFloat | None) -> None:
@@ -156,14 +158,14 @@ class Reader:
         self._body = msgspec.json.Decoder(dict[str, Any], float_hook=parse_float).decode
 
     def frame(self, text: bytes | str) -> Frame:
-        """Raises: ValueError: it is none."""
+        """Decodes a WebSocket frame. Raises `ValueError` if it is malformed."""
         try:
             return self._frame(text)
         except msgspec.ValidationError:
             return [(number, status, self.body(bytes(body))) for number, status, body in _parts(text)]
 
     def body(self, text: bytes | str) -> dict[str, Any]:
-        """Raises: ValueError: it is none."""
+        """Decodes a response body. Raises `ValueError` if it is not a JSON object."""
         try:
             return self._body(text)
         except msgspec.ValidationError:
@@ -181,7 +183,8 @@ def _whole(text: str) -> int | Decimal:
 
 
 def deliveries_in(answer: Mapping[str, Any]) -> Sequence[Mapping[str, Any]]:
-    """The messages in an answer to `queue.deq`, which has another form where one was asked for."""
+    """Returns the messages in a `queue.deq` response. A request for a single message gets a response without a
+    list."""
     if "messages" in answer:
         return cast(Sequence[Mapping[str, Any]], answer["messages"])
     return (answer,) if answer.get("msg_id") is not None else ()

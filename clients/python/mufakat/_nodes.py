@@ -1,8 +1,8 @@
-"""Which nodes there are, and through which of them each group is asked.
+"""Discovers the nodes of the cluster, and chooses one node for each Raft group.
 
-The rule of the file: a client is told of a few nodes and learns of others. It stays with one node for each group as
-long as that one serves; one that failed is asked last for a while. Nodes are tried by chance, so that clients spread,
-and one that takes its time does not hold up the next.
+The client starts with a few addresses and learns the others from the nodes. It keeps using a node until that node
+fails; a failed node is then tried last for a while. Nodes are tried in random order to spread the clients, and a
+slow connection attempt does not block the next attempt.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from mufakat.errors import Refused
 #: A connection to one node.
 Link = WebSocketLink | HttpLink
 
-#: So long a node is asked after the others once it has failed.
+#: A failed node is tried last for this time.
 AVOIDED_SECONDS = 5.0
-#: So much later the next node is tried, while one takes its time.
+#: If a connection attempt takes longer than this, the next node is tried concurrently.
 HEAD_START_SECONDS = 0.25
-#: Nodes that a client keeps in mind.
+#: Maximum number of known nodes.
 NODES_MAX = 1_000
 
 _HANDSHAKE = {
@@ -41,20 +41,20 @@ _HANDSHAKE = {
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """One node, as far as it is known."""
+    """The client's information about one node."""
 
     address: str
-    #: The groups that it has; None: nobody has asked yet.
+    #: The groups that the node hosts, or None if they are not known yet.
     groups: frozenset[str] | None = None
     link: Link | None = None
-    #: As long as there is none yet.
+    #: The connection attempt in progress.
     connecting: asyncio.Task[Node] | None = None
-    #: Until then it is asked after the others.
+    #: Until this time, other nodes are tried first.
     avoided_until_s: float = 0.0
 
 
 class Nodes:
-    """See the module."""
+    """The known nodes of one client, and the connections to them."""
 
     def __init__(
         self,
@@ -70,30 +70,30 @@ class Nodes:
         self._trust = trust
         self._on_lost = on_lost
         self._session: ClientSession | None = None
-        #: Through which node each group is asked now.
+        #: The current node of each group.
         self._chosen: dict[str, Node] = {}
         self._finding: dict[str, asyncio.Task[Link]] = {}
-        #: Nobody is to be asked any more.
         self.is_closed: bool = False
 
     def chosen(self, group: str) -> Link | None:
-        """The connection through which the group is asked, where there is one."""
+        """Returns the open connection to the current node of the group, or None."""
         node = self._chosen.get(group)
         if node is None or node.link is None:
             return None
         if not node.link.is_open:
-            # It stops, or is in trouble.
+            # The node is shutting down or has failed.
             self.leave(group, node.link)
             return None
         return node.link
 
     async def find(self, group: str) -> Link:
-        """Choose a node for the group, and connect to it. Where none can be reached, one without the group is better
-        than nothing: it says which nodes have it.
+        """Chooses a node for the group and connects to it.
+
+        If no node of the group is reachable, returns a link to any other node, which can name the group's nodes.
 
         Raises:
             Unreachable: no node can be reached.
-            Refused: no node lets this client in.
+            Refused: the nodes deny access to this client.
         """
         if self.is_closed:
             raise Unreachable("the client was closed")
@@ -102,23 +102,23 @@ class Nodes:
             finding = self._finding[group] = asyncio.create_task(self._find(group), name=f"mufakat finds {group}")
             finding.add_done_callback(lambda _: self._finding.pop(group))
             finding.add_done_callback(_look_at)
-        # Others wait for it, too: it goes on where this caller is cancelled.
+        # Other callers share this task. `asyncio.wait` leaves it running if this caller is cancelled.
         await asyncio.wait({finding})
         if finding.cancelled():
             raise Unreachable("the client was closed")
         return finding.result()
 
     def leave(self, group: str, link: Link) -> None:
-        """This node does not serve the group now: ask another one next."""
+        """Marks the node as failed, so that the next request to the group uses another node."""
         node = self._nodes[link.address]
         if self._chosen.get(group) is node:
             del self._chosen[group]
         node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
 
     def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
-        """The node of this connection says where groups are reached. Whether any node is known now that may have
-        them."""
-        # They stand behind the same kind of door: a token is not to leave it.
+        """Adds the node addresses that `link` has reported for each group. Returns True if each group has a
+        candidate."""
+        # Use the scheme of the reporting node, so that a token is never sent without TLS by accident.
         scheme = urlsplit(link.address).scheme
         for group, addresses in site.items():
             for address in (f"{scheme}://{each}" for each in addresses):
@@ -144,7 +144,7 @@ class Nodes:
             self._session = None
 
     async def _find(self, group: str) -> Link:
-        """Try one node after the other, each with a head start."""
+        """Tries the candidates in order. Each gets a head start before the next attempt begins."""
         waiting = self._candidates(group)
         trying: set[asyncio.Task[Node]] = set()
         trouble: Exception = Unreachable(f"no node that is known has the group `{group}`")
@@ -158,7 +158,7 @@ class Nodes:
                 try:
                     node = each.result()
                 except (Unreachable, Refused) as error:
-                    # Who is let in nowhere is to hear that, whatever else is wrong.
+                    # Prefer reporting denied access over connection errors.
                     trouble = trouble if isinstance(trouble, Refused) else error
                     continue
                 if node.link is not None and group in node.link.groups:
@@ -180,7 +180,7 @@ class Nodes:
         return sorted(nodes, key=rank)
 
     def _connect(self, node: Node) -> asyncio.Task[Node]:
-        """Several groups may want one node at the same time, and share a connection."""
+        """Returns the task that connects to the node. Concurrent attempts for several groups share one connection."""
         if node.connecting is None:
 
             def on_done(_: object) -> None:
@@ -192,7 +192,7 @@ class Nodes:
         return node.connecting
 
     async def _open(self, node: Node) -> Node:
-        """Raises: Unreachable; Refused."""
+        """Connects by WebSocket, or else by plain HTTP. Raises `Unreachable` or `Refused`."""
         if node.link is None or not node.link.is_open:
             if self._session is None:
                 self._session = open_session(self._trust)
@@ -218,11 +218,11 @@ class Nodes:
 
 
 def _look_at(task: asyncio.Task[Any]) -> None:
-    """An exception that nobody looks at, because all who waited have gone, would be written to the log."""
+    """Retrieves the task's exception. Otherwise asyncio would log it if all waiting callers were cancelled."""
     if not task.cancelled():
         task.exception()
 
 
 def open_session(trust: SSLContext | None) -> ClientSession:
-    """For connections to nodes that are trusted so. Each looks its node's name up: the node may have moved."""
+    """Returns an HTTP session without a DNS cache, because a node may move to another IP address."""
     return ClientSession(connector=TCPConnector(ssl=True if trust is None else trust, ttl_dns_cache=0))

@@ -1,4 +1,4 @@
-"""What an operation tells that goes on, from one node after the other."""
+"""A subscription (`queue.consume` or `cache.watch`) that moves to another node when its node fails."""
 
 from __future__ import annotations
 
@@ -14,23 +14,22 @@ from mufakat._nodes import Link
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import Unavailable
 
-#: What has stood so long has begun, although nothing was told yet: a node refuses sooner, and one that says nothing
-#: is given up sooner.
+#: A subscription without events counts as established after this time. A rejection arrives sooner, and a silent
+#: node is detected sooner.
 BEGUN_SECONDS = 4.0
-#: Who has had no node for so long is told. An election takes less.
+#: A warning is logged after this time without a node. An election takes less time.
 OUTAGE_SECONDS = 5.0
 
 logger = logging.getLogger("mufakat")
 
 
 class Subscription:
-    """It begins with the first `next`. Once it has begun, it goes on through any failure of nodes, until it or
-    the client is closed.
+    """Subscribes on the first `next`. Once established, it survives node failures until it or the client is closed.
 
     Args:
-        body: what to ask for, at each beginning.
-        credit: how many events may come then.
-        on_late: takes what comes after `close`.
+        body: returns the request body, each time that a node is subscribed to.
+        credit: returns the number of events that this node may send initially.
+        on_late: receives events that arrive after `close`.
     """
 
     def __init__(
@@ -54,11 +53,11 @@ class Subscription:
         self._outage = _Outage(operation)
 
     async def next(self) -> dict[str, Any]:
-        """The next event.
+        """Waits for the next event and returns it.
 
         Raises:
-            Unavailable: it has not begun in the time that a call may take, or the client was closed.
-            MufakatError: it may not be asked.
+            Unavailable: the subscription was not established within the call timeout, or the client was closed.
+            MufakatError: the cluster rejected the subscription.
         """
         loop = asyncio.get_running_loop()
         until_s = loop.time() + self._calls.seconds
@@ -80,7 +79,7 @@ class Subscription:
                 self._outage.end()
             self._link = self._events = None
             if self._calls.nodes.is_closed:
-                # A node may have said before it hung up that this was withdrawn.
+                # Report the shutdown, even if the node reported a cancellation before it disconnected.
                 raise Unavailable("The client was closed.")
             if not self._has_begun and loop.time() >= until_s:
                 raise tried.error
@@ -89,34 +88,35 @@ class Subscription:
         raise AssertionError("it counts for ever")
 
     def came(self) -> list[dict[str, Any]]:
-        """What came and was not taken by `next`. It is now."""
+        """Removes and returns all buffered events."""
         return [] if self._events is None else self._events.came()
 
     def allow(self, count: int) -> None:
-        """Let so many more come. Where nothing is asked now, the next beginning says it."""
+        """Grants credit for `count` more events. Between two nodes this is skipped, because `credit` is called
+        again."""
         if self._events is not None:
             self._events.allow(count)
 
     def close(self) -> list[dict[str, Any]]:
-        """Let nothing more come; what came and was not taken by `next`. A later `next` subscribes again."""
+        """Unsubscribes and returns the buffered events. A later `next` subscribes again."""
         self._outage.forget()
         events, self._events, self._link = self._events, None, None
         return [] if events is None else events.close()
 
     def _judge(self, trouble: NodeLost | Unreachable | Ended) -> Try:
-        """Why it does not go on at this node. Raises: MufakatError, nor at any other."""
+        """Returns a retryable failure, or raises `MufakatError` if other nodes would fail in the same way."""
         if self._link is None or isinstance(trouble, Unreachable):
             return Try(Unavailable(f"No node of `{self._group}` can be reached ({trouble})."))
         if isinstance(trouble, Ended):
             if trouble.answer.status != 200:
                 return self._calls.judge(self._group, self._link, trouble.answer)
-            # Nobody here wished for that: the node stops, and says no more.
+            # The client did not cancel the subscription, so the node is shutting down.
             trouble = NodeLost(f"{self._link.address} has ended `{self._operation}`")
         return self._calls.on_lost(self._group, self._link, trouble)
 
 
 class _Outage:
-    """Says once that no node serves, and once that one does again."""
+    """Logs one warning when a subscription loses all nodes, and one when it recovers."""
 
     def __init__(self, operation: str) -> None:
         self._operation = operation
@@ -125,12 +125,12 @@ class _Outage:
         self._standing: asyncio.TimerHandle | None = None
 
     def on_asked(self) -> None:
-        """A node was asked. Where there is nothing to tell, only time shows that it serves."""
+        """Starts a timer that ends the outage, because a working subscription may have no events to show for it."""
         if self._is_told:
             self._standing = asyncio.get_running_loop().call_later(BEGUN_SECONDS, self.end)
 
     def on_trouble(self, error: Exception) -> None:
-        """It did not serve."""
+        """Records a failed attempt."""
         self.forget()
         now_s = asyncio.get_running_loop().time()
         if self._since_s is None:
@@ -141,7 +141,7 @@ class _Outage:
             logger.warning("%s has no node, and tries until there is one: %s", self._operation, error)
 
     def end(self) -> None:
-        """A node serves."""
+        """Records that the subscription works."""
         if self._since_s is None:
             return
         self.forget()
@@ -151,7 +151,7 @@ class _Outage:
             logger.warning("%s has a node again, and goes on", self._operation)
 
     def forget(self) -> None:
-        """Nobody waits for the node that was asked."""
+        """Cancels the timer of `on_asked`."""
         if self._standing is not None:
             self._standing.cancel()
             self._standing = None

@@ -1,4 +1,4 @@
-"""The cache for programs without asyncio, a part of `sync`."""
+"""The cache API of `mufakat.sync`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Arguments = ParamSpec("Arguments")
 
 
 class Cache:
-    """The cache, or a part of it; see `mufakat.Cache`."""
+    """The cache, or the keys under one prefix; see `mufakat.Cache`."""
 
     def __init__(self, portal: Portal, cache: caches.Cache) -> None:
         self._portal = portal
@@ -30,11 +30,11 @@ class Cache:
     def get(self, key: str, *, type: type[Value]) -> Value | None: ...
 
     def get(self, key: str, *, type: Any = Any) -> Any:
-        """The value; None where there is none."""
+        """Returns the value, or None if the key is absent."""
         return self._portal.run(self._cache.get(key, type=type))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
-        """The values that are there, by key."""
+        """Returns a dict of the keys that exist and their values."""
         return self._portal.run(self._cache.get_many([*several(keys, "keys")]))
 
     def put(
@@ -46,11 +46,11 @@ class Cache:
         tags: Sequence[str] = (),
         if_version: int | None = None,
     ) -> int:
-        """Write a value; no node serves the one before when this returns. Its version."""
+        """Writes a value and returns its version. After this call, no node serves the previous value."""
         return self._portal.run(self._cache.put(key, value, ttl=ttl, tags=tags, if_version=if_version))
 
     def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None, tags: Sequence[str] = ()) -> None:
-        """Write many values, by key."""
+        """Writes several values, given as a mapping from key to value."""
         self._portal.run(self._cache.put_many(values, ttl=ttl, tags=tags))
 
     def commit(
@@ -62,26 +62,26 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
     ) -> int:
-        """Write these values, by key, and remove others: all in one step, or nothing. The version of all values."""
+        """Writes `values` and deletes the keys in `delete` atomically. Returns the version of the written values."""
         removed = [*several(delete, "delete")]
         return self._portal.run(
             self._cache.commit(values, delete=removed, if_versions=if_versions, ttl=ttl, tags=tags)
         )
 
     def delete_many(self, keys: Iterable[str]) -> None:
-        """Remove the values that are there, each by itself."""
+        """Deletes several keys. The deletions are not atomic."""
         self._portal.run(self._cache.delete_many([*several(keys, "keys")]))
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        """Remove a value; False where there was none."""
+        """Deletes a key. Returns False if the key was absent."""
         return self._portal.run(self._cache.delete(key, if_version=if_version))
 
     def incr(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
-        """Add to a number, which begins at 0. The sum."""
+        """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
         return self._portal.run(self._cache.incr(key, by, ttl=ttl))
 
     def invalidate(self, tag: str) -> int:
-        """Remove all values with this tag, whatever their keys. How many there were."""
+        """Deletes all values with this tag, ignoring the prefix. Returns the number of deleted values."""
         return self._portal.run(self._cache.invalidate(tag))
 
     def get_or_set(
@@ -95,10 +95,10 @@ class Cache:
         lease: float = LEASE_SECONDS,
         required: bool = False,
     ) -> Value:
-        """The value; where there is none, what `load` makes of the key, in this thread."""
+        """Returns the cached value. On a miss, calls `load(key)` in this thread and caches the result."""
         kind = returned_by(load) if type is Any else type
         if self._portal.is_stopped and not required:
-            # A closed client cannot help, either.
+            # Treat a closed client like an unavailable cache.
             return cast(Value, computed(load(key), kind).value)
         return self._portal.run_with(
             lambda ask: self._cache.get_or_set(
@@ -117,7 +117,7 @@ class Cache:
         lease: float = LEASE_SECONDS,
         required: bool = False,
     ) -> Callable[[Callable[Arguments, Value]], Callable[Arguments, Value]]:
-        """Keep what a function returns."""
+        """Returns a decorator that caches the results of a function."""
         check_kept(ttl, tags, lease)
         how: dict[str, Any] = {"ttl": ttl, "tags": tags, "lease": lease, "required": required}
 
@@ -135,5 +135,5 @@ class Cache:
         return decorate
 
     def watch(self, key: str | None = None, *, since: str | None = None) -> Iterator[Change]:
-        """What happens to one key, or to all of this cache, from now on."""
+        """Yields future changes of one key, or of all keys under the prefix."""
         return self._portal.each(self._cache.watch(key, since=since))

@@ -1,4 +1,4 @@
-"""Moves for programs without asyncio, a part of `sync`."""
+"""The methods of `mufakat.sync.Queue` that move messages between queues."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from mufakat.queues import Queue
 
 
 class Moving:
-    """Messages that the cluster moves from one queue to another; see `mufakat.Queue`."""
+    """Mixin for `mufakat.sync.Queue`. The methods of `mufakat.Queue` describe the arguments."""
 
     _portal: Portal
     _queue: Queue
 
     def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
-        """Begin to move what is ready in this queue, to another queue or back to where it failed; gives an id."""
+        """Starts moving the ready messages to `to`, or back to their source queues. Returns the id of the move."""
         return self._portal.run(self._queue.move(to, per_second=per_second))
 
     def moves(self) -> list[Move]:
-        """The last ten from this queue, newest first."""
+        """Returns the last ten moves from this queue, newest first."""
         return self._portal.run(self._queue.moves())
 
     def cancel_move(self, move_id: str) -> bool:
-        """End a move, from whatever queue; False where it does not run."""
+        """Cancels a move from any queue. Returns False if the move is not running."""
         return self._portal.run(self._queue.cancel_move(move_id))

@@ -1,4 +1,4 @@
-"""Schedules for programs without asyncio, a part of `sync`."""
+"""The methods of `mufakat.sync.Queue` that manage recurring messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from mufakat.schedules import Missed, Schedule
 
 
 class Scheduling:
-    """Messages that the cluster sends again and again; see `mufakat.Queue`."""
+    """Mixin for `mufakat.sync.Queue`. The methods of `mufakat.Queue` describe the arguments."""
 
     _portal: Portal
     _queue: Queue
@@ -29,7 +29,8 @@ class Scheduling:
         priority: int = 0,
         ttl: float | None = None,
     ) -> datetime:
-        """Send a message again and again, whether this program runs or not. When the first one comes."""
+        """Makes the cluster send a recurring message, even while this program is not running. Returns the first due
+        time."""
         saying = self._queue.schedule(
             name, payload=payload, cron=cron, zone=zone, every=every, missed=missed, delay=delay, priority=priority,
             ttl=ttl,
@@ -37,9 +38,9 @@ class Scheduling:
         return self._portal.run(saying)
 
     def unschedule(self, name: str) -> bool:
-        """End a schedule, of whatever queue; False where there is none."""
+        """Deletes a schedule of any queue. Returns False if the schedule does not exist."""
         return self._portal.run(self._queue.unschedule(name))
 
     def schedules(self) -> list[Schedule]:
-        """Those of this queue, by name."""
+        """Returns the schedules of this queue, sorted by name."""
         return self._portal.run(self._queue.schedules())

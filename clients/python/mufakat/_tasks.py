@@ -1,4 +1,4 @@
-"""Tasks that outlive the call that began them, and bodies of an `async with` that can be stopped from outside."""
+"""Task helpers: background tasks that outlive their caller, and cancellation of an `async with` block."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class Background:
-    """Keeps tasks, says what became of them, and waits for them at the end."""
+    """Keeps references to background tasks, logs their errors, and waits for them at shutdown."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[object]] = set()
@@ -27,7 +27,7 @@ class Background:
         return task
 
     async def finish(self, seconds: float) -> None:
-        """Wait for all, at most so long; then give the rest up."""
+        """Waits up to `seconds` for all tasks, then cancels the remaining tasks."""
         if self._tasks:
             await asyncio.wait(tuple(self._tasks), timeout=seconds)
         for task in tuple(self._tasks):
@@ -45,7 +45,8 @@ class Background:
 
 
 class Body:
-    """A body that can be stopped, as `asyncio.timeout` stops one. To be made on entry, by the task that runs it."""
+    """Cancels the body of an `async with`, as `asyncio.timeout` does. The task that runs the body creates it on
+    entry."""
 
     __slots__ = ("_cancelling", "_has_ended", "_is_stopped", "_task")
 
@@ -58,17 +59,17 @@ class Body:
 
     @property
     def is_left_behind(self) -> bool:
-        """Its task has ended, so another one is to end it."""
+        """True if the task that entered the block has finished, so another task must exit the block."""
         return self._task.done()
 
     @property
     def is_here(self) -> bool:
-        """Whether who asks this is the body itself."""
+        """True if the current task is the task that runs the body."""
         return self._task is asyncio.current_task()
 
     def stop(self) -> None:
-        """Cancel what the body does."""
-        # Who cancels the task in which it runs itself would meet that behind the body.
+        """Cancels the body."""
+        # Defer the cancellation. If the task cancelled itself directly, the error could be raised after the block.
         self._task.get_loop().call_soon(self._cancel)
 
     def _cancel(self) -> None:
@@ -77,8 +78,10 @@ class Body:
             self._task.cancel()
 
     def end(self, error: BaseException | None) -> bool:
-        """To be called on exit, before the first await. Whether the body ended because it was stopped, and nobody
-        else cancels its task. Another task may call it, which was not stopped."""
+        """Marks the end of the body. Must be called on exit, before the first await.
+
+        Returns True if `stop` caused `error` and no other cancellation is pending. Returns False in any other task.
+        """
         self._has_ended = True
         if not self._is_stopped:
             return False
@@ -87,7 +90,9 @@ class Body:
 
 
 def is_stopped_by(error: BaseException) -> bool:
-    """Whether this task was told to end. Something of the program's own that was cancelled is a failure like any
-    other."""
+    """Returns True if the error is a cancellation of the current task.
+
+    A `CancelledError` from another task or future of the application counts as an ordinary failure.
+    """
     task = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0

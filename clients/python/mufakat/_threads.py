@@ -1,8 +1,7 @@
-"""Threads: those that call functions which nobody can stop, and the one that turns an event loop for programs without
-asyncio.
+"""A thread pool for blocking worker functions, and the event loop thread of `mufakat.sync`.
 
-The rule of the file: a process that ends waits for none of them. Python waits at its end for those of a
-`ThreadPoolExecutor`, whatever the program wants.
+All threads are daemon threads, so they never delay the exit of the process. `ThreadPoolExecutor` is not used
+because Python always joins its threads at exit.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from mufakat.errors import Unavailable
 
 Result = TypeVar("Result")
 
-#: The thread for which a task asks, where a program without asyncio does (`mufakat.sync`).
+#: The thread that called `mufakat.sync`, as seen by the task that executes the call.
 THREAD: ContextVar[object] = ContextVar("mufakat_thread", default=None)
 
 OWN_THREAD = (
@@ -32,24 +31,24 @@ OWN_THREAD = (
     "runs in a thread that may wait; or make the client by `mufakat.connect`."
 )
 
-#: How often a thread that waits looks up, in seconds; None: never. Before Python 3.14, Windows tells it of Ctrl-C
-#: only once its wait is over.
+#: Interval at which a waiting thread wakes up, or None for never. On Windows before Python 3.14, Ctrl-C does not
+#: interrupt a wait.
 LOOK_UP_SECONDS = 0.1 if sys.platform == "win32" and sys.version_info < (3, 14) else None
 
 
 class Threads:
-    """Up to `count_max` of them, each begun when there is work and all others are busy."""
+    """A pool of up to `count_max` daemon threads. A new thread starts when work arrives and all others are busy."""
 
     def __init__(self, count_max: int, name: str) -> None:
         self._count_max = count_max
         self._name = name
         self._count = 0
-        #: So many have nothing to do, and nothing was given to them yet.
+        #: Counts the idle threads that have no work assigned yet.
         self._idle = Semaphore(0)
         self._work: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
 
     def submit(self, function: Callable[[], Result]) -> Future[Result]:
-        """Call it in one of them, once one has time."""
+        """Schedules `function` to run in a thread of the pool."""
         future = Future[Result]()
         self._work.put((future, function))
         if not self._idle.acquire(blocking=False) and self._count < self._count_max:
@@ -58,7 +57,7 @@ class Threads:
         return future
 
     def close(self) -> None:
-        """Let each end once it has done what was given to it."""
+        """Makes the threads exit after they have finished the submitted work."""
         for _ in range(self._count):
             self._work.put(None)
 
@@ -70,14 +69,13 @@ class Threads:
                     future.set_result(function())
                 except BaseException as error:
                     future.set_exception(error)
-            # Who waits for the next work keeps nothing of the last one.
+            # An idle thread must not keep the previous work alive.
             del work, future, function
             self._idle.release()
 
 
 class Portal:
-    """Runs coroutines for threads that wait for them. A process that is forked has no such thread, and begins with
-    its own."""
+    """Runs coroutines for synchronous callers in an event loop thread. A forked child starts its own thread."""
 
     def __init__(self) -> None:
         self._prepare()
@@ -87,18 +85,18 @@ class Portal:
         self._selector = DefaultSelector()
         self._loop = asyncio.SelectorEventLoop(self._selector)
         self._loop.set_exception_handler(_tell_error)
-        #: The thread begins with the first call.
+        #: The first call starts the thread.
         self._thread: Thread | None = None
         self.is_stopped: bool = False
-        #: Over the two above. What collects garbage may begin something at any moment, here too.
+        #: Guards `_thread` and `is_stopped`. It is reentrant because a finalizer may call `begin` at any moment.
         self._lock = RLock()
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
-        """Wait for it. Who is interrupted meanwhile withdraws it.
+        """Runs the coroutine and returns its result. An interruption such as Ctrl-C cancels the coroutine.
 
         Raises:
-            Unavailable: it was stopped.
-            RuntimeError: the thread that is to do it would wait for itself.
+            Unavailable: the portal was stopped.
+            RuntimeError: the caller is the event loop thread, which would deadlock.
         """
         if current_thread() is self._thread:
             work.close()
@@ -110,8 +108,10 @@ class Portal:
         work: Callable[[Callable[[str], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
         function: Callable[[str], Result],
     ) -> Result:
-        """As `run`, where `work` needs to call `function`: that is called here, in the thread that waits. Where it
-        raises, `work` is withdrawn."""
+        """Like `run`, but passes `work` an async wrapper that executes `function` in the calling thread.
+
+        If `function` raises, `work` is cancelled.
+        """
         if current_thread() is self._thread:
             raise RuntimeError(OWN_THREAD)
         asked: SimpleQueue[tuple[str, asyncio.Future[Result]] | None] = SimpleQueue()
@@ -127,7 +127,8 @@ class Portal:
             while (each := _next(asked)) is not None:
                 argument, answer = each
                 result = function(argument)
-                # Where the client was closed meanwhile, the end of `work` comes next.
+                # If the client has been closed, the loop rejects this call, and the next item reports the end of
+                # `work`.
                 with suppress(RuntimeError):
                     self._loop.call_soon_threadsafe(_settle, answer, result)
         except BaseException:
@@ -136,11 +137,7 @@ class Portal:
         return self._wait(future)
 
     def begin(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
-        """Do it, without waiting for it.
-
-        Raises:
-            Unavailable: it was stopped.
-        """
+        """Starts the coroutine without waiting for it. Raises `Unavailable` if the portal was stopped."""
         before = THREAD.set(current_thread())
         try:
             with self._lock:
@@ -155,7 +152,7 @@ class Portal:
             THREAD.reset(before)
 
     def each(self, items: AsyncGenerator[Result, None]) -> Iterator[Result]:
-        """What an async generator yields, one by one."""
+        """Iterates over an async generator from synchronous code."""
 
         async def next_item() -> Result:
             return await anext(items)
@@ -167,12 +164,12 @@ class Portal:
             while True:
                 yield self.run(next_item())
         finally:
-            # Nobody waits for it: garbage is collected by any thread, also by the one that is to do this.
+            # Do not wait: the garbage collector may run this in any thread, including the event loop thread.
             with suppress(Unavailable):
                 self.begin(close())
 
     def stop(self) -> None:
-        """End all that is under way. Nothing begins after that."""
+        """Cancels all running coroutines and rejects new ones."""
         with self._lock:
             self.is_stopped = True
         if self._thread is None:
@@ -182,11 +179,11 @@ class Portal:
             self._thread.join()
 
     def on_forked(self) -> None:
-        """Begin anew, in the child."""
+        """Resets the portal in a forked child."""
         if self.is_stopped:
             return
-        # The parent goes on with what it has open. Whatever is cleaned up here of its objects must not reach that: a
-        # transport that is closed would be taken out of the parent's selector, too.
+        # The parent still uses the inherited descriptors, so redirect the child's copies to /dev/null. Otherwise,
+        # closing a transport in the child would also remove it from the parent's selector.
         nothing = os.open(os.devnull, os.O_RDWR)
         for key in self._selector.get_map().values():
             os.dup2(nothing, key.fd)
@@ -208,7 +205,8 @@ class Portal:
 
     def _turn(self) -> None:
         while not self.is_stopped:
-            # `sys.exit()` in a task ends the loop, and is told to whoever waits for that task once it goes on.
+            # `sys.exit()` in a task stops the loop. Restart the loop, so that the task's caller receives the
+            # exception.
             with suppress(SystemExit, KeyboardInterrupt):
                 self._loop.run_forever()
         if tasks := asyncio.all_tasks(self._loop):
@@ -232,13 +230,13 @@ if sys.platform != "win32":
 
 
 def _tell_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """What nobody has closed when the process ends, ends with it, and is no error."""
+    """Logs event loop errors, except during interpreter shutdown, when unclosed resources are harmless."""
     if not sys.is_finalizing():
         loop.default_exception_handler(context)
 
 
 def _next(queue: SimpleQueue[Result]) -> Result:
-    """What comes next in it, waited for without end."""
+    """Like `queue.get()`, but Ctrl-C can interrupt it on every platform."""
     while True:
         with suppress(Empty):
             return queue.get(timeout=LOOK_UP_SECONDS)

@@ -1,6 +1,6 @@
-"""What a program gives and gets, and what JSON makes of it on the way.
+"""Converts between application values and their JSON form.
 
-The rule of the file: a value has one form, whoever has it: who made it, and all who get it from the cluster.
+The caller that computes a value gets it in the same form as the callers that read it from the cluster.
 """
 
 from __future__ import annotations
@@ -16,43 +16,43 @@ import msgspec
 
 from mufakat._encoding import NotFinite, decoded_with_non_finite, encode
 
-#: Values and bytes that one request puts in at most.
+#: Maximum number of values and of bytes in one request.
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 512 * 1024
 
 
 def as_type(value: Any, type: Any) -> Any:
-    """What JSON has made of a value, as that type; `Any`: as it is.
+    """Converts a decoded JSON value to `type`. With `Any`, returns the value unchanged.
 
     Raises:
-        msgspec.ValidationError: it is none of that type.
+        msgspec.ValidationError: the value does not match the type.
     """
     if type is Any:
         return value
     try:
         _show(type)
     except TypeError:
-        # It has no hash, or is no type; then `convert` says so.
+        # The type is unhashable or invalid. `convert` reports an invalid type below.
         with suppress(TypeError):
             _show.__wrapped__(type)
-    # In JSON all keys are text.
+    # JSON object keys are always strings.
     return msgspec.convert(value, type, str_keys=True)
 
 
 class Computed(NamedTuple):
     """The result of a cached function."""
 
-    #: What the caller gets.
+    #: The value to return to the caller.
     value: Any
-    #: Its JSON, or the reason why it cannot be stored.
+    #: The value as JSON, or the error that prevents storing it.
     encoded: bytes | Exception
 
 
 def computed(result: Any, type: Any) -> Computed:
-    """Gives the result of a cached function the form that a cache hit has, as far as JSON allows.
+    """Converts the result of a cached function to the form that a cache hit would have, as far as JSON allows.
 
     Raises:
-        msgspec.ValidationError: the result does not fit the type.
+        msgspec.ValidationError: the result does not match the type.
     """
     try:
         encoded = encode(result)
@@ -68,21 +68,20 @@ _showing = Lock()
 
 @lru_cache(1_000)
 def _show(type: Any) -> None:
-    """Let msgspec read what a type says. It crashes where several threads are the first to convert to it."""
+    """Makes msgspec analyze a type under a lock. msgspec crashes if several threads first use a type concurrently."""
     with _showing:
         msgspec.json.Decoder(type)
 
 
-#: What was read, for as long as the function is there: it takes long beside a call.
+#: Caches the return type of each live function, because reading annotations is slow compared with a call.
 _returned: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()
 
 
 def returned_by(function: Callable[..., Any]) -> Any:
-    """The type that a function returns, or lets one await, by its annotation; `Any` where that says none that JSON
-    can become."""
-    # What can be called need not be a function.
+    """Returns the annotated result type of a sync or async function, or `Any` if JSON cannot be converted to it."""
+    # A callable need not be a function, so it may lack these attributes.
     with suppress(Exception):
-        # A method is made anew each time that it is named, and its function is not.
+        # Each attribute access creates a new bound method, so use the underlying function as the cache key.
         function = getattr(function, "__func__", function)
         if "return" in function.__annotations__:
             returned = _returned.get(function)
@@ -97,16 +96,16 @@ def _read(function: Callable[..., Any]) -> Any:
         returned = get_type_hints(function, include_extras=True)["return"]
         if get_origin(returned) in (Awaitable, Coroutine):
             returned = get_args(returned)[-1]
-        # This fails for what JSON cannot become.
+        # Raises if JSON cannot be converted to this type.
         msgspec.json.schema(returned)
         return returned
     except Exception:
-        # An annotation may name what is imported for type checkers only, and be anything at all.
+        # An annotation can be any expression, and may use names that are imported only for type checkers.
         return Any
 
 
 def batches(payloads: Iterable[Any]) -> Iterator[list[msgspec.Raw]]:
-    """Values as JSON, in batches that each fit one request."""
+    """Encodes the values as JSON, and yields batches that each fit in one request."""
     batch: list[msgspec.Raw] = []
     size = 0
     for payload in payloads:

@@ -1,11 +1,13 @@
-"""One WebSocket to one node: many requests under way on it, each answered as soon as that is known.
+"""Multiplexes concurrent requests over one WebSocket to one node. Responses can arrive in any order.
 
-    asked ──with all else that is asked in this turn──> sent ──> answered
-      ├──its caller gives up, or its time is over──> withdrawn (`$cancel`)
+    request ──batched with the other requests of this loop iteration──> sent ──> response
+      ├──the caller is cancelled, or the request times out──> `$cancel` is sent
       └──the node is silent, or the socket breaks──> NodeLost
 
-The rule of the file: nothing is tried again here. A timer runs only while something is unanswered; then a node that
-says nothing for `SILENT_SECONDS`, not even in answer to a ping, is given up.
+A frame is a JSON list of requests, `[[7, "cache.delete", {"key": "a"}]]`, or of responses, `[[7, 200, {...}]]`.
+
+This module never retries. A timer runs only while requests or subscriptions are pending. It closes the connection
+if the node sends no data, not even a pong, for `SILENT_SECONDS`.
 """
 
 from __future__ import annotations
@@ -42,31 +44,31 @@ from mufakat._link import (
     why,
 )
 
-#: How long a connection may take to be there, the node's greeting included.
+#: Timeout for connecting, including the node's greeting.
 CONNECT_SECONDS = 2.0
-#: A node that has said nothing for so long, while something is unanswered, is sent a ping.
+#: A ping is sent after this much silence, if requests or subscriptions are pending.
 PING_SECONDS = 1.0
-#: One that has said nothing for so long is given up.
+#: The connection counts as lost after this much silence.
 SILENT_SECONDS = 3.0
-#: How often that, and the time of each request, is looked at.
+#: Interval between checks for silence and for request timeouts.
 LOOK_SECONDS = 0.25
-#: How long to wait for the node's last word when a socket is closed.
+#: Timeout for the node's close frame.
 CLOSE_SECONDS = 0.5
 
-#: Statuses of a handshake that may succeed later: the node stops or has no room, or a proxy finds none.
+#: Temporary handshake errors: the node is stopping or overloaded, or a proxy cannot reach it.
 NOT_NOW = (429, 502, 503, 504)
-#: Statuses that are no answer yet: one event of an operation that goes on.
+#: Status of a subscription event. Every other status is a final response.
 EVENT = 100
 
 _decode = msgspec.json.Decoder(Frame).decode
 
 
 class NoWebSocket(Exception):
-    """What answers at this address speaks no WebSocket."""
+    """The server at this address does not accept WebSockets."""
 
 
 class WebSocketLink:
-    """See the module. `open_websocket` makes one."""
+    """A WebSocket connection to one node. Use `open_websocket` to create it."""
 
     def __init__(
         self,
@@ -76,22 +78,22 @@ class WebSocketLink:
         parse_float: ParseFloat | None = None,
         on_lost: OnLost | None = None,
     ) -> None:
-        #: Where the node is reached, and the groups that it has.
         self.address = address
         self.node: str = str(greeting["node"])
         self.groups: frozenset[str] = frozenset(map(str, greeting["groups"]))
-        #: By group, where it and others can be reached, as far as the node says so: `host:port`.
+        #: The `host:port` addresses of each group, if the node reports them.
         self.site: Mapping[str, Sequence[str]] = greeting.get("site", {})
-        #: Ids of all nodes of the site, as far as this one knows them.
+        #: Ids of all nodes that this node knows.
         self.nodes: tuple[str, ...] = tuple(greeting.get("nodes", (self.node,)))
         self._frame_bytes_max = int(greeting["limits"]["frame_bytes"])
         self._loop = asyncio.get_running_loop()
         self._socket = socket
         self._read_frame = Reader(parse_float).frame
         self._last_id = 0
-        #: Unanswered: until when each answer may take, how to undo a later one, and whether it is withdrawn already.
+        #: Pending requests by id: future, deadline, undo callback for a late response, and whether `$cancel` was
+        #: sent.
         self._asked: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
-        #: Answers whose callers gave up in the turn in which these came.
+        #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
         self._events: dict[int, WebSocketEvents] = {}
         self._on_lost = on_lost
@@ -111,24 +113,26 @@ class WebSocketLink:
     async def ask(
         self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, undo: Undo | None = None
     ) -> Answer:
-        """One answer, whatever it is. Once nobody waits for it, or its time is over, the request is withdrawn, and
-        `undo` hears of the answer.
+        """Sends a request and returns its response, with any status.
+
+        If the caller is cancelled or the request times out, sends `$cancel` and passes the late response to `undo`.
 
         Args:
-            key: under which the request may be sent again.
-            seconds: how long the answer may take.
+            key: the idempotency key.
+            seconds: the timeout.
 
         Raises:
-            NodeLost: no answer came, or none in time.
+            NodeLost: the connection was lost, or the request timed out.
         """
         if self._lost is not None:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
-        # Before anybody waits for it: what is no JSON raises here.
+        # Encode before registering the request, because a body that is not valid JSON raises here.
         options = () if key is None else ({"idempotency_key": key},)
         data = encode((number, operation, body, *options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
-        # What comes late under a key, the next node is asked for as well.
+        # A request with a key is not undone after a timeout, because its retry on the next node gets the same
+        # response.
         self._asked[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
         self._send(number, data)
         try:
@@ -141,11 +145,7 @@ class WebSocketLink:
             raise
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> WebSocketEvents:
-        """Ask for events, `credit` of them at first.
-
-        Raises:
-            NodeLost: the connection is not open any more.
-        """
+        """Starts a subscription with credit for `credit` events. Raises `NodeLost` if the connection is closed."""
         if self._lost is not None:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
@@ -154,19 +154,19 @@ class WebSocketLink:
         return events
 
     def steer(self, operation: str, of: int, **more: int) -> None:
-        """Say something about another request; its answer matters to nobody."""
+        """Sends a control operation (`$cancel` or `$credit`) for the request `of`, and ignores the response."""
         if self._lost is None:
             self._last_id += 1
             self._send(self._last_id, encode((self._last_id, operation, {"of": of, **more})))
 
     async def close(self) -> None:
-        """Hang up; what is unanswered is lost."""
+        """Closes the connection. Pending requests fail with `NodeLost`."""
         self._end("the client was closed")
         assert self._hanging_up is not None, "it was told to end"
         await asyncio.wait({self._reading, self._hanging_up})
 
     def _withdraw(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
-        """Nobody waits for `number` any more. It was answered in this very moment (`crossed`), or may be yet."""
+        """Cancels a request and passes its response to `undo`. `crossed` is the response if it has just arrived."""
         answer: asyncio.Future[Answer] = self._loop.create_future()
         answer.add_done_callback(partial(tell_undo, undo))
         if crossed is not None:
@@ -177,7 +177,7 @@ class WebSocketLink:
             self._asked[number] = answer, self._loop.time() + SILENT_SECONDS, None, True
             self.steer("$cancel", number)
 
-    # The socket
+    # Socket I/O
 
     def _send(self, number: int, data: bytes) -> None:
         if len(data) + 2 > self._frame_bytes_max:
@@ -202,7 +202,7 @@ class WebSocketLink:
             self._writing = None
 
     def _take_frame(self) -> bytes:
-        """As much of what is to be said as one frame may hold."""
+        """Removes as many queued requests as fit in one frame, and returns that frame."""
         size = 2
         for count, data in enumerate(self._outgoing):
             size += len(data) + 1
@@ -250,11 +250,11 @@ class WebSocketLink:
             events.on_end(Ended(Answer(status, body)))
 
     def _end(self, why: str) -> None:
-        """Nothing more comes."""
+        """Closes the connection, and fails all pending requests and subscriptions."""
         if self._lost is not None:
             return
         self._lost = NodeLost(f"{self.address}: {why}")
-        # It tells the reader, too. A node that says nothing has `CLOSE_SECONDS` for its last word.
+        # Closing also ends the reader task. The node has `CLOSE_SECONDS` to send its close frame.
         self._hanging_up = asyncio.create_task(self._socket.close(), name=f"mufakat leaves {self.address}")
         if self._watch is not None:
             self._watch.cancel()
@@ -268,10 +268,10 @@ class WebSocketLink:
         if self._on_lost is not None:
             self._on_lost()
 
-    # A node that says nothing
+    # Timeouts and detection of a silent node
 
     def _look_again(self) -> None:
-        # Who only waits for events is woken for a ping, and for nothing else.
+        # Without pending requests, the timer is needed only for pings.
         self._watch_due_s = self._loop.time() + (LOOK_SECONDS if self._asked else PING_SECONDS)
         self._watch = self._loop.call_at(self._watch_due_s, self._look)
 
@@ -281,7 +281,7 @@ class WebSocketLink:
             return
         now_s = self._loop.time()
         if now_s - self._watch_due_s > LOOK_SECONDS:
-            # This process stood still. What the node has said meanwhile is read in a moment.
+            # This process was paused, so data from the node may be waiting unread in the socket.
             self._heard_s = max(self._heard_s, now_s - PING_SECONDS)
         silent_s = now_s - self._heard_s
         if silent_s >= SILENT_SECONDS:
@@ -309,7 +309,7 @@ class WebSocketLink:
 
 
 class WebSocketEvents(Events):
-    """Those of one operation."""
+    """The events of one subscription on a WebSocket."""
 
     def __init__(self, link: WebSocketLink, number: int, on_late: OnLate) -> None:
         super().__init__(on_late)
@@ -335,16 +335,16 @@ async def open_websocket(
     parse_float: ParseFloat | None = None,
     on_lost: OnLost | None = None,
 ) -> WebSocketLink:
-    """Connect to the node at `address`, such as `http://a:8000`.
+    """Connects to the node at `address`, such as `http://a:8000`.
 
     Args:
-        node: id of another node of the site, to be reached through that one.
-        on_lost: called once the connection is lost.
+        node: the id of another node, to which the node at `address` forwards the connection.
+        on_lost: called when the connection is lost.
 
     Raises:
-        Unreachable: nobody answers there, or not in time.
-        NoWebSocket: somebody does, who speaks no WebSocket.
-        WSServerHandshakeError: 401 or 403, the token is not in order.
+        Unreachable: the connection failed or timed out.
+        NoWebSocket: the server does not accept WebSockets.
+        WSServerHandshakeError: access was denied with status 401 or 403.
     """
     try:
         async with asyncio.timeout(CONNECT_SECONDS):

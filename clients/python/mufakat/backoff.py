@@ -1,4 +1,4 @@
-"""How long to wait before something is tried again."""
+"""Exponential backoff for retries."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from random import uniform
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backoff:
-    """Waits that grow from try to try: `first`, then `factor` times the one before, up to `longest`, all in seconds.
+    """Exponential backoff: the delay starts at `first` seconds and grows by `factor` up to `longest` seconds.
 
     Attributes:
-        jitter: each wait is longer or shorter by up to this share, by chance: those who failed together do not come
-            back together.
-        max_attempts: how often something is tried at all; None: as often as it takes.
+        jitter: each delay varies randomly by up to this fraction, so that simultaneous failures are retried at
+            different times.
+        max_attempts: the total number of attempts, or None for no limit.
     """
 
     first: float = 1.0
@@ -23,15 +23,15 @@ class Backoff:
     max_attempts: int | None = None
 
     def delay(self, attempt: int) -> float:
-        """Seconds to wait after this attempt, the first being 1."""
-        # Of a large exponent nothing is left but the longest wait.
+        """Returns the seconds to wait after this attempt. The first attempt is number 1."""
+        # Limit the exponent to avoid an overflow.
         seconds = min(self.first * self.factor ** min(attempt - 1, 64), self.longest)
         return seconds * uniform(1 - self.jitter, 1 + self.jitter)
 
     def is_last(self, attempt: int) -> bool:
-        """Whether there is no other attempt after this one."""
+        """Returns True if no further attempt is allowed."""
         return self.max_attempts is not None and attempt >= self.max_attempts
 
 
-#: Between two tries of one call, at one node or at another.
+#: Backoff between the attempts of one call.
 BETWEEN_CALLS = Backoff(first=0.05, factor=2.0, longest=0.5, jitter=0.5)

@@ -1,4 +1,4 @@
-"""The cache: every read is linearizable. How a value is filled in that is not there is in `_filling`."""
+"""The cache API. Every read is linearizable. `_filling` implements `get_or_set`."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from mufakat._filling import Filling
 from mufakat._subscription import Subscription
 from mufakat._values import as_type, batches, returned_by
 
-#: How long whoever computes a value may take before the next one is let try.
+#: Default duration of a fill lease: the time to compute a missing value before the next caller may try.
 LEASE_SECONDS = 30.0
-#: The longest time that the cluster gives for it.
+#: The longest fill lease that the cluster grants.
 LEASE_SECONDS_MAX = 300.0
-#: Changes that a watcher lets come before it has taken them.
+#: Maximum number of changes that a watcher buffers.
 WATCHED_MAX = 1_000
-#: Values that are removed at the same time.
+#: Maximum number of concurrent deletions.
 DELETED_TOGETHER_MAX = 100
 
 Value = TypeVar("Value")
@@ -32,14 +32,15 @@ Arguments = ParamSpec("Arguments")
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Something happened to a key.
+    """A change of a key, reported by `Cache.watch`.
 
     Attributes:
-        cause: `write`, `delete`, `expire`, `evict` or `invalidate`; `fill`: a node has it in its memory now; `gap`:
-            changes were missed here, so read again what matters. A watch without `since` begins with a `gap`.
-        key: without the cache's prefix; empty with a `gap`.
-        version: the present one; 0: there is no value.
-        position: goes on behind this change, given to `Cache.watch`.
+        cause: `write`, `delete`, `expire`, `evict`, `invalidate`, `fill` (a node has cached the value locally) or
+            `gap`. A `gap` means that changes were missed, so read the relevant keys again. A watch without `since`
+            begins with a `gap`.
+        key: the key without the cache's prefix. It is empty for a `gap`.
+        version: the current version, or 0 if the key is absent.
+        position: pass it as `since` to `Cache.watch` to resume after this change.
     """
 
     cause: str
@@ -49,7 +50,7 @@ class Change:
 
 
 class Cache:
-    """The cache, or a part of it. `Client.cache` makes one."""
+    """The cache, or the keys under one prefix. Use `Client.cache` to create it."""
 
     def __init__(self, client: Connection, prefix: str) -> None:
         self._client = client
@@ -62,19 +63,19 @@ class Cache:
     async def get(self, key: str, *, type: type[Value]) -> Value | None: ...
 
     async def get(self, key: str, *, type: Any = Any) -> Any:
-        """The value; None where there is none.
+        """Returns the value, or None if the key is absent.
 
         Args:
-            type: what it is to become, such as a dataclass.
+            type: the type to convert the value to, such as a dataclass.
 
         Raises:
-            msgspec.ValidationError: it is none of that type.
+            msgspec.ValidationError: the value does not match the type.
         """
         answer = await self._ask("cache.get", {"key": self._name(key)}, changes=False)
         return as_type(answer["val"], type) if answer["hit"] else None
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
-        """The values that are there, by key. Each is up to date; together they are not one moment's picture."""
+        """Returns the keys that exist and their values. Each value is current, but the result is not a snapshot."""
         wanted = [self._name(key) for key in several(keys, "keys")]
         found: dict[str, Any] = {}
         for first in range(0, len(wanted), 1_000):
@@ -91,19 +92,19 @@ class Cache:
         tags: Sequence[str] = (),
         if_version: int | None = None,
     ) -> int:
-        """Write a value; no node serves the one before when this returns.
+        """Writes a value. After this call returns, no node serves the previous value.
 
         Args:
-            value: anything that JSON can say: also dataclasses, dates and `msgspec.Struct`.
-            ttl: seconds until it goes.
-            tags: names by which many values are removed at once (`invalidate`).
-            if_version: only over that version; 0: only where there is none.
+            value: any JSON-serializable value, including dataclasses, dates and `msgspec.Struct`.
+            ttl: seconds until the value expires.
+            tags: labels for deleting many values at once with `invalidate`.
+            if_version: write only if the key has this version. 0 means that the key must be absent.
 
         Returns:
-            Its version.
+            The new version.
 
         Raises:
-            VersionMismatch: it has another one.
+            VersionMismatch: the current version differs from `if_version`.
             ValueError: the value contains NaN or infinity.
         """
         body = {"key": self._name(key), "val": value, **_described(ttl, tags)}
@@ -114,7 +115,7 @@ class Cache:
     async def put_many(
         self, values: Mapping[str, Any], *, ttl: float | None = None, tags: Sequence[str] = ()
     ) -> None:
-        """Write many values, by key. Up to 1,000 go as one step: all of them are written, or none."""
+        """Writes several values. Each batch of up to 1,000 values or 512 KiB is written atomically."""
         described = _described(ttl, tags)
         items = ({"key": self._name(key), "val": value, **described} for key, value in values.items())
         for batch in batches(items):
@@ -129,16 +130,17 @@ class Cache:
         ttl: float | None = None,
         tags: Sequence[str] = (),
     ) -> int:
-        """Write these values, by key, and remove others: all of it in one step, or nothing. Up to 1,000 keys.
+        """Writes `values` and deletes the keys in `delete` atomically. The limit is 1,000 keys.
 
         Args:
-            if_versions: only if each of these keys has this version; 0: is absent.
+            if_versions: commit only if each of these keys has the given version. 0 means that the key must be
+                absent.
 
         Returns:
-            The version of all that was written.
+            The version of all written values.
 
         Raises:
-            VersionMismatch: one has another version.
+            VersionMismatch: a key has a different version than in `if_versions`.
         """
         described = _described(ttl, tags)
         body = {
@@ -149,27 +151,27 @@ class Cache:
         return int((await self._ask("cache.commit", body))["version"])
 
     async def delete_many(self, keys: Iterable[str]) -> None:
-        """Remove the values that are there, each by itself."""
+        """Deletes several keys. The deletions are not atomic."""
         names = [*several(keys, "keys")]
         for first in range(0, len(names), DELETED_TOGETHER_MAX):
             await asyncio.gather(*map(self.delete, names[first : first + DELETED_TOGETHER_MAX]))
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        """Remove a value; False where there was none.
+        """Deletes a key. Returns False if the key was absent.
 
         Raises:
-            VersionMismatch: it has another version than `if_version`.
+            VersionMismatch: the current version differs from `if_version`.
         """
         more = {} if if_version is None else {"if_version": if_version}
         return bool((await self._ask("cache.delete", {"key": self._name(key), **more}))["deleted"])
 
     async def incr(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
-        """Add to a number, which begins at 0. The sum."""
+        """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
         body = {"key": self._name(key), "by": by, **_described(ttl, ())}
         return int((await self._ask("cache.incr", body))["value"])
 
     async def invalidate(self, tag: str) -> int:
-        """Remove all values with this tag, whatever their keys. How many there were."""
+        """Deletes all values with this tag, ignoring the prefix. Returns the number of deleted values."""
         return int((await self._ask("cache.invalidate", {"tag": text(tag, "tag")}))["invalidated"])
 
     async def get_or_set(
@@ -183,24 +185,24 @@ class Cache:
         lease: float = LEASE_SECONDS,
         required: bool = False,
     ) -> Value:
-        """The value; where there is none, what `load` makes of the key. Of all callers in all processes one computes
-        it, and the others wait for that.
+        """Returns the cached value. On a miss, awaits `load(key)` and caches the result.
 
-        Where the cache cannot help, `load` is called within a second, and the value is for this caller alone. The
-        client keeps that in mind, and looks whether the cache helps again.
+        Only one caller across all processes computes the value, and the others wait for it.
+
+        If the cache is unavailable, `load` is called within a second and its result is not cached. Later calls skip
+        the cache until a background probe shows that it is available again.
 
         Args:
-            type: what the value is to become for all of them, such as a dataclass. Where it is not given, the
-                annotation says it that `load` has for what it returns; without one it is what JSON makes of it.
-            lease: seconds that `load` may take, up to 300. After that the next caller is let try: this process may
-                have vanished. What `load` returns later is returned here, but not kept for others, because nobody
-                can say any more whether it is out of date.
-            required: raise an error where the cache cannot help, and where it does not take the value.
+            type: the type to convert the value to, such as a dataclass. The default is the return annotation of
+                `load`. Without an annotation, the value is returned as decoded JSON.
+            lease: seconds that `load` may take, up to 300. After that, this process is presumed dead and the next
+                caller may compute the value. A later result is returned but not cached, because it may be stale.
+            required: raise an error if the cache is unavailable or rejects the value.
 
         Raises:
-            Exception: what `load` raises. The next caller is let try then.
-            msgspec.ValidationError: what it returns is none of that type.
-            MufakatError: see `errors`; only with `required`.
+            Exception: any error from `load`. The next caller may then compute the value.
+            msgspec.ValidationError: the result of `load` does not match the type.
+            MufakatError: only with `required`; see `errors`.
         """
         filling = Filling(
             self._client,
@@ -223,17 +225,17 @@ class Cache:
         lease: float = LEASE_SECONDS,
         required: bool = False,
     ) -> Callable[[Callable[Arguments, Awaitable[Value]]], Callable[Arguments, Awaitable[Value]]]:
-        """Keep what a function returns::
+        """Returns a decorator that caches the results of an async function::
 
             @cache.cached(key="{id}", ttl=60)
             async def load_user(id: int) -> dict[str, Any]: ...
 
         Args:
-            key: names the value by the function's arguments, as `str.format` does.
-            type: what the value is to become, such as a dataclass. Where it is not given, the annotation says it that
-                the function has for what it returns; without one it is what JSON makes of it.
+            key: a `str.format` template for the cache key, filled with the function's arguments.
+            type: the type to convert the value to, such as a dataclass. The default is the function's return
+                annotation. Without an annotation, the value is returned as decoded JSON.
             lease: seconds that the function may take; see `get_or_set`.
-            required: raise an error where the cache cannot help, rather than call the function without it.
+            required: raise an error if the cache is unavailable, instead of calling the function uncached.
 
         Raises:
             ValueError: `key` names an argument that the function does not have.
@@ -255,16 +257,16 @@ class Cache:
         return decorate
 
     async def watch(self, key: str | None = None, *, since: str | None = None) -> AsyncGenerator[Change, None]:
-        """What happens to one key, or to all of this cache, from now on::
+        """Yields future changes of one key, or of all keys under the prefix::
 
             async for change in cache.watch():
                 ...
 
-        It goes on through any failure of nodes. Changes that were missed are told as one `gap`. So is all that was
-        before the beginning, and a program that reads on each `gap` has everything.
+        The watch survives node failures. Missed changes are reported as one `gap`, and a new watch also begins with
+        a `gap`. A program that reads its keys again after each `gap` therefore stays up to date.
 
         Args:
-            since: the `position` of a change, to go on behind it.
+            since: the `position` of a change after which to resume.
         """
         what = {"prefix": self._prefix} if key is None else {"key": self._name(key)}
         watching = _Watching(self._client, what, since)
@@ -277,7 +279,7 @@ class Cache:
             watching.close()
 
     def _name(self, key: str) -> str:
-        """Of a key for the cluster."""
+        """Returns the key with its prefix."""
         return self._prefix + text(key, "key")
 
     async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
@@ -285,7 +287,7 @@ class Cache:
 
 
 class _Watching:
-    """One watch, as it goes on from node to node."""
+    """One watch. It tracks its position, so that it can resume on another node."""
 
     def __init__(self, client: Connection, what: Mapping[str, Any], since: str | None) -> None:
         self._what = what
@@ -294,7 +296,7 @@ class _Watching:
         self._subscription = Subscription(client.calls, "cache.watch", self._body, lambda: WATCHED_MAX)
 
     async def next(self) -> Change | None:
-        """The next change; None for what is none."""
+        """Returns the next change, or None for a control event."""
         event = await self._subscription.next()
         self._taken += 1
         if self._taken == WATCHED_MAX // 2:
@@ -317,10 +319,10 @@ class _Watching:
 
 
 def named_by(function: Callable[Arguments, Any], key: str) -> Callable[Arguments, str]:
-    """Formats `key` with the arguments of a call of `function`.
+    """Returns a function that formats `key` with the arguments of a call to `function`.
 
     Raises:
-        ValueError: it names another one.
+        ValueError: `key` names an argument that the function does not have.
     """
     signature = inspect.signature(function)
     for _, field, _, _ in Formatter().parse(key):
@@ -337,7 +339,7 @@ def named_by(function: Callable[Arguments, Any], key: str) -> Callable[Arguments
 
 
 def check_kept(ttl: float | None, tags: Sequence[str], lease: float) -> None:
-    """Whether a value can be kept so. Raises: TypeError; ValueError."""
+    """Validates the options of `cached`. Raises `TypeError` or `ValueError`."""
     _described(ttl, tags)
     seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX)
 

@@ -1,14 +1,15 @@
-"""Celery over a cluster: `pip install mufakat[celery]`.
+"""A Celery broker transport: `pip install mufakat[celery]`.
 
     import mufakat.celery
+
     app = Celery("tasks", broker="mufakat://a:8000,b:8000//")
 
-This is a transport of kombu, the library below Celery: importing it makes `mufakat://` known there. Queues are those
-of the cluster (`_celery_intake`); an exchange is known to the program that declares it. What is told to programs that
-run now, and to nobody later, lies in the cache (`_celery_told`).
+Importing this module registers `mufakat://` with kombu, Celery's messaging library. Task queues are queues of the
+cluster (`_celery_intake`). An exchange exists only in the program that declares it. Transient messages (broadcasts,
+replies and results) are stored in the cache (`_celery_told`).
 
-The rule of the file: what waits, waits in the cluster. A task with an `eta` is delivered when it is due, and a worker
-has no more messages than Celery allows it.
+Tasks wait in the cluster, not in a worker. A task with an `eta` is delivered when it is due, and a worker never
+holds more messages than Celery's prefetch limit.
 """
 
 from __future__ import annotations
@@ -40,50 +41,50 @@ from mufakat.messages import END_SECONDS, Message
 
 TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 
-#: After so long a task comes to others if its worker vanishes; see `visibility_timeout`.
+#: Default of `visibility_timeout`: the time after which the tasks of a dead worker are redelivered.
 VISIBILITY_SECONDS = 30.0
-#: The longest that the cluster holds a task back, or drops it after. For the rest of the time its worker does.
+#: The longest delay and TTL that the cluster accepts. The worker handles any remaining time.
 TASK_SECONDS_MAX = 366 * 86_400.0
 
-#: What is to be dropped so soon after it is due is not sent: nodes count in milliseconds.
+#: A task that expires this soon after it is due is not sent, because nodes count in milliseconds.
 SOON_SECONDS = 0.001
 #: Expected maximum difference between the clocks of a sender and a node.
 SKEW_SECONDS_MAX = 60.0
 
-#: AMQP's `delivery_mode` of what is not meant to last.
+#: AMQP's `delivery_mode` for non-persistent messages.
 TRANSIENT = 1
-#: How long such a message is kept in a queue.
+#: TTL of a non-persistent message in a queue.
 TRANSIENT_SECONDS = 86_400.0
 
-#: Where Celery's workers answer; see `kombu.pidbox.Mailbox`.
+#: Exchanges for the replies of workers to control commands; see `kombu.pidbox.Mailbox`.
 _REPLIES = re.compile(r"reply\..*\.pidbox")
 
-#: What a program may have. Both end in the same ways.
+#: A received message. Both types have the same acknowledgement methods.
 Taken = Message[Any] | Told
-#: Says what became of it.
+#: Settles a message, for example by ack or nack.
 End = Callable[[Taken], Coroutine[Any, Any, object]]
 
 
 class QoS(virtual.QoS):
-    """What a channel has delivered."""
+    """Tracks the unacknowledged messages of a channel."""
 
     def restore_unacked_once(self, stderr: Any = None) -> None:
-        """kombu calls this when a channel is closed, and at the end of a process that has not closed it."""
+        """kombu calls this when a channel is closed, or at process exit if the channel is still open."""
         self.channel.take_no_more()
         super().restore_unacked_once(stderr)
 
 
 class Channel(virtual.Channel):
-    """What one consumer or producer asks for."""
+    """The kombu channel of one consumer or producer."""
 
     QoS = QoS
     supports_fanout = True
 
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
-        #: Also once the channel is closed, when `connection` is None: tasks may end later.
+        #: Tasks may finish after the channel is closed, when kombu has set `connection` to None.
         self._transport = connection
-        #: Of what has ended, what the cluster does not know yet. It takes room until then.
+        #: Acks and nacks that the cluster has not confirmed yet. They still count against the prefetch limit.
         self._ending: set[Future[None]] = set()
 
     @cached_property
@@ -91,7 +92,7 @@ class Channel(virtual.Channel):
         return Intake(self._transport.site, self._transport.visibility, self._transport.wake)
 
     def has_delivered(self) -> bool:
-        """Deliver a message that came. Where none did, ask for some."""
+        """Delivers one buffered message and returns True. If the buffer is empty, requests more and returns False."""
         if not self._active_queues:
             return False
         taken = self._intake.next()
@@ -103,13 +104,13 @@ class Channel(virtual.Channel):
         return True
 
     def take_no_more(self) -> None:
-        """Give back what came and was not delivered."""
+        """Stops fetching, and requeues the buffered messages."""
         for queue in self._active_queues:
             if not self._transport.is_told(queue):
                 self._give_back(queue)
 
     def close(self) -> None:
-        # What its parent was given a forked process leaves alone.
+        # A forked child must not requeue the messages of its parent.
         if self._transport.is_own:
             super().close()
             wait(tuple(self._ending), END_SECONDS)
@@ -156,13 +157,13 @@ class Channel(virtual.Channel):
         super().basic_ack(delivery_tag, multiple)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
-        """Put a message among the dead letters, or back into its queue."""
+        """Requeues the message, or moves it to the dead letters."""
         self._end(delivery_tag, lambda taken: taken.nack() if requeue else taken.reject())
-        # It is not to be given back once more.
+        # Remove it from kombu's unacknowledged messages, so that it is not requeued again on close.
         self.qos.ack(delivery_tag)
 
     def _restore(self, message: Any) -> None:
-        """The channel closes, and the program has not ended this."""
+        """Requeues an unacknowledged message when the channel closes."""
         self._begin_end(message.delivery_tag, lambda taken: taken.give_back())
 
     def _give_back(self, queue: str) -> None:
@@ -177,11 +178,11 @@ class Channel(virtual.Channel):
 
     def _begin_end(self, tag: str, end: End) -> Future[None] | None:
         taken = self._transport.taken.pop(tag, None)
-        # It may have been given back already, when its channel was closed.
+        # The message may already have been requeued when its channel was closed.
         return None if taken is None else self._tell(end(taken))
 
     def _tell(self, end: Coroutine[Any, Any, object]) -> Future[None]:
-        """Tell the cluster how a message has ended, also where that takes longer than anybody waits for it."""
+        """Sends an ack or nack in the background, so that it continues after the caller stops waiting."""
 
         async def tell(client: mufakat.Client) -> None:
             await asyncio.wait({client.background.start(end, "mufakat tells how a message ended")})
@@ -206,7 +207,7 @@ class Channel(virtual.Channel):
         return declared
 
     def after_reply_message_received(self, queue: str) -> None:
-        """Nothing is to be deleted: answers lie in no queue."""
+        """Does nothing, because replies are not stored in a real queue."""
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
         taken = self._transport.take_told(queue) if self._transport.is_told(queue) else self._intake.get(queue)
@@ -220,7 +221,7 @@ class Channel(virtual.Channel):
         delay = 0.0 if eta is None else max((eta - datetime.now(UTC)).total_seconds(), 0.0)
         ttl = int(properties["expiration"]) / 1000 if properties.get("expiration") else None
         if ttl is not None and ttl - delay < SOON_SECONDS:
-            # It is never to run.
+            # The task expires before it is due.
             return
         name = queue.removesuffix(TOLD)
         if is_for_answers(name) and (name != queue or not is_for_results(name)):
@@ -230,8 +231,8 @@ class Channel(virtual.Channel):
             properties["reply_to"] += TOLD
         if ttl is None and properties.get("delivery_mode") == TRANSIENT:
             ttl = delay + TRANSIENT_SECONDS
-        # An outage extends a delay, but does not move a date. A node checks a date against `ttl` and its limit by its
-        # own clock, so a date that is close to either is sent as a delay.
+        # An outage extends a delay, but does not move a date. However, a node checks a date against `ttl` and the
+        # maximum delay with its own clock, so a date that is close to either limit is sent as a delay.
         has_date = 0 < delay < min(ttl or inf, TASK_SECONDS_MAX) - SKEW_SECONDS_MAX
         self._transport.site.queue(queue).send(
             message,
@@ -242,11 +243,11 @@ class Channel(virtual.Channel):
         )
 
     def _size(self, queue: str) -> int:
-        # Celery asks this of a queue for answers each time that it sends a task, and does not look at it.
+        # Celery requests the size of the reply queue for each task that it sends, but ignores the result.
         return 0 if self._transport.is_told(queue) else int(self._transport.site.queue(queue).stats()["ready"])
 
     def _purge(self, queue: str) -> int:
-        """Drop what waits, for a worker or for its time."""
+        """Deletes all ready and delayed messages, and returns their number."""
         site = self._transport.site
         return sum(
             int(site.ask("queue.purge", {"queue": queue, "state": state})["purged"]) for state in ("ready", "delayed")
@@ -259,7 +260,7 @@ class Channel(virtual.Channel):
 
     def _lookup(self, exchange: str, routing_key: str, default: str | None = None) -> list[str]:
         if _REPLIES.fullmatch(exchange or ""):
-            # It was bound by whoever waits for the reply.
+            # The binding exists only in the program that waits for the reply, so derive the queue name.
             return [f"{routing_key}.{exchange}"]
         return list(super()._lookup(exchange, routing_key, default))
 
@@ -272,7 +273,7 @@ class Channel(virtual.Channel):
 
 
 class Transport(virtual.Transport):
-    """The transport `mufakat://`. Its options are `visibility_timeout`, in seconds, and `token`."""
+    """The kombu transport for `mufakat://`. Its options are `visibility_timeout`, in seconds, and `token`."""
 
     Channel = Channel
 
@@ -295,27 +296,27 @@ class Transport(virtual.Transport):
         self._address, token = without_token(client.hostname or "")
         more = dict(client.transport_options)
         self._token: str = token or client.password or more.get("token") or ""
-        # Of a connection, kombu and Celery print all but the password.
+        # kombu and Celery print every connection attribute except the password, so keep the token only there.
         client.hostname, client.password = self._address, self._token or None
         client.transport_options = {name: value for name, value in more.items() if name != "token"}
         self.visibility: float = float(more.get("visibility_timeout", VISIBILITY_SECONDS))
-        #: What was delivered and has not ended, by its tag.
+        #: Unacknowledged messages by delivery tag.
         self.taken: dict[str, Taken] = {}
-        #: The queues that go with this connection.
+        #: Queues that are deleted when this connection closes.
         self.exclusive: set[str] = set()
-        #: The exchanges of queues that nobody puts anything into.
+        #: Maps each broadcast queue to its fanout exchange.
         self.fanouts: dict[str, str] = {}
         self._places: dict[str, Place] = {}
         self._listening: dict[str, Future[None]] = {}
         self._told: SimpleQueue[Told] = SimpleQueue()
         self._bell: Bell | None = None
-        #: That of a Celery worker.
+        #: The event loop of the Celery worker, if there is one.
         self._loop: Any = None
         self._process = os.getpid()
 
     @property
     def is_own(self) -> bool:
-        """Whether it belongs to this process, and not to that from which this one was forked."""
+        """True if this process created the transport, False if it was inherited through a fork."""
         return self._process == os.getpid()
 
     @cached_property
@@ -323,23 +324,23 @@ class Transport(virtual.Transport):
         return client_of(self._address, self._token)
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
-        """The address for people to read."""
+        """Returns the broker URL for display. The token is masked unless `include_password` is set."""
         address, token = without_token(uri)
         token = token or self._token
         return with_token(address, token if include_password else mask) if token else address
 
     def establish_connection(self) -> Any:
-        """Reach a node. Else Celery says that it is connected, whatever the address is.
+        """Connects to a node. Without this check, Celery would report a connection for any address.
 
         Raises:
             Unavailable: no node can be reached.
-            Refused: no node lets this program in.
+            Refused: the nodes deny access to this client.
         """
         self.site.begin(_reach).result()
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:
-        """Give back what nobody has begun."""
+        """Requeues unacknowledged messages, and deletes the exclusive queues."""
         if not self.is_own:
             return
         super().close_connection(connection)
@@ -347,7 +348,7 @@ class Transport(virtual.Transport):
             self.listen_no_more(queue)
         for queue in self.exclusive:
             if not self.is_told(queue):
-                # A token may be too weak for it. The cluster forgets the queue once it is empty, in a day.
+                # The token's role may not allow this. The cluster removes an empty queue after a day anyway.
                 with suppress(MufakatError):
                     self.site.ask("queue.delete", {"queue": queue, "force": True})
         self.exclusive.clear()
@@ -357,40 +358,37 @@ class Transport(virtual.Transport):
             self._bell.close()
             self._bell = None
 
-    #: kombu calls this after a fork, and Celery where it connects anew.
+    #: kombu calls this after a fork, and Celery calls it when it reconnects.
     _collect = close_connection
 
-    # What comes
+    # Receiving
 
     @property
     def is_in_loop(self) -> bool:
-        """Whether an event loop is to call this, which nothing may hold up."""
+        """True if the transport runs in Celery's event loop and therefore must not block."""
         return self._loop is not None
 
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
-        """Be called by a Celery worker when there is something to do."""
+        """Makes the event loop of a Celery worker call `on_readable` when there is work."""
         self._loop = loop
         loop.add_reader(self._open_bell(), self.on_readable, connection)
 
     def on_readable(self, connection: Any, loop: Any = None) -> None:
-        """Deliver one message: a worker may do its task in here, and is to hear in between that it is to end."""
+        """Delivers only one message, because the task may run inline and the worker must notice a shutdown between
+        tasks."""
         with suppress(TimeoutError):
             self.drain_events(connection, timeout=0)
             self.wake()
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
-        """Deliver one message.
-
-        Raises:
-            TimeoutError: none came in time.
-        """
+        """Delivers one message. Raises `TimeoutError` if no message arrives in time."""
         bell = self._open_bell()
         until_s = None if timeout is None else monotonic() + timeout
         while not self._has_delivered():
             bell.wait(None if until_s is None else max(until_s - monotonic(), 0))
 
     def wake(self) -> None:
-        """There is something to look at."""
+        """Wakes `drain_events` or the worker's event loop."""
         if self._bell is not None:
             self._bell.ring()
 
@@ -398,7 +396,7 @@ class Transport(virtual.Transport):
         self._deliver(self.tagged(taken), taken.queue)
 
     def tagged(self, taken: Taken) -> dict[str, Any]:
-        """A message of the cluster as one of kombu's."""
+        """Converts a received message to kombu's format, and registers its delivery tag."""
         raw: dict[str, Any] = taken.payload
         tag = f"{taken.id}-{taken.delivery}"
         raw["properties"]["delivery_tag"] = tag
@@ -423,10 +421,10 @@ class Transport(virtual.Transport):
             self._bell = Bell()
         return self._bell
 
-    # What is told
+    # Transient messages
 
     def is_told(self, queue: str) -> bool:
-        """Whether nobody puts anything into this queue: it gets what is told."""
+        """Returns True for a broadcast or reply queue, which gets its messages through the cache."""
         return queue in self.fanouts or is_for_answers(queue)
 
     def listen(self, queue: str) -> None:
@@ -444,7 +442,7 @@ class Transport(virtual.Transport):
             self._listening.pop(queue).cancel()
 
     def take_told(self, queue: str) -> Told | None:
-        """What is there already."""
+        """Returns a stored reply, or None. Does not wait for one."""
         return self.site.begin(lambda client: self._place(queue, client).take()).result()
 
     def _place(self, queue: str, client: mufakat.Client) -> Place:
@@ -461,8 +459,8 @@ async def _reach(client: mufakat.Client) -> None:
 
 
 def _eta(message: Mapping[str, Any]) -> datetime | None:
-    """When a task of Celery is due. None if it has no date with a time zone."""
+    """Returns the due time of a Celery task, or None if the task has no `eta` with a time zone."""
     text = message["headers"].get("eta")
     due = datetime.fromisoformat(text) if text else None
-    # Without a zone, only the worker knows which one is meant. It then waits itself.
+    # Only the worker knows the time zone of a naive `eta`, so the worker waits for that time itself.
     return None if due is None or due.tzinfo is None else due

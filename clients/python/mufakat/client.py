@@ -1,4 +1,4 @@
-"""One application's way to a cluster: `connect` makes it, and locks, queues and the cache begin here."""
+"""The asyncio client: `connect` creates it, and it provides locks, queues and the cache."""
 
 from __future__ import annotations
 
@@ -13,16 +13,17 @@ from mufakat.queues import Queue
 
 
 class Client(Connection):
-    """What an application asks a cluster through. It connects with the first call, and may be used by many tasks of
-    one event loop at the same time: what they ask together goes out together. Once that loop is closed, another one
-    may use it.
+    """An asyncio client for a cluster. It connects on the first call.
+
+    Many tasks of one event loop can share the client, and their concurrent requests are batched. After that loop is
+    closed, another loop can use the client.
 
     Args:
-        parse_float: makes a number from its text in JSON, where that has a point or an exponent; None: a `float`. The
-            others are those of `connect`.
+        parse_float: parses JSON numbers that have a decimal point or an exponent. The default is `float`. See
+            `connect` for the other arguments.
 
     Attributes:
-        name: by which the cluster knows who has messages of its queues. It begins the names of who holds its locks.
+        name: identifies this client as a consumer, and is the prefix of its lock owner names.
     """
 
     def lock(
@@ -36,54 +37,56 @@ class Client(Connection):
         slots: int | None = None,
         take: int = 1,
     ) -> Lock:
-        """A lock, to be used in an `async with`.
+        """Returns a lock for use in an `async with`.
 
         Args:
-            ttl: seconds after which the cluster gives the lock to others if this process vanishes. It is renewed as
-                long as the process lives.
-            wait: seconds to wait for it; None: as long as it takes.
-            shared: with others who ask so, too, and with nobody else.
-            period: a text such as `2026-12-20`, for what is to be done once in each. Once a body has ended without an
-                error, nobody enters for the same period: that raises `AlreadyDone`.
-            slots: so many may have the lock at one time. All who use it say the same number: who says another one
-                waits until they have gone.
-            take: so many of the slots, all at once.
+            ttl: seconds after which the cluster frees the lock if this process dies. The lock is renewed
+                automatically.
+            wait: seconds to wait for the lock, or None to wait without a limit.
+            shared: hold the lock together with other shared holders.
+            period: a label such as `2026-12-20`, for work that must run once per period. After a block has finished
+                without an error, entering with the same label raises `AlreadyDone`.
+            slots: use the lock as a semaphore with this many slots. All holders must pass the same number; a caller
+                with a different number waits until they have released the lock.
+            take: the number of slots to acquire atomically.
 
         Raises:
-            ValueError: the lock would have no time, or no end, or fewer slots than are taken.
+            ValueError: `ttl` is not positive and finite, or `take` exceeds `slots`.
         """
         return Lock(self, key, ttl=ttl, wait=wait, shared=shared, period=period, slots=slots, take=take)
 
     def locks(self, *keys: str, ttl: float = 30.0, wait: float | None = 10.0, shared: bool = False) -> Lock:
-        """Several locks, to be used in an `async with` like one: all are taken in one moment, or none. So two who
-        need the same ones never wait for each other, in whatever order they name them. If one is lost, all are.
+        """Returns several locks that an `async with` acquires atomically.
+
+        Two callers that need the same locks cannot deadlock, regardless of the order of the keys. If one lock is
+        lost, all count as lost.
 
         Raises:
-            ValueError: there are none, or they would have no time, or no end.
+            ValueError: no key is given, or `ttl` is not positive and finite.
         """
         if not keys:
             raise ValueError("No lock is named; give at least one key.")
         return Lock(self, *keys, ttl=ttl, wait=wait, shared=shared)
 
     def queue(self, name: str, *, visibility: float = 30.0) -> Queue:
-        """A queue.
+        """Returns the queue with this name.
 
         Args:
-            visibility: seconds after which a message comes to others if this process vanishes while it has it. That
-                is extended as long as the process works on it.
+            visibility: seconds after which a received message is redelivered if this process dies. The timeout is
+                extended automatically while the process works on the message.
         """
         return Queue(self, name, visibility=visibility)
 
     def cache(self, *, prefix: str = "") -> Cache:
-        """The cache, or the part of it whose keys begin with `prefix`."""
+        """Returns the cache. `prefix` is prepended to every key."""
         return Cache(self, prefix)
 
     async def run(self) -> None:
-        """Run all workers that were made by this client's queues, until this is cancelled.
+        """Runs all workers registered on this client's queues, until the task is cancelled.
 
         Raises:
-            RuntimeError: there are none.
-            MufakatError: one of them cannot go on; see `Worker.run`.
+            RuntimeError: no worker is registered.
+            MufakatError: a worker cannot continue; see `Worker.run`.
         """
         if not self.workers:
             raise RuntimeError(
@@ -106,19 +109,19 @@ def connect(
     name: str | None = None,
     ca: str | os.PathLike[str] | None = None,
 ) -> Client:
-    """A client of the cluster that these nodes belong to, to be used in an `async with`.
+    """Returns a client for use in an `async with`.
 
     Args:
-        addresses: of any nodes, with commas between them or as a list, such as `http://a:8000,http://b:8000`. Two or
-            three are enough; the others are learned.
-        token: where the cluster asks for one.
-        timeout: seconds that a call may take, beyond what it is told to wait.
-        name: by which people recognise this process among those who hold locks and have messages; None: host name and
+        addresses: node addresses, as a list or comma-separated, such as `http://a:8000,http://b:8000`. Two or three
+            are enough, because the client discovers the others.
+        token: the access token, if the cluster requires one.
+        timeout: seconds that a call may take, in addition to its `wait`.
+        name: identifies this process to operators as a lock owner or consumer. The default is the host name and the
             process id.
-        ca: file with the authorities that the nodes' certificates come from, for addresses with `https://`; None: the
-            one that the variable MUFAKAT_TLS_CA names, else those that the system trusts.
+        ca: the path of a CA file for `https://` addresses. The default is the file named by MUFAKAT_TLS_CA, or else
+            the system's certificate authorities.
 
     Raises:
-        ValueError: one is no address, the token is none, or the file has no certificate.
+        ValueError: an address or the token is invalid, or the CA file has no certificate.
     """
     return Client(addresses, token=token, timeout=timeout, name=name, ca=ca)

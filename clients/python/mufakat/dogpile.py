@@ -1,10 +1,10 @@
-"""dogpile.cache over a cluster: `pip install mufakat[dogpile]`.
+"""A backend for dogpile.cache: `pip install mufakat[dogpile]`.
 
     region = make_region().configure("mufakat", arguments={"addresses": "http://a:8000,http://b:8000"})
 
-The rule of the file: of all processes that want a value that is not there, one computes it. dogpile.cache does that
-by a mutex for each key, which is a lock of the cluster here. Where the cluster cannot help, each computes the value
-for itself. What a program writes or removes by its own hand raises an error then: others go on with the old value.
+On a miss, only one process computes the value: dogpile.cache uses a mutex per key, which is a cluster lock here. If
+the cluster is unavailable, each process computes the value itself. Explicit writes and deletions then raise an
+error, because other processes would keep using the old value.
 """
 
 from __future__ import annotations
@@ -30,50 +30,52 @@ from mufakat.client import Client
 from mufakat.errors import LockTimeout, MufakatError, Unavailable, VersionMismatch
 from mufakat.locks import Held
 
-#: In front of the names of values and of locks.
+#: Prefix of cache keys and lock keys.
 PREFIX = "dogpile:"
-#: A key that is longer is known by its hash: a cluster takes names of up to 256 bytes.
+#: Longer keys are hashed, because the cluster accepts keys of at most 256 bytes.
 KEY_BYTES_MAX = 200
-#: Stands where a value is computed for the first time, so that its removal meanwhile is seen. It is no value, and
-#: dogpile.cache says so, too, to processes whose release of this library does not know it.
+#: Placeholder that is stored while an absent value is computed, so that a concurrent deletion can be detected. It
+#: deserializes to `NO_VALUE`, so older releases of this library also treat it as a miss.
 BEGUN = '{"ct": 0, "v": 0}|cdogpile.cache.api\nNO_VALUE\n.'
-#: After so long the cluster drops that, where nothing came of it.
+#: TTL of the placeholder.
 BEGUN_SECONDS = 86_400.0
-#: After so long somebody else computes a value if the process that did so has vanished.
+#: Default lock TTL. If the computing process dies, another process takes over after this time.
 LOCK_SECONDS = 30.0
 
 
 class MufakatBackend(BytesBackend):
-    """The backend `mufakat` of a region. Processes that are forked may go on using it.
+    """The dogpile.cache backend `mufakat`. It remains usable after a fork.
 
     Args:
-        arguments: `addresses` of any nodes, with commas between them or as a list; `token`, where the cluster asks
-            for one; `ttl`, seconds after which the cluster drops a value, which should be more than the region's
-            `expiration_time`; `lock_ttl`, seconds after which somebody else computes a value if the process that
-            did so has vanished (30); `timeout`, seconds that it may take to write or remove a value by hand (10).
+        arguments: a mapping with these keys.
+            `addresses`: node addresses, as a list or comma-separated.
+            `token`: the access token, if the cluster requires one.
+            `ttl`: seconds until the cluster drops a value. It should exceed the region's `expiration_time`.
+            `lock_ttl`: seconds until another process takes over if the computing process dies (default 30).
+            `timeout`: seconds that an explicit write or deletion may take (default 10).
     """
 
     def __init__(self, arguments: Mapping[str, Any]) -> None:
         timeout = float(arguments.get("timeout", TIMEOUT_SECONDS))
         self._client = Client(arguments["addresses"], token=arguments.get("token"), timeout=timeout)
         self._portal = Portal()
-        # A region is never closed.
+        # dogpile.cache never closes a region.
         atexit.register(self._close)
         self._ttl = arguments.get("ttl")
         self._lock_ttl = float(arguments.get("lock_ttl", LOCK_SECONDS))
-        #: In this process. What another thread writes meanwhile is written by hand.
+        #: Computations in progress in this process. A write from any other thread counts as an explicit write.
         self._computing: list[_Computing] = []
 
     def get_mutex(self, key: str) -> CacheMutex:
-        """What the one holds who computes the value."""
+        """Returns the mutex that a caller holds while it computes the value."""
         return _Mutex(self._client, self._portal, self._computing, _name(key), self._lock_ttl)
 
     def get_serialized(self, key: str) -> SerializedReturnType:
-        """A value, or `NO_VALUE`."""
+        """Returns the value, or `NO_VALUE`."""
         return self.get_serialized_multi((key,))[0]
 
     def get_serialized_multi(self, keys: Iterable[str]) -> Sequence[SerializedReturnType]:
-        """Values in the order of their keys."""
+        """Returns the values in the order of the keys."""
         names = [*map(_name, keys)]
         try:
             found = self._portal.run(_BriefCache(self._client, PREFIX).get_many(names))
@@ -82,11 +84,11 @@ class MufakatBackend(BytesBackend):
         return [NO_VALUE if found.get(name, BEGUN) == BEGUN else as_bytes(found[name]) for name in names]
 
     def set_serialized(self, key: str, value: bytes) -> None:
-        """Write a value."""
+        """Writes a value."""
         self.set_serialized_multi({key: value})
 
     def set_serialized_multi(self, mapping: Mapping[str, bytes]) -> None:
-        """Write many values."""
+        """Writes several values."""
         values = {_name(key): as_value(value) for key, value in mapping.items()}
         computed = [
             (each, values.pop(each.name))
@@ -100,11 +102,11 @@ class MufakatBackend(BytesBackend):
             self._portal.run(self._cache.put_many(values, ttl=self._ttl))
 
     def delete(self, key: str) -> None:
-        """Remove a value."""
+        """Deletes a value."""
         self._portal.run(self._cache.delete(_name(key)))
 
     def delete_multi(self, keys: Iterable[str]) -> None:
-        """Remove many values."""
+        """Deletes several values."""
         self._portal.run(self._cache.delete_many(map(_name, keys)))
 
     @property
@@ -112,7 +114,7 @@ class MufakatBackend(BytesBackend):
         return self._client.cache(prefix=PREFIX)
 
     async def _keep(self, computed: Iterable[tuple[_Computing, Any]]) -> None:
-        """Write what was computed here. It goes on where it takes long: nothing old can come of it."""
+        """Stores computed values. Slow writes continue in the background; the version check prevents stale writes."""
         putting = [
             self._client.background.start(self._put(of.name, value, of.version), f"mufakat keeps {PREFIX}{of.name}")
             for of, value in computed
@@ -122,7 +124,7 @@ class MufakatBackend(BytesBackend):
             await asyncio.wait(putting, timeout=ANSWER_SECONDS)
 
     async def _put(self, name: str, value: Any, version: int) -> None:
-        """Write a value, unless something was written or removed since that version was there."""
+        """Writes a value, unless the key was written or deleted after `version`."""
         refused = self._client.refused_values
         try:
             await self._cache.put(name, value, ttl=self._ttl, if_version=version)
@@ -140,7 +142,7 @@ class MufakatBackend(BytesBackend):
 
 
 class _BriefCache(Cache):
-    """Asks only for a moment."""
+    """A cache that uses the short timeout of the circuit breaker."""
 
     async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
         return await self._client.cache_breaker.ask(operation, body, changes=changes)
@@ -148,12 +150,12 @@ class _BriefCache(Cache):
 
 @dataclass(eq=False, slots=True)
 class _Computing:
-    """One thread that computes a value.
+    """The computation of one value by one thread.
 
     Attributes:
-        held: the lock, where the cluster could give it.
-        version: of what was there when this began, over which alone the value is written; None: nobody knows, and
-            the value is not kept.
+        held: the lock, or None if the cluster could not grant it.
+        version: the key's version at the start. The result is stored only if the key still has this version. None
+            means that the version is unknown and the result is not stored.
     """
 
     name: str
@@ -164,8 +166,7 @@ class _Computing:
 
 
 class _Mutex(CacheMutex):
-    """One key's lock, as far as the cluster can help. Threads share it, and the one that releases it need not be the
-    one that took it."""
+    """A best-effort cluster lock for one key. Threads share it, and any thread may release it."""
 
     def __init__(
         self, client: Client, portal: Portal, computing: list[_Computing], name: str, ttl: float
@@ -177,17 +178,18 @@ class _Mutex(CacheMutex):
         self._ttl = ttl
 
     def acquire(self, wait: bool = True) -> bool:
-        """Take the lock. True also where the cluster cannot help: this caller computes the value for itself then."""
+        """Acquires the lock. Also returns True if the cluster is unavailable, so that the caller computes the
+        value."""
         begun = _Computing(self._name, current_thread(), os.getpid())
         try:
             self._portal.run(self._begin(begun, wait))
         except LockTimeout:
             return False
         except Unavailable:
-            # The client was closed, as it is at the end of the process.
+            # The client was closed, for example at process exit.
             pass
         except BaseException:
-            # Who is interrupted in the moment of the grant would have it renewed for ever.
+            # If the interruption came just as the lock was granted, the lock would otherwise be renewed forever.
             with suppress(Unavailable):
                 self._portal.begin(self._end(begun))
             raise
@@ -195,7 +197,7 @@ class _Mutex(CacheMutex):
         return True
 
     def release(self) -> None:
-        """Give the lock back, where there is one. A process that was forked meanwhile leaves it to its parent."""
+        """Releases the lock if it was granted. A forked child leaves the release to its parent."""
         begun = [each for each in tuple(self._computing) if each.name == self._name]
         assert begun, "it was acquired"
         ended = next((each for each in begun if each.thread is current_thread()), begun[0])
@@ -205,7 +207,7 @@ class _Mutex(CacheMutex):
                 self._portal.run(self._end(ended))
 
     def locked(self) -> bool:
-        """Whether somebody computes the value, as far as the cluster can say."""
+        """Returns True if the lock is held. Returns False if it is free or the cluster is unavailable."""
         asking = self._client.lock_breaker.ask("lock.status", {"key": PREFIX + self._name}, changes=False)
         try:
             return bool(self._portal.run(asking)["held"])
@@ -213,30 +215,30 @@ class _Mutex(CacheMutex):
             return False
 
     async def _begin(self, begun: _Computing, wait: bool) -> None:
-        """Raises: LockTimeout: somebody else has it."""
+        """Acquires the lock and records the key's version. Raises `LockTimeout` if another caller holds the lock."""
         client, key = self._client, PREFIX + self._name
         if not client.cache_breaker.helps or key in client.refused_values:
-            # Nobody is to wait for what will not be kept.
+            # The value will not be stored, so other callers must not wait for it.
             return
         try:
-            # To wait for a lock may take long. What takes a moment shows before whether the node stands still.
+            # A lock wait may be long, so first detect a frozen node with a quick request.
             await client.lock_breaker.ask("lock.status", {"key": key}, changes=False)
             lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0)
             begun.held = await client.lock_breaker.run(lock.acquire())
         except LockTimeout:
             raise
         except MufakatError:
-            # Several may compute the value then, and the first one keeps it.
+            # Continue without the lock. Several callers may compute the value, and the first result is stored.
             pass
         if client.refused_values.may_try(key):
             with suppress(MufakatError):
                 begun.version = await self._find_version(key)
                 return
-        # It has turned out meanwhile that nothing will be kept.
+        # The value cannot be stored after all, so release the lock now.
         await self._end(begun)
 
     async def _find_version(self, key: str) -> int:
-        """The version of what is there, which is `BEGUN` where there was nothing."""
+        """Returns the key's version. If the key is absent, stores the placeholder `BEGUN` first."""
         found = await self._client.cache_breaker.ask("cache.get", {"key": key}, changes=False)
         if not found["hit"]:
             begun = {"key": key, "val": BEGUN, "ttl": BEGUN_SECONDS, "if_version": 0}
@@ -244,7 +246,7 @@ class _Mutex(CacheMutex):
         return int(found["version"])
 
     async def _end(self, begun: _Computing) -> None:
-        """Give the lock back. It goes on where it takes long."""
+        """Releases the lock. A slow release continues in the background."""
         held, begun.held = begun.held, None
         if held is not None:
             with suppress(TimeoutError):
@@ -253,7 +255,7 @@ class _Mutex(CacheMutex):
 
 
 def _name(key: str) -> str:
-    """The key as the cluster takes it."""
+    """Returns the key, or its hash if the cluster would reject the key."""
     if key.isprintable() and len(key.encode()) <= KEY_BYTES_MAX:
         return key
     return f"sha256:{sha256(key.encode()).hexdigest()}"

@@ -1,18 +1,18 @@
-"""What can go wrong, and what to do about it.
+"""The exceptions of this library, and how to react to them.
 
     MufakatError
-    ├── LockTimeout        nobody gave the lock back in time: go without it, or wait longer
-    ├── AlreadyDone        somebody has done this for the same period: nothing is left to do
-    ├── LockLost           the lock ended while the body ran: stop, somebody else may have it
-    ├── Deadlock           waiting would close a cycle: release what you hold, then try again
+    ├── LockTimeout        the lock was not free in time: continue without it, or wait longer
+    ├── AlreadyDone        the work of this period is already done: skip it
+    ├── LockLost           the lock was lost during the block: stop, another owner may hold it
+    ├── Deadlock           waiting would cause a deadlock: release your locks, then retry
     ├── Fenced             a newer holder has a higher token: stop
-    ├── VersionMismatch    the value has changed meanwhile: read it again and decide anew
-    ├── OutcomeUnknown     it may or may not have been done, now or later: look before you do it again
-    ├── Unavailable        no node could do it in time; not done: try again later
-    ├── Overloaded         too much waits, or a limit is reached; not done: send less, or take something out
-    └── Refused            the request is not in order or not allowed; not done: correct it
+    ├── VersionMismatch    the value has changed: read it again and decide again
+    ├── OutcomeUnknown     the request may have been or may still be executed: check before you repeat it
+    ├── Unavailable        not executed, because no node could serve it in time: retry later
+    ├── Overloaded         not executed, because of load or a limit: send less, or free some space
+    └── Refused            not executed, because the request is invalid or not allowed: correct it
 
-The rule of the file: an error says what became of the request, never only how it failed.
+The class of an error always shows the outcome of the request, not only the cause of the failure.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from typing import Any
 
 
 class MufakatError(Exception):
-    """The base of all errors that this library raises.
+    """The base class of this library's errors.
 
     Attributes:
-        detail: one sentence that says what to do.
-        reason: the code of the answer, such as `deadlock`; empty where no node gave one.
-        facts: what else the answer held.
+        detail: a readable explanation, with advice.
+        reason: the error code of the response, such as `deadlock`. It is empty if no node sent one.
+        facts: the other fields of the response.
     """
 
     def __init__(self, detail: str, *, reason: str = "", facts: Mapping[str, Any] | None = None) -> None:
@@ -42,25 +42,27 @@ class LockTimeout(MufakatError):
 
 
 class AlreadyDone(MufakatError):
-    """Somebody had the lock for the same period, and has done what it is for. There is nothing left to do."""
+    """Another holder of the lock has already completed the work for this period."""
 
 
 class LockLost(MufakatError):
-    """The lock ended before its body did: its time ran out while no node could be reached, or somebody forced its
-    release. Somebody else may have it."""
+    """The lock was lost before the block ended, and another owner may hold it now.
+
+    Either the lock expired while no node was reachable, or its release was forced.
+    """
 
 
 class Deadlock(MufakatError):
-    """Waiting would close a cycle of owners who wait for each other. Nobody waits: release what you hold."""
+    """Waiting would create a cycle of owners that wait for each other. Release your locks, then retry."""
 
     @property
     def cycle(self) -> list[dict[str, str]]:
-        """Up to 16 steps, each with `owner`, `waits_for_key` and `held_by`."""
+        """Up to 16 steps of the cycle, each with `owner`, `waits_for_key` and `held_by`."""
         return list(self.facts.get("cycle", ()))
 
 
 class Fenced(MufakatError):
-    """The token is lower than that of a newer holder, `highest_token`."""
+    """The fencing token is lower than `highest_token`, the token of a newer holder."""
 
     @property
     def highest_token(self) -> int:
@@ -68,28 +70,28 @@ class Fenced(MufakatError):
 
 
 class VersionMismatch(MufakatError):
-    """The value has another version than the one that was asked for."""
+    """The version of the value differs from the expected version."""
 
     @property
     def version(self) -> int:
-        """The present one; 0: there is no value."""
+        """The current version, or 0 if the key is absent."""
         return int(self.facts.get("version", 0))
 
 
 class OutcomeUnknown(MufakatError):
-    """The request was sent, and nobody could say what became of it. It may be done yet."""
+    """The request was sent, but its outcome is unknown. It may still be executed later."""
 
 
 class Unavailable(MufakatError):
-    """No node could be reached, or none had a leader, in the time that there was. It was not done."""
+    """The request was not executed, because no node was reachable or had a leader before the timeout."""
 
 
 class Overloaded(MufakatError):
-    """Too much waits in the cluster, or a limit is reached (`reason` is `quota`). It was not done."""
+    """The request was not executed, because the cluster is overloaded or a limit is reached (`reason` is `quota`)."""
 
 
 class Refused(MufakatError):
-    """The request is not in order, or its token may not ask it. It was not done, and will not be if sent again."""
+    """The request was not executed, because it is invalid or the access token does not allow it. Do not retry it."""
 
 
 _BY_REASON: dict[str, type[MufakatError]] = {
@@ -104,7 +106,7 @@ _BY_REASON: dict[str, type[MufakatError]] = {
 
 
 def error_of(answer: Mapping[str, Any]) -> MufakatError:
-    """The error for an answer that says that the request was not done."""
+    """Returns the exception for an error response."""
     reason = str(answer.get("reason", ""))
     detail = str(answer.get("detail", "")) or f"The cluster refused this: {reason or 'it gave no reason'}."
     facts = {name: value for name, value in answer.items() if name not in ("ok", "reason", "detail")}

@@ -1,10 +1,10 @@
-"""Locks: one body at a time, of all processes that ask.
+"""Distributed locks with automatic renewal.
 
-    waiting ──granted──> held ──renewed at a third of its time, again and again──> released
-                          └──no renewal in time, or somebody forced its release──> lost: the body is stopped
+    waiting ──granted──> held ──renewed after each third of its TTL──> released
+                          └──not renewed in time, or release forced──> lost: the `async with` block is cancelled
 
-The rule of the file: a lock counts as lost before anybody else can have it, by this process's own clock. Each body
-asks as an owner of its own, so two tasks of one process exclude each other like two machines.
+This process considers a lock lost, by its own clock, before the cluster can grant it to another owner. Each task
+has its own owner name, so two tasks of one process exclude each other just like two hosts.
 """
 
 from __future__ import annotations
@@ -26,49 +26,49 @@ from mufakat.errors import AlreadyDone, Deadlock, LockLost, LockTimeout, Mufakat
 
 Answer = TypeVar("Answer")
 
-#: The cluster's clock may run faster than this process's by so much of a lock's time.
+#: Safety margin as a fraction of the TTL, because the cluster's clock may run faster than the local clock.
 DRIFT_SHARE = 0.05
-#: A lock is renewed after so much of its time.
+#: A lock is renewed after this fraction of its TTL.
 RENEWED_SHARE = 1 / 3
-#: One node may take so much of its time to renew it: one that is frozen leaves time to ask others.
+#: Timeout per node for a renewal, as a fraction of the TTL. If a node is frozen, time remains to try others.
 ASKED_SHARE = 0.15
-#: Renewals wait for each other within so much of that, so that many go out together.
+#: Renewal times are rounded up to this fraction of the renewal interval, so that renewals are batched.
 TOGETHER_SHARE = 0.1
-#: So often a lock is asked for without a pause where its time was nearly over before its grant was known.
+#: Number of acquire requests without a backoff, if each grant arrives too late to be used safely.
 ASKED_AT_ONCE = 2
-#: How long the end of a body waits for the cluster to know that the lock is free. The release goes on after that.
+#: How long the end of a block waits for the release. The release then continues in the background.
 RELEASE_SECONDS = 2.0
-#: Of the loop, until a generator that is closed has left its lock.
+#: Event loop iterations that a closing async generator needs to release its lock.
 TURNS_TO_CLOSE = 2
-#: The longest that one request waits; whoever waits longer asks again.
+#: Maximum `wait` of one request. Longer waits use several requests.
 WAIT_SECONDS_MAX = 3600.0
 
-#: The task that entered a lock last, by its `id`. The task in which Python closes an async generator has that of the
-#: one that read it.
+#: The `id` of the task that last entered a lock. The task in which Python closes an async generator inherits this
+#: value from the task that iterated over the generator.
 _ENTERED_BY: ContextVar[int] = ContextVar("mufakat_entered_by", default=0)
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
 async def _for_each(keys: Iterable[str], ask: Callable[[str], Coroutine[Any, Any, Answer]]) -> list[Answer]:
-    """Ask about all locks at once; about a single one without a task of its own."""
+    """Calls `ask` for all keys concurrently. A single key needs no extra task."""
     first, *others = keys
     return await asyncio.gather(ask(first), *map(ask, others)) if others else [await ask(first)]
 
 
 def lost_error(key: str) -> LockLost:
-    """What whoever had the lock is told."""
     return LockLost(f"The lock `{key}` ended before its body did; somebody else may have it.")
 
 
 class Held(Holder):
-    """A lock that is held, as long as it is; or several that were taken together, as long as all of them are.
+    """A held lock, or several locks that were acquired together. It is lost as soon as any of the locks is lost.
 
     Attributes:
-        key: what is locked; of several, all keys with commas between.
-        token: rises with each grant of the lock. Send it along with what you write, and refuse a lower one there.
-        tokens: that of each key. `token` is the first.
-        owner: the name by which the cluster knows this hold.
+        key: the lock's key. Several keys are separated by commas.
+        token: the fencing token, which increases with each grant. Send it with your writes, and make the receiving
+            system reject lower tokens.
+        tokens: the fencing token of each key. `token` is the token of the first key.
+        owner: the owner name of this hold in the cluster.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class Held(Holder):
         period: str | None,
         more: Mapping[str, int] = MappingProxyType({}),
     ) -> None:
-        """`more`: the tokens of further keys that were taken together with the first."""
+        """`more` has the tokens of the other keys that were acquired together with `key`."""
         self.tokens: dict[str, int] = {key: token, **more}
         self.key: str = ", ".join(self.tokens)
         self.token: int = token
@@ -95,10 +95,10 @@ class Held(Holder):
         self._body: Body | None = None
         self._lost = asyncio.Event()
         self._is_released = False
-        #: The cluster knows that its period is done.
+        #: True once the cluster has confirmed that the period is done.
         self._is_done = False
         self._renewing: asyncio.Task[object] | None = None
-        # From when it was asked, which is before the cluster counted.
+        # Count from the time of the request, because the cluster starts the TTL later than that.
         self._until_s = asked_s + ttl * (1 - DRIFT_SHARE)
         self._timer = self._loop.call_later(self._until_s - now_s(), self._on_lost)
         self._next = self._loop.call_at(self._when_due(), self._renew)
@@ -109,30 +109,30 @@ class Held(Holder):
 
     @property
     def lost(self) -> bool:
-        """Whether somebody else may have the lock."""
-        # A body that holds up the loop holds up the timer, too.
+        """True if another owner may hold the lock."""
+        # Check the clock too, because code that blocks the event loop also delays the timer.
         return self._lost.is_set() or (not self._is_released and now_s() >= self._until_s)
 
     @property
     def expires_in(self) -> float:
-        """Seconds for which the lock is certainly held, if it is not renewed."""
+        """Seconds for which the lock is certainly held without another renewal."""
         return 0.0 if self.lost or self._is_released else max(self._until_s - now_s(), 0.0)
 
     def ensure_held(self) -> None:
-        """Call it before an effect that must not happen twice.
+        """Checks that the lock is still held. Call it before a side effect that must not happen twice.
 
         Raises:
-            LockLost: somebody else may have the lock.
+            LockLost: another owner may hold the lock.
         """
         if not self.expires_in:
             raise lost_error(self.key)
 
     def safe(self) -> bool:
-        """Whether the lock is certainly held at this moment."""
+        """Returns True if the lock is certainly held at this moment."""
         return self.expires_in > 0
 
     async def sleep_or_lost(self, seconds: float) -> bool:
-        """Wait so long, or until the lock is lost: True then."""
+        """Sleeps for `seconds`, or until the lock is lost. Returns True if the lock is lost."""
         try:
             async with asyncio.timeout(seconds):
                 await self._lost.wait()
@@ -141,41 +141,42 @@ class Held(Holder):
         return self.lost
 
     async def release(self, *, done: bool = False) -> bool:
-        """Give the lock back. False where it had ended before: somebody else may have had it already. With `done`,
-        also where the cluster cannot be told before its time is over: then somebody does it again.
+        """Releases the lock. Returns False if the lock was already lost, so that another owner may have held it.
 
-        It goes on where this is cancelled; where nobody can be reached, its time ends the lock.
+        The release continues if the caller is cancelled. If no node is reachable, the lock expires after its TTL.
 
         Args:
-            done: what it is for is done, and nobody does it again for the `period` of the lock.
+            done: mark the lock's `period` as done, so that the work is not repeated. If the cluster does not
+                confirm this before the lock expires, the result is False and the work may be repeated.
 
         Raises:
-            ValueError: it has no `period`.
+            ValueError: `done` is set, but the lock has no `period`.
         """
         if done and self._period is None:
             raise ValueError(f"`done` says that a period is done, and `{self.key}` was locked without `period`.")
         if not self._is_released:
             if self.lost:
-                # The clock is not asked any more.
+                # Record the loss now, because `lost` ignores the clock after the release.
                 self._lost.set()
             self._is_released = True
             self._end_timers()
             for key in self.tokens:
                 self._client.owners.end(self._asker, key)
             if not self.lost and done:
-                # Whoever ends before the cluster knows that it is done has it done again.
+                # Wait for the confirmation. If the process exited before it, the work would be repeated.
                 await self._client.see_through(self._end_period(), self._until_s - now_s())
                 if not self._is_done:
                     self._lost.set()
             elif not self.lost or len(self.tokens) > 1:
-                # Where one of several is lost, the others are still to be given back.
+                # If one of several locks is lost, the others must still be released.
                 await self._client.see_through(self._release(), RELEASE_SECONDS)
         return not self.lost
 
     def on_closed(self) -> None:
-        """The client is closed, and can renew it no more: whoever has the lock loses it, and others may take it."""
+        """Marks the lock as lost and releases it, because a closed client cannot renew it."""
         if self._asker is asker():
-            # Who closes the client itself hears of it at the end of the body, and not while it does that.
+            # If the holder itself closes the client, do not cancel that call. `LockLost` is raised when the block
+            # ends.
             self._body = None
         self._on_lost()
         self._client.background.start(self._release(), f"mufakat gives back {self.key}")
@@ -193,16 +194,17 @@ class Held(Holder):
         body = {"key": key, "client_id": self.owner, "token": self.tokens[key]}
         answer = await self._client.calls.ask("lock.release", body)
         if not answer["ok"] and now_s() < self._until_s:
-            # Its time was not over, so it was taken away.
+            # The lock had not expired, so its release was forced.
             self._lost.set()
         self._client.owners.on_free(self._asker, key, self.owner)
 
     def guard(self, body: Body) -> None:
-        """Stop this body where the lock is lost."""
+        """Registers the block to cancel if the lock is lost."""
         self._body = body
 
     def _when_due(self) -> float:
-        """When to renew next: moments are few, so that locks that were taken together are renewed in one frame."""
+        """Returns the time of the next renewal, rounded up so that locks acquired together are renewed in one
+        frame."""
         step_s = self._ttl * RENEWED_SHARE * TOGETHER_SHARE
         left_s = self._until_s - self._ttl * (1 - DRIFT_SHARE - RENEWED_SHARE) - now_s()
         return ceil((self._loop.time() + max(left_s, 0.0)) / step_s) * step_s
@@ -248,8 +250,10 @@ class Held(Holder):
 
 
 class Lock:
-    """A lock, to be used in an `async with`. `Client.lock` makes one; it may be used by many tasks at once. That of
-    `Client.locks` stands for several locks, which are taken together."""
+    """A lock for use in an `async with`. Many tasks can use the same object concurrently.
+
+    `Client.lock` creates it for one key, and `Client.locks` for several keys that are acquired atomically.
+    """
 
     def __init__(
         self,
@@ -267,34 +271,34 @@ class Lock:
             raise ValueError(f"`take` is {take}, and must be from 1 to `slots`, which is {slots}.")
         if shared and slots is not None:
             raise ValueError("`slots` says how many may have the lock at one time; leave out `shared`.")
-        #: Each once.
+        #: The keys, without duplicates.
         self.keys: tuple[str, ...] = tuple(dict.fromkeys(text(each, "key") for each in (key, *more)))
         self.key: str = ", ".join(self.keys)
         self.period: str | None = None if period is None else text(period, "period")
         self._client = client
         self._ttl = seconds(ttl, "ttl", above=True)
         self._wait = None if wait is None else seconds(wait, "wait")
-        #: With whom it may be held.
+        #: Request fields that select the mode: exclusive, shared or slots.
         self._beside: dict[str, object] = {"mode": "shared" if shared else "exclusive"}
         if slots is not None:
             self._beside = {"slots": slots, "take": take}
-        #: By the `id` of the task that entered, which its body keeps from being given to another one.
+        #: Active blocks by task `id`. `Body` references the task, so the id cannot be reused.
         self._entered: dict[int, tuple[Held, Body]] = {}
 
     async def acquire(self) -> Held:
-        """Take the lock. It is renewed until `Held.release` is called; nothing is stopped where it is lost.
+        """Acquires the lock, and renews it until `Held.release` is called. A lost lock does not cancel the caller.
 
         Raises:
-            LockTimeout: it was not free in time.
-            AlreadyDone: nothing is left to do for its period.
-            Deadlock: waiting would close a cycle.
-            Unavailable: also where `ttl` is too short for the way to the cluster.
+            LockTimeout: the lock was not free in time.
+            AlreadyDone: the work of this period is already done.
+            Deadlock: waiting would cause a deadlock.
+            Unavailable: no node could serve the request, or `ttl` is too short for the network latency.
             MufakatError: see `errors`.
         """
         try:
             owner = self._client.owners.begin(asker(), self.keys)
         except Deadlock:
-            # It may have the lock by an async generator that it reads no more, and that Python is about to close.
+            # The task may hold the lock through an abandoned async generator that Python is about to close.
             for _ in range(TURNS_TO_CLOSE):
                 await asyncio.sleep(0)
             owner = self._client.owners.begin(asker(), self.keys)
@@ -306,11 +310,13 @@ class Lock:
             raise
 
     def lead(self) -> Leadership:
-        """To be the only one who leads, for as long as the lock is held. It waits as long as it takes."""
+        """Returns a context manager for leader election. It waits without a limit, and leads while the lock is
+        held."""
         return Leadership(self.for_leading())
 
     def for_leading(self) -> Lock:
-        """The same lock for whoever waits without end. Raises: ValueError: others may have it beside."""
+        """Returns an exclusive copy of this lock that waits without a limit. Raises `ValueError` if it has `slots`.
+        """
         if "slots" in self._beside:
             raise ValueError("One process leads, and `slots` lets several have the lock: leave it out.")
         return Lock(self._client, *self.keys, ttl=self._ttl, wait=None, shared=False)
@@ -334,8 +340,11 @@ class Lock:
             raise lost_error(self.key) from None
 
     def _who_leaves(self, error: BaseException | None) -> int:
-        """Whose body ends now. Mostly it is this task's own; but a fixture of a test is left by another task than it
-        was entered by, and so is an async generator that nobody reads to its end."""
+        """Returns the id of the task that entered the block which is now ending.
+
+        Usually that is the current task. But a test fixture or an abandoned async generator can be entered by one
+        task and exited by another.
+        """
         own = id(asyncio.current_task())
         if own in self._entered:
             return own
@@ -361,17 +370,21 @@ class Lock:
             raise
         except BaseException as error:
             if was_granted or isinstance(error, Unavailable | asyncio.CancelledError):
-                # It may be granted yet. Nobody else has this name, so whatever it holds is this.
+                # The lock may still be granted. The owner name is unique, so releasing by name cannot affect
+                # another hold.
                 self._client.background.start(self._give_up(owner), f"mufakat gives up {self.key}")
             raise
 
     async def _ask(self, owner: str, until_s: float | None) -> Held | None:
-        """Ask for the lock, and wait for it. None: it was granted, but nobody knows when. The request waited, or its
-        answer did, or this process stood still. Who asks again for what it holds begins its time anew.
+        """Requests the lock and waits for it.
+
+        Returns None if the lock was granted but its remaining TTL is uncertain, because the request waited, the
+        response was delayed or this process was paused. The caller then repeats the request, which restarts the
+        TTL.
 
         Raises:
-            LockTimeout: it was not free in time.
-            AlreadyDone: nothing is left to do for its period.
+            LockTimeout: the lock was not free in time.
+            AlreadyDone: the work of this period is already done.
             MufakatError: see `errors`.
         """
         while True:
@@ -387,7 +400,7 @@ class Lock:
                 body |= {"key": self.key, **self._beside}
             if self.period is not None:
                 body["period"] = self.period
-            # Without a key: who asks again for what it has or waits for gets the same, for what is left of it.
+            # No idempotency key is needed: a repeated request of the same owner continues its hold or its wait.
             answer = await self._client.calls.ask(operation, body, changes=False, wait=wait)
             if answer["ok"] and now_s() - asked_s <= self._ttl * RENEWED_SHARE:
                 rows = answer.get("locks") or [{"key": self.key, "token": answer["token"]}]
@@ -412,11 +425,7 @@ class Lock:
                 )
 
     async def _pause(self, attempt: int, until_s: float | None) -> None:
-        """Wait before the lock is asked for anew, whose time was nearly over whenever it was granted.
-
-        Raises:
-            Unavailable: there is no time for that.
-        """
+        """Backs off after grants that arrived too late to be used. Raises `Unavailable` if the wait is over."""
         pause_s = BETWEEN_CALLS.delay(attempt)
         told = (
             f"Give `{self.key}` a longer `ttl` than {self._ttl:g} s: it was granted, and too much of that was over "
@@ -434,8 +443,10 @@ class Lock:
 
 
 class Leadership:
-    """`async with` it to wait until this process leads. Where it leads no more, the body is stopped, and the program
-    goes on behind it, without an error."""
+    """An async context manager that waits until this process is the leader.
+
+    If leadership is lost, the block is cancelled and the program continues after it without an error.
+    """
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock

@@ -1,11 +1,11 @@
-"""Delivered messages, and the consumer that receives and extends them.
+"""Delivered messages, and the consumer that receives them and extends their visibility timeout.
 
-    ready ──delivered──> buffered here ──the program takes it──> in work ──the `with` body ends──> acknowledged
+    ready ──delivered──> buffered here ──the program takes it──> in progress ──the `with` ends──> acknowledged
       ^──the consumer closes (not counted)──┘                       │
-      ^──the body fails (after a delay), or this process dies───────┘
+      ^──the handler fails (after a delay), or this process dies────┘
 
-The process keeps a message until the program settles it (ack, nack or reject), even if the delivering node fails. The
-consumer extends its visibility through any node, so the work has no time limit.
+The process keeps a message until the program settles it (ack, nack or reject), even if the delivering node fails.
+The consumer extends the visibility timeout through any node, so processing has no time limit.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ FORGOTTEN_SECONDS = 10.0
 END_SECONDS = 2.0
 #: Delay before a message is redelivered after its handler failed.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: Older nodes refuse these fields. Without them, an unprocessed delivery counts as an attempt, and the messages of a
-#: dead process return only after their visibility timeout.
+#: Older nodes reject these fields. Without them, an unprocessed delivery counts as an attempt, and the messages of
+#: a dead process are redelivered only after their visibility timeout.
 LATER_FIELDS = frozenset({"unseen", "consumed", "reason"})
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
@@ -81,13 +81,13 @@ class Message(Generic[Payload]):
         self.queue: str = str(told["queue"])
         self.headers: Mapping[str, Any] = told.get("headers", {})
         self._receipt = str(told["receipt"])
-        #: Earlier deliveries ended without an answer, so it may be the reason why a process crashes.
+        #: True if earlier deliveries were never settled, so this message may be crashing its consumers.
         self.is_suspect: bool = "suspect" in told
         self._consumer = consumer
         self._has_ended = False
         self._lost = False
         self._body: Body | None = None
-        #: The program handles the message in a `with`, which will settle it.
+        #: True once the program has entered a `with` block that will settle the message.
         self.is_entered: bool = False
 
     def __repr__(self) -> str:
@@ -95,16 +95,16 @@ class Message(Generic[Payload]):
 
     @property
     def has_ended(self) -> bool:
-        """Whether the program has settled the message by ack, nack or reject."""
+        """True once the program has settled the message by ack, nack or reject."""
         return self._has_ended
 
     @property
     def lost(self) -> bool:
-        """Whether the message was cancelled or returned to the queue, so that another consumer may have it."""
+        """True if the message was cancelled, or was requeued so that another consumer may have it."""
         return self._lost
 
     async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """Acknowledge the message. Returns False if it had already returned to the queue and will be redelivered.
+        """Acknowledges the message. Returns False if it had already been requeued and will be redelivered.
 
         Args:
             then: follow-up messages. They are sent atomically with the acknowledgement.
@@ -113,15 +113,15 @@ class Message(Generic[Payload]):
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
     async def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
-        """Return the message for redelivery after `delay` seconds. `reason` is stored for operators."""
+        """Requeues the message for redelivery after `delay` seconds. `reason` is stored for operators."""
         return await self._end("queue.nack", {"delay": seconds(delay, "delay"), **_because(reason)})
 
     async def give_back(self) -> bool:
-        """Return an unprocessed message immediately. This delivery does not count as an attempt."""
+        """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
         return await self._end("queue.nack", {"unseen": True})
 
     async def reject(self, *, reason: str | None = None) -> bool:
-        """Move the message to the dead letters. `reason` is stored with it."""
+        """Moves the message to the dead letters. `reason` is stored with it."""
         return await self._end("queue.reject", _because(reason))
 
     def on_entered(self) -> None:
@@ -146,7 +146,7 @@ class Message(Generic[Payload]):
         return is_stopped
 
     async def end_by(self, error: BaseException | None) -> None:
-        """Settle the message according to the error that ended its handler; None means success."""
+        """Settles the message according to the error that ended its handler. None means success."""
         # A shutdown is not a failure, so other consumers may get the message without a delay.
         is_failure = isinstance(error, Exception | asyncio.CancelledError) and not is_stopped_by(error)
         delay = RETRY.delay(self.delivery) if is_failure else 0.0
@@ -163,7 +163,7 @@ class Message(Generic[Payload]):
         self._has_ended = True
         if self._lost:
             return False
-        # The cluster may refuse the follow-up messages. This message then remains unsettled.
+        # If the cluster rejects the follow-up messages, this message remains unsettled.
         may_stay = "then" in more
         if not may_stay:
             self._consumer.on_ended()
@@ -179,7 +179,8 @@ class Message(Generic[Payload]):
                 self._consumer.on_ended()
             raise
         except Exception:
-            # A refusal, or a payload that is no JSON: nothing was done, so the program can still end the message.
+            # The request was rejected or could not be encoded. It had no effect, so the program can still settle
+            # it.
             self._has_ended = not may_stay
             raise
         if may_stay:
@@ -189,7 +190,7 @@ class Message(Generic[Payload]):
         return bool(answer["ok"])
 
     async def extend(self, visibility: float) -> None:
-        """Hide the message for another `visibility` seconds. Consumers call this automatically."""
+        """Hides the message for another `visibility` seconds. Consumers call this automatically."""
         body = {"msg_id": self.id, "receipt": self._receipt, "visibility": seconds(visibility, "visibility")}
         if self._consumer.is_subscribed:
             body["consumed"] = True
@@ -198,7 +199,7 @@ class Message(Generic[Payload]):
             self.on_lost()
 
     def on_lost(self, *, is_closed: bool = False) -> None:
-        """Stop the handler, because the message was cancelled or requeued, or because the client was closed."""
+        """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""
         if not self._has_ended and not self._lost:
             self._lost = True
             # Free its credit now: the program may keep a reference while it waits for the next message.
@@ -213,13 +214,13 @@ class Consumer(Holder):
 
     def __init__(self, client: Connection, queue: str, visibility: float, concurrency: int) -> None:
         self.client = client
-        #: Kept here because the client replaces its `calls` in a new event loop and after a fork.
+        #: A copy, because the client replaces its `calls` in a new event loop and after a fork.
         self.calls: Calls = client.calls
         self.isolation: Isolation = client.isolation
         self._queue = queue
         self._visibility = visibility
         self._concurrency = concurrency
-        #: The node pushes messages. Otherwise each `take` sends a request.
+        #: True if the node pushes messages. Otherwise each `take` sends a request.
         self.is_subscribed: bool = concurrency > 0
         #: Received messages that the program has not taken yet.
         self._waiting: deque[Message[Any]] = deque()
@@ -227,15 +228,15 @@ class Consumer(Holder):
         self.working: WeakSet[Message[Any]] = WeakSet()
         #: Number of unsettled messages in `_waiting` and `working`.
         self._count = 0
-        #: The most messages to request at once. It is 1 after a pause and grows with each ordinary message.
-        #: Otherwise each of many suspects would fetch all the others and give them back.
+        #: Maximum number of messages to request at once. It is 1 after a pause and grows with each ordinary
+        #: message. Without it, the consumer would fetch and requeue the whole backlog once per suspect.
         self._window = sys.maxsize
-        #: Credit that the subscription has not got yet because of the window.
+        #: Credit that is not granted to the subscription yet because of `_window`.
         self._withheld = 0
-        #: The handler of another message asked for the latest message.
+        #: True if the latest message was requested from inside the handler of another message.
         self.is_nested: bool = False
         self._has_hinted = self._is_closed = False
-        #: The program is waiting for the next message, so that message needs no buffer.
+        #: True while the program is waiting for the next message, which then bypasses the buffer.
         self._is_awaited = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -275,7 +276,7 @@ class Consumer(Holder):
                 return message
 
     async def _isolate(self, suspect: Message[Any]) -> bool:
-        """Waits until the suspect can run alone. Returns False if it was lost meanwhile."""
+        """Waits until the suspect can run alone. Returns False if the message was lost during the wait."""
         self.is_nested = False
         try:
             await self.isolation.prepare(suspect, partial(suspect.extend, self._visibility))
@@ -309,8 +310,10 @@ class Consumer(Holder):
                 return [*map(self._begin, fitting)]
 
     async def take_to_run(self, count: int, wait: float) -> list[Message[Any]]:
-        """Like `take`, for a framework that runs each message by itself. A suspect is returned alone, and this waits
-        beyond `wait` while one runs."""
+        """Like `take`, for a framework that runs each message separately.
+
+        A suspect message is returned alone. While a suspect is running, this call waits even beyond `wait`.
+        """
         self.isolation.members[self] = None
         messages = await self.isolation.receive(lambda: self.take(Any, min(count, self._window), wait)) or []
         suspects = [message for message in messages if message.is_suspect]
@@ -339,13 +342,14 @@ class Consumer(Holder):
         return [self._came({"data": told}) for told in deliveries_in(answer)]
 
     def close(self) -> None:
-        """Unsubscribe and return the buffered messages. Messages in work are extended until they are settled."""
+        """Unsubscribes and requeues the buffered messages. Messages in progress are extended until they are
+        settled."""
         self._is_closed = True
         self.pause()
         self._rest()
 
     def pause(self) -> None:
-        """Return the buffered messages, and receive no more until the program asks for the next one."""
+        """Requeues the buffered messages, and receives no more until the program requests the next one."""
         self._window = 1
         self._waiting.extend(map(self._came, self._subscription.close()))
         while self._waiting:
@@ -357,7 +361,7 @@ class Consumer(Holder):
         self._rest()
 
     def on_forgotten(self) -> None:
-        """An unsettled message was garbage-collected. The queue redelivers it after its visibility timeout."""
+        """Called when an unsettled message is garbage-collected. It is redelivered after its visibility timeout."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self.on_ended)
 
@@ -369,11 +373,11 @@ class Consumer(Holder):
 
     def on_lost(self) -> None:
         if not self.calls.nodes.is_closed:
-            # The connection is lost, so the node may requeue the messages unless they are extended. `call_soon` lets
-            # the program first take the messages that arrived in this turn of the event loop.
+            # The connection is lost, so the node may requeue the messages unless they are extended. `call_soon`
+            # lets the program first take the messages that arrived in this iteration of the event loop.
             self._loop.call_soon(self._extend_all)
             return
-        # The client was closed, and can extend nothing any more.
+        # The client was closed, so the messages can no longer be extended.
         for message in tuple(self.working):
             message.on_lost(is_closed=True)
 
@@ -400,7 +404,7 @@ class Consumer(Holder):
         return max(self._concurrency - self._count, 0)
 
     def _credit(self) -> int:
-        """Returns the first credit of a new subscription, and withholds the rest."""
+        """Returns the initial credit of a new subscription, limited by `_window`."""
         room = self._room()
         self._withheld = max(room - self._window, 0)
         return room - self._withheld
@@ -419,7 +423,7 @@ class Consumer(Holder):
         self._timer = self._loop.call_later(self._visibility * EXTENDED_SHARE, self._extend_all)
 
     def _extend_all(self) -> None:
-        """Extend the visibility of all buffered messages and all messages in work."""
+        """Extends the visibility timeout of all buffered messages and all messages in progress."""
         self._end_timer()
         if self.calls.nodes.is_closed:
             return
@@ -434,11 +438,12 @@ class Consumer(Holder):
 
     @property
     def _takes_more(self) -> bool:
-        """Whether the node may still push messages."""
+        """True if the node may still push messages."""
         return self.is_subscribed and not self._is_closed
 
     def _rest(self) -> None:
-        """Cancel the timer of a finished consumer. The timer would keep it in memory, perhaps for hours."""
+        """Cancels the timer of a finished consumer. The timer would keep the consumer in memory, perhaps for hours.
+        """
         if not self._count and not self._takes_more:
             self._end_timer()
 
@@ -480,7 +485,7 @@ def _misfit(message: Message[Any], kind: Any) -> str | None:
 async def _say(
     ask: Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]], operation: str, body: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Sends a request. If an older node refuses it, sends it again without `LATER_FIELDS`."""
+    """Sends a request. If an older node rejects it, sends it again without `LATER_FIELDS`."""
     try:
         return await ask(operation, body)
     except Refused as error:

@@ -1,4 +1,4 @@
-"""Messages that the cluster moves from one queue to another: the part of a queue that begins and ends it."""
+"""The methods of `Queue` that make the cluster move messages to another queue."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from mufakat.errors import Refused
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Messages that the cluster moves from one queue to another.
+    """The status of a move: a job in the cluster that transfers messages between queues.
 
     Attributes:
-        to: the queue that gets them; None: each goes back to where it was a dead letter.
-        count: messages that there were when it began.
-        moved: how many of them are there.
+        to: the target queue. None means that each message returns to the queue that dead-lettered it.
+        count: the number of messages at the start of the move.
+        moved: the number of messages moved until now.
         state: `running`, `completed`, `cancelled` or `failed`.
-        trouble: why it failed: `queue_full`, `queue_gone`, or `no_source`: a message never was a dead letter of
-            another queue.
+        trouble: the cause of a failure: `queue_full`, `queue_gone`, or `no_source` (a message was never a dead
+            letter of another queue).
     """
 
     id: str
@@ -36,27 +36,27 @@ class Move:
 
 
 class Moving:
-    """What a queue has for them."""
+    """Mixin that adds moves to `Queue`."""
 
     name: str
     client: Connection
 
     async def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
-        """Begin to move what is ready in this queue. The cluster goes on with it, whether this program runs or not::
+        """Starts moving the ready messages of this queue. The move continues even if this program exits::
 
             await mk.queue("letters").move("jobs", per_second=50)
 
-        With tokens in use this needs one of the role `admin`.
+        If the cluster uses access tokens, this requires the role `admin`.
 
         Args:
-            to: another queue. Without it, each message goes back to the queue in which it was a dead letter.
-            per_second: so many at most.
+            to: the target queue. By default, each message returns to the queue that dead-lettered it.
+            per_second: the maximum number of messages per second.
 
         Returns:
             The id of the move.
 
         Raises:
-            Refused: another move takes from this queue.
+            Refused: another move from this queue is running.
         """
         body: dict[str, Any] = {"queue": self.name}
         if to is not None:
@@ -73,12 +73,13 @@ class Moving:
         return str(answer["move_id"])
 
     async def moves(self) -> list[Move]:
-        """The last ten from this queue, newest first."""
+        """Returns the last ten moves from this queue, newest first."""
         answer = await self.client.calls.ask("queue.moves", {"queue": self.name}, changes=False)
         return [_move(each) for each in answer["moves"]]
 
     async def cancel_move(self, move_id: str) -> bool:
-        """End a move, from whatever queue; False where it does not run. What was moved stays where it is."""
+        """Cancels a move from any queue. Returns False if it is not running. Moved messages stay in the target
+        queue."""
         return bool((await self.client.calls.ask("queue.cancel_move", {"move_id": text(move_id, "move_id")}))["ok"])
 
 

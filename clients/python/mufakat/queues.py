@@ -1,8 +1,8 @@
-"""Queues: what is sent stays until somebody says that it is done. `messages` has what a program does with it.
+"""The queue API: sending, consuming, dead letters and workers. `messages` handles delivered messages.
 
-The rule of the file: nobody else gets a message while a function works on it here. A coroutine can be stopped, and
-its message goes back at once. A thread cannot: it is waited for, and its message stays here until then. Who does not
-want to wait ends the process, and the thread with it.
+A message stays in its queue until it is acknowledged, and no other consumer gets it while a worker function handles
+it. At shutdown, a coroutine is cancelled and its message is requeued immediately. A thread cannot be cancelled, so
+the worker keeps the message and waits for the thread. To stop sooner, exit the process.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from mufakat.moves import Moving
 from mufakat.schedules import Scheduling
 
 Arguments = ParamSpec("Arguments")
-#: How long a `dedup_id` is taken.
+#: Selects how long a `dedup_id` blocks duplicates.
 Dedup = Literal["until_done", "window"]
 
-#: Messages that a node shows at a time.
+#: Maximum page size of `queue.peek`.
 PAGE_MAX = 100
 
 logger: logging.Logger = logging.getLogger("mufakat")
@@ -39,13 +39,13 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A message that nobody could do.
+    """A message that was rejected or failed too often, and is no longer delivered.
 
     Attributes:
-        age: seconds since it was sent.
-        reason: why it was given up, as far as somebody said so.
-        consumer: who had it last.
-        headers: what was sent beside the payload.
+        age: seconds since the message was sent.
+        reason: the cause of the failure, if one was recorded.
+        consumer: the last consumer that received the message.
+        headers: the headers that were sent with the payload.
     """
 
     id: str
@@ -78,11 +78,12 @@ class DeadLetters:
         self._queue = queue
 
     async def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
-        """The oldest of them.
+        """Returns up to `limit` dead letters, oldest first.
 
         Args:
-            after: the id of one of them: only later ones.
-            contains: only those with this text in their payload as it was sent; case matters.
+            after: return only dead letters after the one with this id.
+            contains: return only dead letters that have this text in their payload as sent. The match is
+                case-sensitive.
         """
         found: list[DeadLetter] = []
         body: dict[str, Any] = {"queue": self._queue, "state": "dead"}
@@ -97,9 +98,9 @@ class DeadLetters:
             after = page["next"]
 
     async def redrive(self, ids: Iterable[str] | None = None) -> int:
-        """Put those with these ids, or all, back into the queue as if they were new. How many there were.
+        """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number.
 
-        With tokens in use this needs one of the role `admin`.
+        If the cluster uses access tokens, this requires the role `admin`.
         """
         body: dict[str, Any] = {"queue": self._queue}
         if ids is not None:
@@ -110,12 +111,12 @@ class DeadLetters:
 
 
 class Queue(Scheduling, Moving):
-    """A queue. `Client.queue` makes one.
+    """A message queue. Use `Client.queue` to create it.
 
     Attributes:
-        name: of the queue.
-        client: through which it is asked.
-        dead: its dead letters: what was given up after too many tries.
+        name: the name of the queue.
+        client: the client that sends its requests.
+        dead: the dead letters, which are messages that were rejected or failed too often.
     """
 
     def __init__(self, client: Connection, name: str, *, visibility: float) -> None:
@@ -139,24 +140,24 @@ class Queue(Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> str:
-        """Put a message in; it is in the queue when this returns.
+        """Enqueues a message. The message is stored when this call returns.
 
         Args:
-            payload: anything that JSON can say: also dataclasses, dates and `msgspec.Struct`.
-            key: names this message. Sent again with the same key within ten minutes, also by another process, it is
-                put in once. It has 1 to 128 printable ASCII characters.
-            delay: seconds until it is delivered.
-            at: when it is delivered, instead of a `delay`: a `datetime` with a zone. If it is more than a minute in
+            payload: any JSON-serializable value, including dataclasses, dates and `msgspec.Struct`.
+            key: an idempotency key of 1 to 128 printable ASCII characters. Calls with the same key within ten
+                minutes enqueue only one message, even from different processes.
+            delay: seconds until the message is delivered.
+            at: the delivery time as a timezone-aware `datetime`, instead of `delay`. If it is more than a minute in
                 the past, the message is delivered immediately and a warning is logged.
-            priority: 0 to 9, higher first.
-            ttl: seconds after which nobody gets it, the `delay` included.
-            group: messages of one group are delivered in their order, one after the other.
-            dedup_id: names what is to be done. As long as it is taken, no other message with it is put in.
-            dedup: how long that is: `until_done`, or for a `window` (the queue's `dedup_window`).
-            headers: what else is known of it, by name; `Message.headers` has it.
+            priority: 0 to 9. Higher priorities are delivered first.
+            ttl: seconds until the message expires, including the `delay`.
+            group: the message group. Messages of one message group are delivered in order, one at a time.
+            dedup_id: a deduplication id. While it is in use, no other message with this id is enqueued.
+            dedup: how long the `dedup_id` is in use: `until_done`, or `window` for the queue's `dedup_window`.
+            headers: metadata, which the consumer gets as `Message.headers`.
 
         Returns:
-            Its id, or that of the message that has the `dedup_id` already.
+            The id of the new message, or of the existing message with the same `dedup_id`.
         """
         draft = self.draft(
             payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
@@ -178,10 +179,9 @@ class Queue(Scheduling, Moving):
         group: str | None = None,
         headers: Mapping[str, Any] | None = None,
     ) -> list[str]:
-        """Put many messages in, in their order. Up to 1,000 go as one step: all of them are in the queue, or none.
+        """Enqueues several messages in order and returns their ids.
 
-        Returns:
-            Their ids.
+        Each batch of up to 1,000 messages or 512 KiB is enqueued atomically.
         """
         ids: list[str] = []
         described = _described(delay, at, priority, ttl, group, headers)
@@ -206,16 +206,17 @@ class Queue(Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> Draft:
-        """A message for this queue as `send` takes it. `Message.ack` puts it in, by the step that ends another."""
+        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically. See `send` for the
+        arguments."""
         described = _described(delay, at, priority, ttl, group, headers, dedup_id, dedup)
         return Draft({"queue": self.name, "payload": payload, **described})
 
     async def cancel(self, *ids: str) -> dict[str, str]:
-        """Nobody is to get the messages with these ids any more.
+        """Cancels the messages with these ids, so that they are no longer delivered.
 
         Returns:
-            What became of each: `cancelled`; `in_flight`: somebody works on it, and is stopped like one who has lost
-            it; `not_found`: it is done, or a dead letter.
+            The result for each id: `cancelled`, `in_flight` (a consumer has the message, and its handler is stopped
+                as for a lost message) or `not_found` (the message is already done or is a dead letter).
         """
         told: dict[str, str] = {}
         asked = [*dict.fromkeys(text(each, "ids") for each in ids)]
@@ -232,16 +233,17 @@ class Queue(Scheduling, Moving):
     def consume(self, *, type: type[Payload], concurrency: int = 1) -> AsyncGenerator[Message[Payload], None]: ...
 
     def consume(self, *, type: Any = Any, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]:
-        """Messages as they come, for as long as you like::
+        """Yields messages as they arrive, until the caller stops iterating::
 
             async for message in queue.consume():
                 async with message:
                     await deliver(message.payload)
 
         Args:
-            type: what payloads are to become, such as a dataclass. One that does not fit goes to the dead letters.
-            concurrency: messages that the program may have at one time. To work on several at once, begin a task for
-                each, or make a `worker`.
+            type: the type to convert payloads to, such as a dataclass. A message that does not match becomes a dead
+                letter.
+            concurrency: the maximum number of unsettled messages. To process them concurrently, start a task for
+                each message or use `worker`.
         """
         return self._consume(type, concurrency_of(concurrency))
 
@@ -260,17 +262,18 @@ class Queue(Scheduling, Moving):
     async def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
 
     async def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
-        """One message, for whoever has room for one now and for work that cannot be stopped.
+        """Receives one message. Use this to fetch work on demand, or for work that cannot be interrupted.
 
-        It stays with this process also where nodes fail or are restarted. In return it comes to others only after its
-        visibility where this process vanishes, and not at once.
+        This process keeps the message even if nodes fail or restart. However, if this process dies, the message is
+        redelivered only after its visibility timeout.
 
         Args:
-            type: what its payload is to become, such as a dataclass. One that does not fit goes to the dead letters.
-            wait: seconds to wait for it.
+            type: the type to convert the payload to, such as a dataclass. A message that does not match becomes a
+                dead letter.
+            wait: seconds to wait for a message.
 
         Returns:
-            None where there is none in time.
+            The message, or None if no message arrives in time.
         """
         messages = await self.take_many(1, type=type, wait=wait)
         return messages[0] if messages else None
@@ -282,7 +285,7 @@ class Queue(Scheduling, Moving):
     async def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
 
     async def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
-        """Up to so many messages as `take` gives one; as many as there are once there is one."""
+        """Like `take`, but returns up to `count` messages as soon as at least one is available."""
         wait = seconds(wait, "wait")
         if self._taking is None or self._taking.calls is not self.client.calls:
             self._taking = Consumer(self.client, self.name, self._visibility, 0)
@@ -299,19 +302,19 @@ class Queue(Scheduling, Moving):
     def worker(
         self, function: Any = None, /, *, type: Any = Any, retry: Backoff = RETRY, concurrency: int = 8
     ) -> Any:
-        """Make a function the worker of this queue::
+        """Registers a function as a worker of this queue::
 
             @queue.worker(type=Mail, retry=Backoff(max_attempts=5))
             async def send(mail: Mail) -> None: ...
 
             await client.run()
 
-        Args:
-            type: of the function's argument.
-            retry: when a message comes back whose function failed, and how often.
-            concurrency: so many at one time.
+        The decorator also works without parentheses.
 
-        `@queue.worker` alone does, too.
+        Args:
+            type: the type to convert each payload to.
+            retry: the redelivery delays and the maximum number of attempts, if the function raises.
+            concurrency: the maximum number of concurrent calls.
         """
         concurrency_of(concurrency)
 
@@ -323,11 +326,11 @@ class Queue(Scheduling, Moving):
         return make if function is None else make(function)
 
     async def configure(self, **settings: Any) -> None:
-        """Change settings of the queue, by the names that they have in the `settings` of `stats`. The others stay."""
+        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
         await self.client.calls.ask("queue.config", {"queue": self.name, **settings})
 
     async def stats(self) -> dict[str, Any]:
-        """How the queue stands: `ready`, `in_flight`, `delayed`, `dead` and more."""
+        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
         return await self.client.calls.ask("queue.stats", {"queue": self.name}, changes=False)
 
 
@@ -341,7 +344,7 @@ def _described(
     dedup_id: str | None = None,
     dedup: Dedup = "until_done",
 ) -> dict[str, Any]:
-    """What the cluster is told of a message beside its payload."""
+    """Validates the options of a message, and returns them as request fields."""
     body: dict[str, Any] = {}
     if delay := seconds(delay, "delay"):
         body["delay"] = delay
@@ -369,7 +372,7 @@ def _described(
 
 
 def _moment(at: datetime) -> str:
-    """As the cluster reads it."""
+    """Formats a timezone-aware datetime as ISO 8601 in UTC."""
     if not isinstance(at, datetime):
         raise TypeError(f"`at` is {at!r}, and must be a datetime.")
     if at.utcoffset() is None:
@@ -378,11 +381,11 @@ def _moment(at: datetime) -> str:
 
 
 class Worker(Generic[Arguments]):
-    """A function that is called with the payload of each message. `Queue.worker` makes one; called itself, it is the
-    function still.
+    """Calls a function with the payload of each message. `Queue.worker` creates it.
 
-    A message is acknowledged once the function returns. Where it raises, the message comes back after a while, or
-    goes to the dead letters after the last attempt. A function without `async` runs in a thread.
+    A message is acknowledged when the function returns. If the function raises, the message is redelivered after a
+    delay, or becomes a dead letter after the last attempt. A function without `async` runs in a thread. Calling the
+    worker object calls the function directly.
     """
 
     def __init__(
@@ -400,49 +403,53 @@ class Worker(Generic[Arguments]):
         return self._function(*args, **options)
 
     async def run(self) -> None:
-        """Work until this is cancelled. What coroutines have under way then goes back to the queue at once; what
-        threads have is finished first.
+        """Processes messages until the task is cancelled.
+
+        On cancellation, the messages of async functions are requeued immediately. Running threads finish first.
 
         Raises:
-            MufakatError: the queue may not be consumed, or no node could be reached at the beginning.
+            MufakatError: access to the queue was denied, or no node was reachable at the start.
         """
-        # The loop's own threads are few, and needed to find the nodes.
+        # Do not use the loop's default executor: it has few threads, and DNS lookups of the nodes need them.
         threads = Threads(self._concurrency, self.__name__)
         try:
             async with asyncio.TaskGroup() as group:
                 async for message in self.queue.consume(type=self._type, concurrency=self._concurrency):
                     group.create_task(self._work(message, threads), name=f"{self.__name__} {message.id}")
         except ExceptionGroup as errors:
-            # What a function raises ends its message and not this, so it is the queue's alone.
+            # `_work` handles the errors of the function, so this error comes from the queue.
             raise errors.exceptions[0] from None
         finally:
             threads.close()
 
     async def _call(self, payload: Any, threads: Threads) -> None:
-        # That it takes one argument only its author knows.
+        # The type checker cannot know that the function takes one argument.
         function: Callable[..., Any] = self._function
         if iscoroutinefunction(function):
             await function(payload)
         else:
             result = await self._call_in_thread(payload, threads)
             if isawaitable(result):
-                # A decorator without `async` hides a function that has it.
+                # A synchronous decorator wraps an async function.
                 task = asyncio.current_task()
                 if task is not None and task.cancelling():
-                    # The thread was waited for, and this need not be.
+                    # The task was cancelled while it waited for the thread. Cancel the coroutine now.
                     task.cancel()
                 await result
 
     async def _call_in_thread(self, payload: Any, threads: Threads) -> Any:
-        """What the function returns, also where this is cancelled meanwhile: the task belongs to this message alone,
-        and ends in a moment. Where it is cancelled once more, it waits no longer."""
+        """Runs the function in a thread and returns its result.
+
+        The first cancellation is ignored while the thread runs. That is safe because this task handles only one
+        message and ends right afterwards. A second cancellation stops the wait.
+        """
         submitted = threads.submit(partial(copy_context().run, _call, self._function, payload))
         ending = asyncio.wrap_future(submitted)
         try:
             try:
                 await asyncio.wait({ending})
             except asyncio.CancelledError:
-                # Where the client was closed, nobody can be told how it ended.
+                # A closed client cannot report the result, so waiting is pointless.
                 if submitted.cancel() or self.queue.client.calls.nodes.is_closed:
                     raise
                 done, _ = await asyncio.wait({ending}, timeout=END_SECONDS)
@@ -470,7 +477,7 @@ class Worker(Generic[Arguments]):
 
 
 def _call(function: Callable[..., Any], payload: Any) -> Any:
-    """Call it in a thread. A `StopIteration` would never arrive from there: a future cannot carry it."""
+    """Calls the function, and converts `StopIteration` to `RuntimeError` because a future cannot carry it."""
     try:
         return function(payload)
     except StopIteration as error:

@@ -1,4 +1,4 @@
-"""Messages that the cluster sends again and again: the part of a queue that says when."""
+"""The methods of `Queue` that manage schedules, which make the cluster send recurring messages."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from typing import Any, Literal
 from mufakat._arguments import seconds, text
 from mufakat._connection import Connection
 
-#: What becomes of times at which the cluster did not run.
+#: Selects which occurrences are still sent if they were due while the cluster was down.
 Missed = Literal["none", "last", "all"]
 
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Messages that the cluster sends again and again.
+    """The definition and status of a recurring message.
 
     Attributes:
-        cron: when they come, in the time zone `zone`; None where they come `every` so many seconds.
-        next: when the next one comes.
-        last: when the last one was due.
-        outcome: what became of that: `fired`; `missed`: the cluster did not run; `refused`: the queue is full, and it
-            is tried again.
-        fired: messages that were sent.
-        refused: those for which there was no room at first.
+        cron: the cron expression, in the time zone `zone`. None if the schedule uses the interval `every`.
+        next: the next due time.
+        last: the last due time.
+        outcome: the result at the last due time: `fired`, `missed` (the cluster was down) or `refused` (the queue
+            was full, and the cluster retries).
+        fired: the number of messages sent.
+        refused: the number of messages that first found the queue full.
     """
 
     name: str
@@ -41,7 +41,7 @@ class Schedule:
 
 
 class Scheduling:
-    """What a queue has for them."""
+    """Mixin that adds schedules to `Queue`."""
 
     name: str
     client: Connection
@@ -59,22 +59,23 @@ class Scheduling:
         priority: int = 0,
         ttl: float | None = None,
     ) -> datetime:
-        """Send a message again and again, whether this program runs or not::
+        """Makes the cluster send a recurring message, even while this program is not running::
 
             await queue.schedule("report", cron="0 8 * * MON", zone="Europe/Berlin", payload={"of": "week"})
 
-        To say the same again changes nothing, so a program can do it at each start.
+        Repeating the same call has no effect, so a program can make it at every start.
 
         Args:
-            name: of the schedule, among those of all queues. One of that name is replaced.
-            cron: when, as in a crontab: minute, hour, day of the month, month, day of the week.
+            name: the name of the schedule, unique across all queues. An existing schedule with this name is
+                replaced.
+            cron: a cron expression: minute, hour, day of the month, month, day of the week.
             zone: the time zone of `cron`.
-            every: instead of `cron`: so many seconds after each other, one at least.
-            missed: which times have a message that passed while the cluster did not run.
+            every: an interval of at least 1 second, instead of `cron`.
+            missed: the occurrences to send afterwards if the cluster was down: `none`, `last` or `all`.
             payload, delay, priority, ttl: as in `send`, for each message.
 
         Returns:
-            When the first message comes.
+            The due time of the first message.
         """
         if (cron is None) == (every is None):
             raise ValueError("Give `cron` or `every`, and only one of them.")
@@ -89,11 +90,11 @@ class Scheduling:
         return datetime.fromisoformat((await self.client.calls.ask("queue.schedule", body))["next_due"])
 
     async def unschedule(self, name: str) -> bool:
-        """End a schedule, of whatever queue; False where there is none. Messages that were sent stay."""
+        """Deletes a schedule of any queue. Returns False if it does not exist. Messages already sent are kept."""
         return bool((await self.client.calls.ask("queue.unschedule", {"name": text(name, "name")}))["deleted"])
 
     async def schedules(self) -> list[Schedule]:
-        """Those of this queue, by name."""
+        """Returns the schedules of this queue, sorted by name."""
         found: list[Schedule] = []
         body: dict[str, Any] = {}
         while True:

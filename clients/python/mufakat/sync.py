@@ -1,11 +1,11 @@
-"""The same for programs without asyncio: every call returns when it is done.
+"""The blocking API, for programs without asyncio.
 
     with mufakat.sync.connect("http://a:8000,http://b:8000") as mk:
         with mk.lock("invoice:42") as held: ...
 
-The rule of the file: it says nothing that the classes of the same names in `mufakat` do not say; what the arguments
-mean is told there. Locks are renewed and messages extended by a thread of the client's own, also while the program
-computes. A lock that is lost cannot stop a thread: ask `Held.ensure_held` before an effect.
+Each class wraps the class of the same name in `mufakat`, which documents the arguments. A background thread renews
+locks and extends messages, even while the program is busy. A lost lock cannot interrupt a thread, so call
+`Held.ensure_held` before a side effect.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ Arguments = ParamSpec("Arguments")
 
 
 class Held:
-    """A lock that is held; see `mufakat.Held`."""
+    """A held lock; see `mufakat.Held`."""
 
     def __init__(self, portal: Portal, held: mufakat.Held) -> None:
         self.key: str = held.key
@@ -55,56 +55,57 @@ class Held:
 
     @property
     def lost(self) -> bool:
-        """Whether somebody else may have the lock."""
+        """True if another owner may hold the lock."""
         return self._held.lost
 
     @property
     def expires_in(self) -> float:
-        """Seconds for which the lock is certainly held, if it is not renewed."""
+        """Seconds for which the lock is certainly held without another renewal."""
         return self._held.expires_in
 
     def ensure_held(self) -> None:
-        """Call it before an effect that must not happen twice.
+        """Checks that the lock is still held. Call it before a side effect that must not happen twice.
 
         Raises:
-            LockLost: somebody else may have the lock.
+            LockLost: another owner may hold the lock.
         """
         self._held.ensure_held()
 
     def safe(self) -> bool:
-        """Whether the lock is certainly held at this moment."""
+        """Returns True if the lock is certainly held at this moment."""
         return self._held.safe()
 
     def sleep_or_lost(self, seconds: float) -> bool:
-        """Wait so long, or until the lock is lost: True then."""
+        """Sleeps for `seconds`, or until the lock is lost. Returns True if the lock is lost."""
         return self._portal.run(self._held.sleep_or_lost(seconds))
 
     def release(self, *, done: bool = False) -> bool:
-        """Give the lock back. False where it had ended before. A process that was forked meanwhile leaves it to its
-        parent."""
+        """Releases the lock. Returns False if it was already lost. A forked child leaves the release to its parent.
+        """
         if self._process != os.getpid():
             return not self.lost
         try:
             return self._portal.run(self._held.release(done=done))
         except BaseException:
-            # Who is interrupted in this moment would have it renewed for ever.
+            # If an interruption cancelled the release, the lock would otherwise be renewed forever.
             with suppress(Unavailable):
                 self._portal.begin(self._held.release())
             raise
 
 
 class Lock:
-    """A lock, to be used in a `with`; see `mufakat.Lock`. Many threads may use it at once."""
+    """A lock for use in a `with`; see `mufakat.Lock`. Many threads can use the same object concurrently."""
 
     def __init__(self, portal: Portal, lock: mufakat.Lock) -> None:
         self.key: str = lock.key
         self._portal = portal
         self._lock = lock
-        #: By the thread that is in it. One whose lock was lost may be in it still when the next one enters.
+        #: The hold of each thread. A thread that lost the lock may still be in its block when the next thread
+        #: enters.
         self._entered: dict[Thread, Held] = {}
 
     def acquire(self) -> Held:
-        """Take the lock. It is renewed until `Held.release` is called."""
+        """Acquires the lock, and renews it until `Held.release` is called."""
         taken: list[mufakat.Held] = []
         is_wanted = True
 
@@ -121,19 +122,20 @@ class Lock:
             self._portal.run(take())
             return Held(self._portal, taken[0])
         except BaseException:
-            # Who is interrupted in the moment of the grant would have it renewed for ever, and not know.
+            # If the interruption came just as the lock was granted, the lock would otherwise be renewed forever.
             is_wanted = False
             with suppress(Unavailable):
                 self._portal.begin(give_back())
             raise
 
     def lead(self) -> Leadership:
-        """To be the only one who leads, for as long as the lock is held. It waits as long as it takes."""
+        """Returns a context manager for leader election. It waits without a limit, and leads while the lock is
+        held."""
         return Leadership(self._portal, self._lock.for_leading())
 
     def __enter__(self) -> Held:
         thread = current_thread()
-        # Nothing is called from here on, so nothing can interrupt it.
+        # No call may follow `acquire`, because Ctrl-C could interrupt it and leak the lock.
         held = self._entered[thread] = self.acquire()
         return held
 
@@ -145,14 +147,14 @@ class Lock:
             raise lost_error(self.key)
 
     def _who_leaves(self) -> Thread:
-        """Whose body ends now: this thread's own, or that of another one, which has ended where there are several."""
+        """Returns the thread that entered the ending block: this thread, or else preferably a finished thread."""
         if current_thread() in self._entered:
             return current_thread()
         return min(tuple(self._entered), key=Thread.is_alive)
 
 
 class Leadership:
-    """`with` it to wait until this process leads; ask `Held.safe` whether it still does."""
+    """A context manager that waits until this process is the leader. `Held.safe` shows if it still leads."""
 
     def __init__(self, portal: Portal, lock: mufakat.Lock) -> None:
         self._lock = Lock(portal, lock)
@@ -168,7 +170,7 @@ class Leadership:
 
 
 class Message(Generic[Payload]):
-    """A message that this process works on; see `mufakat.Message`."""
+    """A delivered message; see `mufakat.Message`."""
 
     def __init__(self, portal: Portal, message: mufakat.Message[Payload]) -> None:
         self.id: str = message.id
@@ -186,34 +188,33 @@ class Message(Generic[Payload]):
 
     @property
     def has_ended(self) -> bool:
-        """Whether the program has said what became of it."""
+        """True once the program has settled the message by ack, nack or reject."""
         return self._message.has_ended
 
     @property
     def lost(self) -> bool:
-        """Whether somebody else may have it, since it came back to the queue while it was worked on here; or it was
-        cancelled."""
+        """True if the message was cancelled, or was requeued so that another consumer may have it."""
         return self._message.lost
 
     def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """Acknowledge the message. Returns False if it had already returned to the queue and will be redelivered.
-        The messages in `then` are sent atomically with the acknowledgement."""
+        """Acknowledges the message. Returns False if it had already been requeued and will be redelivered. The
+        messages in `then` are sent atomically with the acknowledgement."""
         return self._portal.run(self._message.ack(then=then))
 
     def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
-        """Give it back, to be delivered again after so many seconds. `reason` is for who looks at the queue."""
+        """Requeues the message for redelivery after `delay` seconds. `reason` is stored for operators."""
         return self._portal.run(self._message.nack(delay, reason=reason))
 
     def give_back(self) -> bool:
-        """Give it back at once, where nobody has begun it: this delivery does not count."""
+        """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
         return self._portal.run(self._message.give_back())
 
     def reject(self, *, reason: str | None = None) -> bool:
-        """Put it among the dead letters: nobody can do it. `reason` is for who looks at them."""
+        """Moves the message to the dead letters. `reason` is stored with it."""
         return self._portal.run(self._message.reject(reason=reason))
 
     def extend(self, visibility: float) -> None:
-        """Keep it for so many seconds more. Consumers do this by themselves."""
+        """Hides the message for another `visibility` seconds. Consumers call this automatically."""
         self._portal.run(self._message.extend(visibility))
 
     def __enter__(self) -> Message[Payload]:
@@ -223,7 +224,7 @@ class Message(Generic[Payload]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # A process that was forked meanwhile leaves it to its parent.
+        # A forked child must not settle the message of its parent.
         if not self.has_ended and not self.lost and self._process == os.getpid():
             self._portal.run(self._message.end_by(error))
 
@@ -236,16 +237,16 @@ class DeadLetters:
         self._dead = dead
 
     def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
-        """The oldest of them: those behind the id `after`, with the text `contains` in their payload."""
+        """Returns the oldest dead letters after the id `after` that have the text `contains` in their payload."""
         return self._portal.run(self._dead.list(limit, after=after, contains=contains))
 
     def redrive(self, ids: Iterable[str] | None = None) -> int:
-        """Put those with these ids, or all, back into the queue as if they were new. How many there were."""
+        """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number."""
         return self._portal.run(self._dead.redrive(None if ids is None else [*several(ids, "ids")]))
 
 
 class Queue(Scheduling, Moving):
-    """A queue; see `mufakat.Queue`."""
+    """A message queue; see `mufakat.Queue`."""
 
     def __init__(self, portal: Portal, queue: mufakat.Queue) -> None:
         self.name: str = queue.name
@@ -267,8 +268,7 @@ class Queue(Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> str:
-        """Put a message in; it is in the queue when this returns. Its id, or that of the message that has the
-        `dedup_id` already."""
+        """Enqueues a message. Returns its id, or the id of the existing message with the same `dedup_id`."""
         sending = self._queue.send(
             payload,
             key=key,
@@ -294,8 +294,8 @@ class Queue(Scheduling, Moving):
         group: str | None = None,
         headers: Mapping[str, Any] | None = None,
     ) -> list[str]:
-        """Put many messages in, in their order. Their ids."""
-        # They may be made one by one, which is to hold up nothing but this thread.
+        """Enqueues several messages in order and returns their ids."""
+        # Consume the iterable in this thread, because a slow generator would block the event loop.
         made = [*several(payloads, "payloads")]
         sending = self._queue.send_many(
             made, delay=delay, at=at, priority=priority, ttl=ttl, group=group, headers=headers
@@ -315,14 +315,14 @@ class Queue(Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> Draft:
-        """A message for this queue, for `Message.ack` to put in."""
+        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically."""
         return self._queue.draft(
             payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
             headers=headers,
         )  # fmt: skip
 
     def cancel(self, *ids: str) -> dict[str, str]:
-        """Nobody is to get the messages with these ids any more. What became of each."""
+        """Cancels the messages with these ids, and returns the result for each id."""
         return self._portal.run(self._queue.cancel(*ids))
 
     @overload
@@ -332,7 +332,7 @@ class Queue(Scheduling, Moving):
     def consume(self, *, type: type[Payload], concurrency: int = 1) -> Iterator[Message[Payload]]: ...
 
     def consume(self, *, type: Any = Any, concurrency: int = 1) -> Iterator[Message[Any]]:
-        """Messages as they come, for as long as you like."""
+        """Yields messages as they arrive, until the caller stops iterating."""
         messages = self._portal.each(self._queue.consume(type=type, concurrency=concurrency))
         return (Message(self._portal, message) for message in messages)
 
@@ -343,7 +343,7 @@ class Queue(Scheduling, Moving):
     def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
 
     def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
-        """One message, which stays with this process also where nodes fail; None where there is none in time."""
+        """Returns one message, or None if no message arrives in time. This process keeps it even if nodes fail."""
         message = self._portal.run(self._queue.take(type=type, wait=wait))
         return None if message is None else Message(self._portal, message)
 
@@ -354,7 +354,7 @@ class Queue(Scheduling, Moving):
     def take_many(self, count: int, *, type: type[Payload], wait: float = 0.0) -> list[Message[Payload]]: ...
 
     def take_many(self, count: int, *, type: Any = Any, wait: float = 0.0) -> list[Message[Any]]:
-        """Up to so many messages as `take` gives one; as many as there are once there is one."""
+        """Like `take`, but returns up to `count` messages as soon as at least one is available."""
         messages = self._portal.run(self._queue.take_many(count, type=type, wait=wait))
         return [Message(self._portal, message) for message in messages]
 
@@ -369,22 +369,21 @@ class Queue(Scheduling, Moving):
     def worker(
         self, function: Any = None, /, *, type: Any = Any, retry: Backoff = RETRY, concurrency: int = 8
     ) -> Any:
-        """Make a function the worker of this queue; `Client.run` runs it, each message in a thread."""
+        """Registers a function as a worker of this queue. `Client.run` calls it in a thread for each message."""
         make = self._queue.worker(type=type, retry=retry, concurrency=concurrency)
         return make if function is None else make(function)
 
     def configure(self, **settings: Any) -> None:
-        """Change settings of the queue, by the names that they have in the `settings` of `stats`."""
+        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
         self._portal.run(self._queue.configure(**settings))
 
     def stats(self) -> dict[str, Any]:
-        """How the queue stands: `ready`, `in_flight`, `delayed`, `dead` and more."""
+        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
         return self._portal.run(self._queue.stats())
 
 
 class Client:
-    """What an application asks a cluster through; see `mufakat.Client`. Many threads may use it at the same time, and
-    processes that were forked from this one, too: each has connections of its own."""
+    """A blocking client; see `mufakat.Client`. It is thread-safe, and a forked child opens its own connections."""
 
     def __init__(
         self,
@@ -400,7 +399,7 @@ class Client:
 
     @property
     def name(self) -> str:
-        """By this the cluster knows who has messages of its queues. It begins the names of who holds its locks."""
+        """Identifies this client as a consumer, and is the prefix of its lock owner names."""
         return self._client.name
 
     def lock(
@@ -414,20 +413,20 @@ class Client:
         slots: int | None = None,
         take: int = 1,
     ) -> Lock:
-        """A lock, to be used in a `with`."""
+        """Returns a lock for use in a `with`."""
         lock = self._client.lock(key, ttl=ttl, wait=wait, shared=shared, period=period, slots=slots, take=take)
         return Lock(self._portal, lock)
 
     def locks(self, *keys: str, ttl: float = 30.0, wait: float | None = 10.0, shared: bool = False) -> Lock:
-        """Several locks, to be used in a `with` like one: all are taken in one moment, or none."""
+        """Returns several locks that a `with` acquires atomically."""
         return Lock(self._portal, self._client.locks(*keys, ttl=ttl, wait=wait, shared=shared))
 
     def queue(self, name: str, *, visibility: float = 30.0) -> Queue:
-        """A queue."""
+        """Returns the queue with this name."""
         return Queue(self._portal, self._client.queue(name, visibility=visibility))
 
     def cache(self, *, prefix: str = "") -> Cache:
-        """The cache, or the part of it whose keys begin with `prefix`."""
+        """Returns the cache. `prefix` is prepended to every key."""
         return Cache(self._portal, self._client.cache(prefix=prefix))
 
     def ask(
@@ -439,16 +438,16 @@ class Client:
         wait: float = 0.0,
         key: str | None = None,
     ) -> dict[str, Any]:
-        """Any operation of the reference, tried again as all calls are."""
+        """Calls any operation of the API reference, with the usual retries."""
         return self._portal.run(self._client.ask(operation, body, changes=changes, wait=wait, key=key))
 
     def begin(self, work: Callable[[mufakat.Client], Coroutine[Any, Any, Value]]) -> Future[Value]:
-        """Run something with the asyncio client behind this one, without waiting for it."""
+        """Starts `work` with the underlying asyncio client, and returns a future for its result."""
         return self._portal.begin(work(self._client))
 
     def run(self) -> None:
-        """Run all workers that were made by this client's queues, until this is interrupted. What they have under way
-        is finished then; who is interrupted once more does not wait for that."""
+        """Runs all registered workers until it is interrupted. It then waits for running handlers, unless it is
+        interrupted again."""
 
         async def start() -> asyncio.Task[None]:
             return asyncio.create_task(self._client.run())
@@ -470,7 +469,7 @@ class Client:
             raise
 
     def close(self) -> None:
-        """Give back the locks that are still held, say what else is left to be said, and hang up."""
+        """Releases held locks, finishes pending background requests, and disconnects."""
         if not self._portal.is_stopped:
             try:
                 self._portal.run(self._client.close())
@@ -494,5 +493,5 @@ def connect(
     name: str | None = None,
     ca: str | os.PathLike[str] | None = None,
 ) -> Client:
-    """A client of the cluster that these nodes belong to, to be used in a `with`; see `mufakat.connect`."""
+    """Returns a client for use in a `with`; see `mufakat.connect`."""
     return Client(addresses, token=token, timeout=timeout, name=name, ca=ca)

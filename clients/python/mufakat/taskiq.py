@@ -1,15 +1,15 @@
-"""taskiq over a cluster: `pip install mufakat[taskiq]`.
+"""A broker and a result backend for taskiq: `pip install mufakat[taskiq]`.
 
     broker = MufakatBroker("http://a:8000,http://b:8000").with_result_backend(
         MufakatResultBackend("http://a:8000,http://b:8000")
     )
 
-    sent ──> taken by a worker that has room ──its task ends──> acknowledged
-               ^                   ├──the worker is shut down──> back at once
-               └───────────────────┴──the worker vanishes──> back after `visibility`
+    sent ──> received by a worker with free capacity ──the task ends──> acknowledged
+               ^                   ├──the worker shuts down──> requeued immediately
+               └───────────────────┴──the worker dies──> requeued after `visibility`
 
-The rule of the file: a task is acknowledged after its end, never before, unless it asks for that by `ack_type`. So it
-may be done twice, and must allow for that.
+A task is acknowledged only after it has finished, unless its `ack_type` requests otherwise. A task can therefore
+run twice, and must tolerate that.
 """
 
 from __future__ import annotations
@@ -36,27 +36,27 @@ from mufakat.client import connect
 from mufakat.errors import MufakatError
 from mufakat.messages import Consumer, Message
 
-#: How long a worker without work waits at one time; then it asks again.
+#: Duration of one long poll of an idle worker.
 WAIT_SECONDS = 60.0
-#: How long a result is kept.
+#: Default TTL of a result.
 RESULT_SECONDS = 86_400.0
 
 Returned = TypeVar("Returned")
 
 
 class MufakatBroker(AsyncBroker):
-    """A broker whose tasks outlive their workers.
+    """A taskiq broker that redelivers the tasks of failed workers.
 
-    Labels of a task say how it is sent: `delay` (seconds), `priority` (0 to 9, higher first) and `queue_name`.
+    These task labels are supported: `delay` (seconds), `priority` (0 to 9, higher first) and `queue_name`.
 
     Args:
-        addresses: of any nodes, with commas between them or as a list.
-        queue_name: of the queue that workers listen to.
-        visibility: seconds after which a task comes to others if its worker vanishes. That is extended as long as the
-            worker lives.
-        prefetch: how many tasks a worker process asks for at one time. With 1 it takes a task only when it has room
-            for it, so that none waits there while another worker is idle. More make short tasks faster.
-        token: where the cluster asks for one.
+        addresses: node addresses, as a list or comma-separated.
+        queue_name: the queue that workers consume.
+        visibility: seconds after which a task is redelivered if its worker dies. The timeout is extended
+            automatically while the worker is alive.
+        prefetch: the number of tasks that a worker process requests at once. With 1, no task waits in a busy worker
+            while another worker is idle. Higher values speed up short tasks.
+        token: the access token, if the cluster requires one.
     """
 
     def __init__(
@@ -73,23 +73,23 @@ class MufakatBroker(AsyncBroker):
         self._queue = self._client.queue(queue_name, visibility=visibility)
         self._visibility = visibility
         self._prefetch = prefetch
-        #: What this worker was told to do and may not have ended.
+        #: Messages that were passed to taskiq and may still be unacknowledged.
         self._taken: WeakSet[Message[Any]] = WeakSet()
 
     async def kick(self, message: BrokerMessage) -> None:
-        """Send a task."""
+        """Sends a task."""
         labels = message.labels
         queue = self._client.queue(labels["queue_name"]) if "queue_name" in labels else self._queue
-        # Not under the task's id: taskiq sends a task that failed again under the same one.
+        # The task id is not used as the idempotency key, because taskiq retries a failed task with the same id.
         await queue.send(
             as_value(message.message), delay=float(labels.get("delay", 0)), priority=int(labels.get("priority", 0))
         )
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
-        """Tasks as this worker has room for them. Where no node can be reached, it waits for one.
+        """Yields tasks as the worker requests them. Keeps retrying while no node is reachable.
 
         Raises:
-            MufakatError: the cluster does not let this program take tasks.
+            MufakatError: access to the queue was denied.
         """
         consumer = Consumer(self._client, self._queue.name, self._visibility, 0)
         waiting: list[Message[Any]] = []
@@ -107,7 +107,7 @@ class MufakatBroker(AsyncBroker):
             await _give_back(waiting)
 
     async def shutdown(self) -> None:
-        """Give back what has not ended, and hang up."""
+        """Requeues unfinished tasks and disconnects."""
         try:
             await super().shutdown()
         finally:
@@ -116,17 +116,17 @@ class MufakatBroker(AsyncBroker):
 
 
 async def _give_back(messages: Sequence[Message[Any]]) -> None:
-    # One that cannot be given back comes back after its visibility.
+    # Ignore errors: a message that cannot be requeued now is redelivered after its visibility timeout.
     await asyncio.gather(*(message.give_back() for message in messages), return_exceptions=True)
 
 
 class MufakatResultBackend(AsyncResultBackend[Returned]):
-    """Keeps what tasks return in the cache. It must be something that JSON can say.
+    """Stores task results in the cache. Results must be JSON-serializable.
 
     Args:
-        addresses: of any nodes, with commas between them or as a list.
+        addresses: node addresses, as a list or comma-separated.
         ttl: seconds for which a result is kept.
-        token: where the cluster asks for one.
+        token: the access token, if the cluster requires one.
     """
 
     def __init__(
@@ -138,7 +138,7 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         self._ttl = ttl
 
     async def set_result(self, task_id: str, result: TaskiqResult[Returned]) -> None:
-        """Keep what a task returned. A result with NaN or infinity is stored as an error."""
+        """Stores the result of a task. A result with NaN or infinity is stored as an error."""
         try:
             # Pydantic would replace these numbers with None.
             check_finite(result.model_dump(include={"return_value"}))
@@ -147,14 +147,14 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         await self._results.put(task_id, result.model_dump(mode="json"), ttl=self._ttl)
 
     async def is_result_ready(self, task_id: str) -> bool:
-        """Whether the task has ended."""
+        """Returns True if the result of the task is stored."""
         return await self._results.get(task_id) is not None
 
     async def get_result(self, task_id: str, with_logs: bool = False) -> TaskiqResult[Returned]:
-        """What the task returned.
+        """Returns the result of a task.
 
         Raises:
-            ResultGetError: it has not ended, or too long ago.
+            ResultGetError: the task has not finished, or its result has expired.
         """
         value = await self._results.get(task_id)
         if value is None:
@@ -162,15 +162,15 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         return TaskiqResult[Returned].model_validate(value)
 
     async def set_progress(self, task_id: str, progress: TaskProgress[Any]) -> None:
-        """Keep how far a task is. Raises `ValueError` if it contains NaN or infinity."""
+        """Stores the progress of a task. Raises `ValueError` if it contains NaN or infinity."""
         check_finite(progress.model_dump())
         await self._progress.put(task_id, progress.model_dump(mode="json"), ttl=self._ttl)
 
     async def get_progress(self, task_id: str) -> TaskProgress[Any] | None:
-        """How far the task is; None where it has not said."""
+        """Returns the progress of a task, or None if the task has not reported any."""
         value = await self._progress.get(task_id)
         return None if value is None else TaskProgress[Any].model_validate(value)
 
     async def shutdown(self) -> None:
-        """Hang up."""
+        """Disconnects from the cluster."""
         await self._client.close()

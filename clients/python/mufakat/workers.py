@@ -1,3 +1,3 @@
-"""`Worker`, for programs that import it from here."""
+"""Re-exports `Worker` for programs that import it from this module."""
 
 from mufakat.queues import Worker as Worker
