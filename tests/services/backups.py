@@ -1,4 +1,4 @@
-"""Backups of groups that have lived."""
+"""Builds sample backups of groups that have applied a fixed list of commands."""
 
 from pathlib import Path
 
@@ -7,9 +7,9 @@ from raft.storage.backup import BackupEncoder, BackupHead
 from services.catalogue import SERVICES
 from tests.services.test_replicated_snapshots import LIVES, live
 
-#: When they were taken, milliseconds since 1970.
+#: Creation time of the sample backups, in milliseconds since the epoch.
 TAKEN_MS = 1_700_000_000_000
-#: Where their logs were.
+#: Log position and configuration of the sample backups.
 PLACE = SnapshotMeta(99, 3, 60_000, Configuration(("node1", "node2"), life="g0006449c1d2e3f-9c0d1e77a1b2"))
 
 
@@ -21,7 +21,7 @@ def backup_of(group: str) -> bytes:
 
 
 def backup_in(folder: Path, group: str) -> Path:
-    """A file with such a backup, always the same one."""
+    """Writes the sample backup of `group` into `folder` and returns its path. The content is deterministic."""
     path = folder / f"{group}.backup"
     path.write_bytes(backup_of(group))
     return path

@@ -1,4 +1,4 @@
-"""Calls without a server: a client that is there until the test says that it has gone."""
+"""Helpers that call operations without a server. The test decides when the client disconnects."""
 
 from collections.abc import Awaitable
 from typing import Any
@@ -7,7 +7,7 @@ from services.operations.call import Call
 
 
 class LoneCall(Call):
-    """A request of a client that may go."""
+    """A request without a connection. Set `gone` to simulate a disconnected client."""
 
     def __init__(self, key: str | None = None, host: Any = None, group: str = "") -> None:
         super().__init__(host, group)
@@ -31,7 +31,7 @@ class LoneCall(Call):
 
 
 async def told(call: LoneCall, answer: Awaitable[Any]) -> Any:
-    """The answer, told to the client or, where that has gone, to nobody: as `services.http.routes` does."""
+    """Awaits the response, and runs the undo hook if the client has disconnected, like `services.http.routes`."""
     answered = await answer
     if call.gone and call.take_back is not None:
         call.take_back()

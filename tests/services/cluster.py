@@ -1,4 +1,4 @@
-"""Nodes of one group over HTTP, behind one log that lives in memory."""
+"""A fake cluster for tests: nodes with real HTTP servers share one in-memory log instead of running Raft."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -23,20 +23,20 @@ from tests.services.over_stream import Over, as_it_is, status_of_one
 
 
 class SharedLog:
-    """What Raft gives: one order of commands, applied at every node, and a time that tests move."""
+    """Replaces Raft: applies each command on every node in the same order. Tests advance the cluster time."""
 
     def __init__(self, service: str) -> None:
         self.service = SERVICES[service]
         self.nodes: list[Replica] = []
         self.index = 0
         self.time_ms = 1000
-        #: What every proposal meets, before or on the way back.
+        #: If set, every proposal raises this error, including proposals that are waiting for their result.
         self.broken: RaftError | None = None
-        #: Until it is set, answers are on their way.
+        #: If not None, results are delayed until this event is set.
         self.way: asyncio.Event | None = None
 
     def append(self, command: bytes) -> dict[str, Any]:
-        """Apply at all nodes; each node's answer by node id."""
+        """Applies the command on all nodes and returns the results by node id."""
         self.index += 1
         return {node.id: node.carry_out(ApplyContext(self.index, self.time_ms), command) for node in self.nodes}
 
@@ -44,7 +44,7 @@ class SharedLog:
         return self.append(encode_command(command))
 
     def advance(self, after_ms: int) -> None:
-        """An entry that brings nothing but time."""
+        """Applies an entry that only advances the cluster time."""
         self.index += 1
         self.time_ms += after_ms
         for node in self.nodes:
@@ -54,33 +54,33 @@ class SharedLog:
 
 
 class Replica:
-    """As much of `raft.node.RaftNode` as operations use."""
+    """A fake `raft.node.RaftNode` with only the members that operations use."""
 
     def __init__(self, node_id: str, log: SharedLog) -> None:
         self.id = node_id
         self.machine = log.service.replicated()
         self.log = log
         self.subscribers: list[tuple[str, Callable[[Any], None]]] = []
-        #: How many linearizable reads asked for one.
+        #: Number of calls to `read_index`.
         self.read_rounds = 0
         self.lease_valid = True
         self.withheld: Any = None
-        #: The first node leads.
+        #: The first node is the leader.
         self.inquiries = SimpleNamespace(ask=self._ask_leader)
-        #: Why nothing is accepted any more.
+        #: If set, the node is closed and rejects proposals with this error.
         self.closed: RaftError | None = None
         self.before_leaving: list[Callable[[], Awaitable[None]]] = []
         self.is_ready = True
-        #: The nodes that it is connected to.
+        #: Ids of the connected peers.
         self.connected: set[str] = set()
-        #: Until it is set, this node has not applied what a read is to see.
+        #: If not None, linearizable reads block until this event is set, as on a lagging follower.
         self.behind: asyncio.Event | None = None
-        #: What every read of the log meets.
+        #: If set, every linearizable read raises this error.
         self.unreadable: RaftError | None = None
-        #: Raised by the next proposals, one each, which are not carried out; or what does something first and returns
-        #: the error.
+        #: Faults for the next proposals, one per proposal. An error is raised instead of applying the command. A
+        #: function receives the command and returns the error to raise.
         self.troubles: list[RaftError | Callable[[bytes], RaftError]] = []
-        #: Called once, in the middle of the next proposal, before its entry is appended.
+        #: Hook that runs once, just before the next proposal is appended.
         self.before_append: Callable[[], Any] | None = None
         log.nodes.append(self)
 
@@ -117,7 +117,7 @@ class Replica:
         return answer
 
     def lose(self, command: bytes) -> OutcomeUnknown:
-        """A trouble: the command is carried out, and its answer is lost."""
+        """Applies the command but loses its result. Add this method to `troubles` to inject the fault."""
         self.log.append(command)
         return OutcomeUnknown("the leader was lost")
 
@@ -127,12 +127,12 @@ class Replica:
                 callback(body)
 
     def close(self, why: RaftError) -> None:
-        """Take no more requests, as a node that stops, or whose storage failed."""
+        """Rejects further requests, like a node that is stopping or has a storage failure."""
         self.closed = why
         self.tell(CLOSED_TOPIC, why)
 
     def leave(self) -> Awaitable[Any]:
-        """Say what is left to be said."""
+        """Runs the shutdown hooks."""
         return asyncio.gather(*(said() for said in self.before_leaving))
 
     @contextmanager
@@ -179,7 +179,7 @@ class Replica:
 
 
 class Cluster:
-    """Nodes of one group, each with its own HTTP server."""
+    """The nodes of one group, each with its own HTTP server."""
 
     def __init__(self, service: str, nodes: tuple[str, ...], over: Over = as_it_is) -> None:
         self.log = SharedLog(service)
@@ -215,7 +215,7 @@ class Cluster:
 
     @property
     def machine(self) -> Any:
-        """What the first node replicates."""
+        """The service's state machine on the first node."""
         return self.log.nodes[0].machine.inner
 
     def metric(self, name: str, node: str = "node1", **labels: str) -> float | None:

@@ -1,4 +1,4 @@
-"""What the services' routes are asked is asked over HTTP and over the stream."""
+"""Provides the `over` fixture, which runs a test once over HTTP and once over the WebSocket stream."""
 
 from typing import Any
 
@@ -9,5 +9,5 @@ from tests.services.over_stream import OverStream, as_it_is
 
 @pytest.fixture(params=[as_it_is, OverStream], ids=["http", "stream"])
 def over(request: pytest.FixtureRequest) -> Any:
-    """Makes of a client one that asks in this way."""
+    """Returns a function that wraps a test client for the selected transport."""
     return request.param

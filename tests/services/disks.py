@@ -1,4 +1,4 @@
-"""Data directories of groups that have lived, as their nodes leave them."""
+"""Builds sample data directories, as a stopped node would leave them."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ MEMBERS = Configuration(
 
 
 def entries_of(group: str, members: Configuration | None = MEMBERS) -> list[Entry]:
-    """The log of a life, from index 1: the members, then its commands, then a no-op and an advance of the clock."""
+    """Returns a sample log from index 1: the configuration, the sample commands, a no-op and a time entry."""
     life = LIVES[group][0]
     kinds = [(life[0][0], EntryKind.CONFIGURATION, encode_configuration(members))] if members is not None else []
     for time_ms, command, key in life:
@@ -33,7 +33,7 @@ def entries_of(group: str, members: Configuration | None = MEMBERS) -> list[Entr
 
 
 def applied(group: str, entries: list[Entry]) -> ReplicatedMachine:
-    """What a machine is after these entries, without anything of ours in between."""
+    """Applies the entries directly to a new state machine and returns it. Tests use it as the expected state."""
     machine = SERVICES[group].replicated()
     for entry in entries:
         context = ApplyContext(entry.index, entry.time_ms)
@@ -45,7 +45,7 @@ def applied(group: str, entries: list[Entry]) -> ReplicatedMachine:
 
 
 def write_disk(directory: Path, group: str, *, snapshot_at: int = 0, members: Configuration | None = MEMBERS) -> None:
-    """The directory of a node that has lived, with a snapshot after so many entries and the rest behind it."""
+    """Writes a group's directory with the sample log. A nonzero `snapshot_at` adds a snapshot at that index."""
     entries = entries_of(group, members)
     storage, recovered = open_storage(directory)
     take_incarnation(directory, fresh=recovered.fresh)

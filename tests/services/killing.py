@@ -1,7 +1,7 @@
-"""Ends a piece of work as kill -9 would, before any one of the things that it does to the disk.
+"""Crash injection: kills a function with SIGKILL just before a chosen disk operation.
 
-Not by time: the work runs in a child process that counts what it is about to do (a name made, renamed or removed, a
-file opened for writing, bytes written or synced) and kills itself at the one that was asked for.
+The function runs in a child process that counts its disk operations (mkdir, rename, remove, open for writing,
+write, sync) and kills itself at the requested step. The crash point therefore does not depend on timing.
 """
 
 import os
@@ -14,13 +14,15 @@ from raft.storage.files import RealFile
 
 _NAMES = frozenset({"os.rename", "os.remove", "os.rmdir", "os.mkdir"})
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT
-#: No work of these tests does more to a disk.
+#: Upper bound for the number of disk operations in these tests.
 STEPS_MAX = 1_000
 
 
 def is_killed_at(step: int, work: Callable[[], None]) -> bool:
-    """Run `work` in a child that is killed before its step of this number, from 0 on. False where it has fewer; then
-    it was done to its end."""
+    """Runs `work` in a child process and kills it before disk operation number `step` (counted from 0).
+
+    Returns False if `work` finished before it reached that step.
+    """
     child = os.fork()
     if not child:
         _run(step, work)
@@ -33,7 +35,7 @@ def is_killed_at(step: int, work: Callable[[], None]) -> bool:
 
 
 def _run(step: int, work: Callable[[], None]) -> None:
-    """In the child; never returns."""
+    """Runs in the child process and never returns."""
     left = step
 
     def count() -> None:

@@ -1,4 +1,4 @@
-"""Logs without Raft: of one machine, and of one group's replica."""
+"""Test logs that apply commands to a state machine without Raft."""
 
 from typing import Any
 
@@ -9,22 +9,22 @@ from services.replicated.versions import KNOWN
 
 
 class MachineLog:
-    """Gives a machine one entry after the other: indexes rise by one, time never falls."""
+    """Applies entries to a state machine one by one. The index rises by one, and the time never decreases."""
 
     def __init__(self, machine: Any) -> None:
         self.machine = machine
         self.index = 0
         self.time_ms = 1_000
-        #: Of the last entry.
+        #: Context of the last entry.
         self.context = ApplyContext(0, 0)
-        #: Whether commands share an entry wherever they may, as those of one turn do.
+        #: If True, commands share an entry whenever allowed, like commands that are proposed together.
         self.joins = False
-        #: The machine that the last entry left open for another command.
+        #: The state machine that applied the last entry, if another command may still join that entry.
         self._open: Any = None
 
     @property
     def events(self) -> list[tuple[str, Any]]:
-        """What the last entry announced."""
+        """The events that the last entry emitted."""
         return self.context.events
 
     def apply(self, command: Any, after_ms: int = 0) -> dict[str, Any]:
@@ -38,7 +38,7 @@ class MachineLog:
         return self.machine.apply(context, command)
 
     def advance(self, after_ms: int) -> Any:
-        """Let cluster time pass, with an entry that carries nothing but the time."""
+        """Applies an entry that only advances the cluster time."""
         self.machine.advance(self.entry(after_ms))
 
     def entry(self, after_ms: int = 0) -> ApplyContext:
@@ -50,7 +50,7 @@ class MachineLog:
 
 
 class Log(MachineLog):
-    """With the envelope around each command, and what keeps answers."""
+    """A log for a whole `ReplicatedMachine`, including command envelopes and idempotency keys."""
 
     def __init__(self, group: str, begins: int = FIRST_VERSION) -> None:
         super().__init__(SERVICES[group].replicated(begins))
@@ -62,7 +62,7 @@ class Log(MachineLog):
         return self.apply(data, passed_ms)
 
     def restored(self) -> "Log":
-        """The log as it goes on at a replica that was restored from a snapshot."""
+        """Returns a copy of this log with a state machine that was restored from a snapshot."""
         twin = Log(self.group)
         twin.machine.restore(list(self.machine.snapshot()))
         twin.index, twin.time_ms = self.index, self.time_ms

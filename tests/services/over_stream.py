@@ -1,4 +1,4 @@
-"""A client whose requests go over the stream: for suites that ask the same of HTTP and of the stream."""
+"""A test client that sends requests over the WebSocket stream, so that HTTP tests also cover the stream."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from aiohttp.test_utils import TestClient
 from services.catalogue import OPERATIONS
 from services.operations.operation import GET, POST
 
-#: What the stream can say of the headers of a request, and what goes without saying.
+#: The only request headers that are supported: the stream has an option for the key, and always uses JSON.
 KEY, TYPE = "Idempotency-Key", "Content-Type"
 
 _decode = msgspec.json.Decoder(list[tuple[int, int, msgspec.Raw]]).decode
 
 
-#: Makes of a client one that asks in another way.
+#: A function that wraps a test client for a transport.
 Over = Callable[[TestClient], Any]
 
 
@@ -32,13 +32,13 @@ def as_it_is(client: TestClient) -> Any:
 
 
 class Told:
-    """An answer, as aiohttp's responses are read."""
+    """A stream response with the interface of an aiohttp response."""
 
     def __init__(self, status: int, body: msgspec.Raw) -> None:
         self.status = status
         self._body = bytes(body)
         after = json.loads(self._body).get("retry_after_s")
-        #: As far as the stream says the same.
+        #: Only `Retry-After` has an equivalent on the stream.
         self.headers = {} if after is None else {"Retry-After": after}
 
     async def json(self) -> Any:
@@ -52,12 +52,12 @@ class Told:
 
 
 def status_of_one(**known: Any) -> Any:
-    """What a replica without Raft tells a stream's greeting: no member but its own node is known."""
+    """Returns a fake node status without members, which is enough for the stream's greeting."""
     return SimpleNamespace(addresses=(), core=SimpleNamespace(voters=(), learners=()), **known)
 
 
 class StreamClient:
-    """One stream. An answer that comes twice, or to nobody, is an error."""
+    """A client for one stream. It fails on a duplicate response or an unknown request id."""
 
     def __init__(self, socket: ClientWebSocketResponse, greeting: Any) -> None:
         self._socket = socket
@@ -73,7 +73,10 @@ class StreamClient:
         return cls(socket, greeting)
 
     async def ask(self, operation: str, body: Any, **options: Any) -> Told:
-        """One answer; who stops waiting for it withdraws the request. A body of `msgspec.Raw` goes as it is."""
+        """Sends a request and returns its response.
+
+        Cancelling the caller cancels the request. A `msgspec.Raw` body is sent unchanged.
+        """
         self._last_id += 1
         number = self._last_id
         answer = self._asked[number] = asyncio.get_running_loop().create_future()
@@ -99,7 +102,7 @@ class StreamClient:
 
 
 class OverStream:
-    """A `TestClient` that asks over the stream whatever can be asked so."""
+    """Wraps a `TestClient`. It sends requests over the stream if possible, and over HTTP otherwise."""
 
     def __init__(self, client: TestClient) -> None:
         self._client = client

@@ -1,4 +1,4 @@
-"""The next release, to be put beside today's: its lock machine has a command that today's does not know."""
+"""A fake next release for upgrade tests. Its lock state machine has a command that the current release lacks."""
 
 from typing import Any, ClassVar
 
@@ -14,7 +14,7 @@ NEXT = KNOWN + 1
 
 
 class Take(Struct, frozen=True):
-    """Take a lock for good. Only the next release knows how."""
+    """Acquires a lock without expiry. Only the next release supports this command."""
 
     OP: ClassVar[str] = "take"
     SINCE: ClassVar[int] = NEXT
@@ -24,7 +24,7 @@ class Take(Struct, frozen=True):
 
 
 class Note(Struct, frozen=True):
-    """A command of today's, as the next release knows it: with another field."""
+    """An existing command to which later releases add fields."""
 
     OP: ClassVar[str] = "note"
     ADDED: ClassVar[dict[str, Any]] = {"more": 0, "most": None}
@@ -36,7 +36,7 @@ class Note(Struct, frozen=True):
 
 
 class EarlierNote(Struct, frozen=True):
-    """The same as today's release knows it."""
+    """`Note` as the current release defines it."""
 
     OP: ClassVar[str] = "note"
 
@@ -44,7 +44,7 @@ class EarlierNote(Struct, frozen=True):
 
 
 class NextLockMachine(LockMachine):
-    """What is taken is acquired."""
+    """Supports `Take` by treating it as `Acquire`."""
 
     COMMANDS = (*LockMachine.COMMANDS, Take)
 

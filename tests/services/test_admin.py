@@ -1,4 +1,4 @@
-"""services/node/about.py: what a node says of itself, with replicas that only have a status."""
+"""Tests the health, status and metrics routes (services/node/about.py) with fake Raft nodes."""
 
 import asyncio
 import os
@@ -32,7 +32,7 @@ CLUSTER = "node1=127.0.0.1:8001,node2=127.0.0.1:8002,node3=127.0.0.1:8003"
 def make_node(
     group: str, *, role: Role = Role.FOLLOWER, leader: str = "node2", not_ready: str = "", term: int = 7, **more
 ):
-    """A replica that has only a status, which the test may change."""
+    """Returns a fake Raft node with a fixed status."""
     core = CoreStatus(
         id="node1", role=role, term=term, vote="", leader=leader, first_index=1, last_index=121, durable_index=121,
         commit_index=120, voters=("node1", "node2", "node3"), learners=(), elections=4, leader_changes=3,
@@ -67,8 +67,8 @@ async def get_json(app: web.Application, path: str, **headers: str):
         return response.status, await response.json()
 
 
-async def test_health_of_one_group_is_flat_and_by_group():
-    """Goal: the fields of the contract, named and typed as recorded use expects them."""
+async def test_health_shows_a_group_at_the_top_level_and_under_groups():
+    """Existing clients depend on these field names and types."""
     status, answer = await get_json(make_app(make_node("lock", role=Role.LEADER, leader="node1")), "/health")
 
     flat = {
@@ -78,8 +78,7 @@ async def test_health_of_one_group_is_flat_and_by_group():
     assert (status, answer) == (200, {**flat, "cluster": None, "groups": {"lock": flat}})
 
 
-async def test_health_of_several_groups_shows_the_first_flat():
-    """Goal: with several groups the flat fields are those of the first group of the settings."""
+async def test_health_shows_the_first_configured_group_at_the_top_level():
     app = make_app(make_node("queue", term=9), make_node("lock", role=Role.LEADER, leader="node1"))
 
     _, answer = await get_json(app, "/health")
@@ -89,15 +88,15 @@ async def test_health_of_several_groups_shows_the_first_flat():
 
 
 @pytest.mark.parametrize("role", [Role.CANDIDATE, Role.PRE_CANDIDATE])
-async def test_a_campaigner_is_a_candidate_whether_it_has_begun_or_not(role):
-    """Goal: clients know three roles."""
+async def test_a_pre_candidate_is_reported_as_a_candidate(role):
+    """Clients know only three Raft roles."""
     _, answer = await get_json(make_app(make_node("lock", role=role, leader="")), "/health")
 
     assert (answer["role"], answer["role_name"], answer["leader"]) == (1, "candidate", None)
 
 
-async def test_a_process_that_works_is_alive_whatever_becomes_of_its_groups():
-    """Goal: health and liveness do not depend on the cluster, nor on a start that takes long."""
+async def test_health_and_liveness_do_not_depend_on_the_groups():
+    """Both checks pass without a leader and during a slow start."""
     app = make_app(make_node("lock", not_ready="no leader is known"))
     assert (await get_json(app, "/livez"))[0] == 200
     app = make_app(make_node("lock"))
@@ -108,8 +107,7 @@ async def test_a_process_that_works_is_alive_whatever_becomes_of_its_groups():
     assert (status, answer["id"], answer["groups"]) == (200, "node1", {})
 
 
-async def test_readyz_is_503_with_the_reason_of_each_group_that_cannot_serve():
-    """Goal: one group without a leader is enough, and the answer says which and why."""
+async def test_readyz_returns_503_with_a_reason_for_each_unready_group():
     assert (await get_json(make_app(make_node("lock"), make_node("queue")), "/readyz"))[0] == 200
     app = make_app(make_node("lock"), make_node("queue", not_ready="no leader is known"), make_node("cache"))
     del app[HOST].nodes["cache"]
@@ -121,8 +119,7 @@ async def test_readyz_is_503_with_the_reason_of_each_group_that_cannot_serve():
     assert "queue: no leader is known" in answer["detail"]
 
 
-async def test_status_tells_all_of_the_node_and_of_each_group():
-    """Goal: one answer tells members, roles, terms, indexes, sizes and the room on the disk, and whose node it is."""
+async def test_status_reports_the_node_and_each_group():
     nodes = (make_node("lock", membership="learner", lag=12), make_node("queue", disk_full=True))
     app = make_app(*nodes, data_dir="some/where")
     app[HOST].cluster = ClusterId("c-1")
@@ -149,7 +146,6 @@ async def test_status_tells_all_of_the_node_and_of_each_group():
 
 
 async def test_status_warns_while_authentication_is_off():
-    """Goal: what is off by default is said aloud, and can be queried."""
     _, off = await get_json(make_app(make_node("lock")), "/status")
     app = make_app(make_node("lock"), auth_tokens="reader:token-of-reader")
     _, on = await get_json(app, "/status", Authorization="Bearer token-of-reader")
@@ -172,8 +168,8 @@ ZEROES = {
         ("/metrics", "text/plain;q=0.5, application/json;q=0.9"),
     ],
 )
-async def test_the_counters_are_json_where_that_is_asked_for(path, accept):
-    """Goal: seven whole numbers under `metrics`, counted by the node that served the client."""
+async def test_metrics_are_json_on_request(path, accept):
+    """The response has seven integer counters under `metrics`. Each node counts the requests that it served."""
     app = make_app(make_node("lock"))
     app[HOST].metrics.served.locks_acquired += 2
 
@@ -185,9 +181,8 @@ async def test_the_counters_are_json_where_that_is_asked_for(path, accept):
 PROMETHEUS, OPEN_METRICS = "text/plain", "application/openmetrics-text"
 
 
-async def test_the_metrics_are_text_otherwise():
-    """Goal: browsers, curl and Prometheus get Prometheus text, OpenMetrics only where it is asked for, whatever else
-    stands in the header."""
+async def test_metrics_are_text_by_default():
+    """The default is Prometheus text, even for a malformed `Accept` header. OpenMetrics must be requested."""
     found = {}
     asked = {
         ("", "*/*"): PROMETHEUS,
@@ -215,16 +210,15 @@ async def test_the_metrics_are_text_otherwise():
     assert found == asked
 
 
-async def test_an_unknown_format_is_refused():
-    """Goal: a typo does not silently give another format."""
+async def test_an_unknown_metrics_format_is_rejected():
     status, answer = await get_json(make_app(make_node("lock")), "/metrics?format=xml")
 
     assert (status, answer["reason"]) == (400, "bad_request")
     assert "`json`" in answer["detail"]
 
 
-async def test_one_scrape_is_written_after_the_other(monkeypatch):
-    """Many at once would take all slices of the event loop in a row, and a leader would lose its group."""
+async def test_concurrent_scrapes_are_serialized(monkeypatch):
+    """Many concurrent scrapes would occupy the event loop for so long that a leader loses its leadership."""
     under_way, most = 0, 0
 
     async def in_tiny_slices(items):
@@ -244,7 +238,7 @@ async def test_one_scrape_is_written_after_the_other(monkeypatch):
 
 
 def values_of(page: str) -> dict[tuple[str, str | None], float]:
-    """By the name of a gauge or counter and its group."""
+    """Parses a metrics page into values by (metric name, group)."""
     return {
         (sample.name, sample.labels.get("group")): sample.value
         for family in text_string_to_metric_families(page)
@@ -253,9 +247,8 @@ def values_of(page: str) -> dict[tuple[str, str | None], float]:
     }
 
 
-async def test_a_scrape_reads_every_group_at_that_moment():
-    """Goal: no gauge that somebody must remember to set; and an alert needs no log: a full disk, a refused group, a
-    node that is no member."""
+async def test_a_scrape_reads_the_current_state_of_every_group():
+    """Gauges are read at scrape time. They also cover a full disk, damaged data and a node that is not a member."""
     app = make_app(
         make_node("lock", membership="none"),
         make_node("queue", membership="learner", term=8, role=Role.LEADER, leader="node1"),

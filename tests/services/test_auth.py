@@ -1,4 +1,4 @@
-"""services/http/guard.py: who may ask what, and which pages and names are foreign; through a real server."""
+"""Tests access tokens, roles and the Host and Origin checks (services/http/guard.py) through a real server."""
 
 import pytest
 from aiohttp import web
@@ -63,8 +63,8 @@ async def closed_client():
         ("POST", "/admin/members", "admin"),
     ],
 )
-async def test_each_route_needs_its_least_role(closed_client, method, path, least):
-    """Goal: 401 without a token, 403 with too small a role, 200 from the least role upward."""
+async def test_each_route_requires_its_minimum_role(closed_client, method, path, least):
+    """The status is 401 without a token, 403 with an insufficient role, and 200 otherwise."""
     roles = [None, "reader", "client", "admin"]
 
     statuses = []
@@ -80,8 +80,8 @@ async def test_each_route_needs_its_least_role(closed_client, method, path, leas
     "authorization",
     ["", "Bearer", "Bearer ", "Bearer token-of-nobody", "Basic token-of-admin", "token-of-admin", "Bearer tokén"],
 )
-async def test_no_or_a_wrong_token_is_401(closed_client, authorization):
-    """Goal: the answer says which header to send, and never which part was wrong."""
+async def test_a_missing_or_wrong_token_returns_401(closed_client, authorization):
+    """The response names the required header, but does not reveal which part was wrong."""
     response = await closed_client.get("/status", headers={"Authorization": authorization})
 
     answer = await response.json()
@@ -90,8 +90,8 @@ async def test_no_or_a_wrong_token_is_401(closed_client, authorization):
     assert "Authorization: Bearer" in answer["detail"]
 
 
-async def test_too_small_a_role_is_403_with_the_role_that_is_needed(closed_client, open_client):
-    """Goal: an operator sees at once which token to use. By default none is asked for: the first curl works."""
+async def test_an_insufficient_role_returns_403_and_names_the_required_role(closed_client, open_client):
+    """A node without configured tokens accepts the same request without authentication."""
     response = await closed_client.post("/lock/force_release", headers={"Authorization": "bearer token-of-client"})
 
     answer = await response.json()
@@ -104,8 +104,8 @@ async def test_too_small_a_role_is_403_with_the_role_that_is_needed(closed_clien
     ("method", "path", "status"),
     [("GET", "/nowhere", 401), ("GET", "/lock/acquire", 401), ("OPTIONS", "/", 200), ("OPTIONS", "/health", 401)],
 )
-async def test_what_is_no_operation_needs_a_token_as_well(closed_client, method, path, status):
-    """Goal: a stranger cannot list the routes through the hints. A load balancer may ask the whole server."""
+async def test_unknown_routes_also_require_a_token(closed_client, method, path, status):
+    """Otherwise the hints for mistyped paths would reveal the routes. `OPTIONS /` is open for load balancers."""
     assert (await closed_client.request(method, path)).status == status
 
 
@@ -127,9 +127,11 @@ async def test_what_is_no_operation_needs_a_token_as_well(closed_client, method,
         *({"Sec-Fetch-Site": site} for site in ("same-origin", "same-site", "none")),
     ],
 )  # fmt: skip
-async def test_our_own_names_and_pages_are_served(headers):
-    """Goal: loopback names, IP literals, the cluster's ids and hosts, and what the operator allows; the dashboard of
-    one node may ask another, a page of this machine any, and people may type addresses."""
+async def test_trusted_hosts_and_origins_are_accepted(headers):
+    """Trusted hosts are loopback names, IP literals, the cluster's node ids and hosts, and `allowed_hosts`.
+
+    A page that was served by a cluster node or by localhost may call any node.
+    """
     async with serving(make_app(allowed_hosts="LB.example.com")) as client:
         statuses = [(await client.request(*each, headers=headers)).status for each in (GET_VALUE, ACQUIRE)]
 
@@ -151,9 +153,11 @@ async def test_our_own_names_and_pages_are_served(headers):
           for path in ("/cache/read", "/status", "/health", "/nowhere")),
     ],
 )  # fmt: skip
-async def test_foreign_names_and_pages_are_refused(open_client, asked, header, values, named):
-    """Goal: no page of another site takes locks through its visitor's browser, be it by a name that was turned to
-    point here (DNS rebinding) or by `<img src="http://localhost:8001/cache/read?...">`, which has no Origin."""
+async def test_untrusted_hosts_and_origins_are_rejected(open_client, asked, header, values, named):
+    """Another website must not reach the node through a visitor's browser.
+
+    The cases include DNS rebinding and `<img src="http://localhost:8001/cache/read?...">`, which sends no Origin.
+    """
     for value in values:
         response = await open_client.request(*asked, headers={"Host": "localhost", header: value})
 
@@ -162,8 +166,8 @@ async def test_foreign_names_and_pages_are_refused(open_client, asked, header, v
         assert named in answer["detail"]
 
 
-def test_every_right_that_its_method_does_not_say_is_named():
-    """Goal: whoever changes a right sees it here, and a new operation is never open by accident."""
+def test_operations_with_a_non_default_role_are_listed_here():
+    """This list makes every role change visible, so that no operation becomes public by accident."""
     of_queues = {f"/queue/{each}" for each in ("redrive", "purge", "delete", "move", "cancel_move")}
     forced = {"/lock/force_release", *of_queues}
     reading = {each.name for each in OPERATIONS if each.at.method == "POST" and each.right == "reader"}

@@ -1,4 +1,4 @@
-"""The file of a backup is put in its place whole, replaces nothing but a file, and leaves nothing behind."""
+"""Tests that a backup file is written atomically, replaces only a regular file and leaves no temporary file."""
 
 import os
 import socket
@@ -44,7 +44,7 @@ def named_socket(path: Path) -> None:
 
 
 def device(path: Path) -> None:
-    """A twin of /dev/null."""
+    """Creates a device file like /dev/null."""
     try:
         os.mknod(path, 0o20666, os.makedev(1, 3))
     except PermissionError:
@@ -61,10 +61,10 @@ def device(path: Path) -> None:
         (device, "a device"),
     ],
 )
-def test_what_is_no_regular_file_is_refused_before_anybody_is_asked(
+def test_a_target_that_is_not_a_regular_file_is_rejected_before_any_request(
     make: object, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A backup to /dev/null would leave a machine without one."""
+    """A backup to /dev/null must not replace the device."""
     monkeypatch.chdir(tmp_path)
     file = Path("file")
     make(file)  # type: ignore[operator]
@@ -79,7 +79,7 @@ def test_what_is_no_regular_file_is_refused_before_anybody_is_asked(
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 
-def test_a_file_whose_folder_is_missing_is_told_in_one_sentence(tmp_path: Path) -> None:
+def test_an_invalid_target_path_gives_a_short_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
 
     with pytest.raises(UsageError, match=r"There is no folder .*/missing\. Make it first, or name another FILE\."):
@@ -90,7 +90,7 @@ def test_a_file_whose_folder_is_missing_is_told_in_one_sentence(tmp_path: Path) 
         check_target(tmp_path / ("x" * 300))
 
 
-def test_a_folder_that_cannot_be_written_into_is_told_and_nobody_is_asked(
+def test_an_unwritable_folder_is_reported_before_any_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = os.open
@@ -108,8 +108,7 @@ def test_a_folder_that_cannot_be_written_into_is_told_and_nobody_is_asked(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_backup_that_is_interrupted_or_not_whole_leaves_the_old_file_alone(tmp_path: Path) -> None:
-    """Ctrl-C, and an answer that ended too early."""
+def test_an_interrupted_or_truncated_backup_keeps_the_old_file(tmp_path: Path) -> None:
     file = tmp_path / "lock.backup"
     file.write_bytes(b"the last good one")
 
@@ -122,7 +121,7 @@ def test_a_backup_that_is_interrupted_or_not_whole_leaves_the_old_file_alone(tmp
     assert file.read_bytes() == b"the last good one"
 
 
-def test_a_whole_backup_replaces_a_regular_file_and_is_its_owners(tmp_path: Path) -> None:
+def test_a_complete_backup_replaces_a_regular_file_with_mode_600(tmp_path: Path) -> None:
     file = tmp_path / "lock.backup"
     file.write_bytes(b"the last good one")
 

@@ -1,4 +1,4 @@
-"""Data that only `fc3f489` has written is told from all other, whatever happens when today's program starts first."""
+"""Tests the detection of logs that only release `fc3f489` has written (log version 0), even across a crash."""
 
 from pathlib import Path
 from typing import Any
@@ -31,7 +31,7 @@ def begun(data_dir: Path, group: str = "lock") -> int:
     return beginning_of(data_dir / group, None)
 
 
-def test_the_first_process_of_a_later_release_notes_how_the_logs_began(tmp_path: Path) -> None:
+def test_the_first_start_after_an_upgrade_marks_existing_logs_as_version_0(tmp_path: Path) -> None:
     write_log(tmp_path / "lock")
 
     reserve(tmp_path).close()
@@ -41,10 +41,10 @@ def test_the_first_process_of_a_later_release_notes_how_the_logs_began(tmp_path:
     assert (begun(tmp_path), begun(tmp_path, "queue")) == (EARLIEST_VERSION, FIRST_VERSION)
 
 
-def test_a_process_that_dies_on_the_way_leaves_it_to_the_next(
+def test_the_next_start_finishes_the_marking_after_a_crash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """PROCESS tells that a later release was here, so it comes last."""
+    """The PROCESS file shows that a later release has used the directory, so it must be written last."""
     for group in ("cache", "lock"):
         write_log(tmp_path / group)
 
@@ -62,17 +62,17 @@ def test_a_process_that_dies_on_the_way_leaves_it_to_the_next(
 
 
 def noted_process(data_dir: Path) -> None:
-    """As `a6f0564` leaves it, which notes nothing, also where the members of the group have never all met."""
+    """Leaves a PROCESS file. `a6f0564` records no log version, but writes this file even if the members never met."""
     (data_dir / PROCESS_NAME).write_text("{}")
 
 
 def met_members(data_dir: Path) -> None:
-    """A copy of a group's folder alone."""
+    """Leaves only the group identity, as in a copy of the group's folder without the PROCESS file."""
     keep_life(data_dir / "lock", LIFE)
 
 
 @pytest.mark.parametrize("leave", [noted_process, met_members])
-def test_a_log_that_a6f0564_has_carried_on_goes_by_the_rules_of_today(tmp_path: Path, leave: Any) -> None:
+def test_a_log_that_a6f0564_has_used_follows_the_current_rules(tmp_path: Path, leave: Any) -> None:
     write_log(tmp_path / "lock")
     leave(tmp_path)
 
@@ -82,8 +82,8 @@ def test_a_log_that_a6f0564_has_carried_on_goes_by_the_rules_of_today(tmp_path: 
     assert not (tmp_path / "lock" / VERSION_NAME).exists()
 
 
-def test_what_was_restored_and_never_started_goes_by_the_rules_of_today(tmp_path: Path) -> None:
-    """No node was there to leave a word of it but the restore itself."""
+def test_a_restored_log_that_never_ran_follows_the_current_rules(tmp_path: Path) -> None:
+    """No node has written a PROCESS file yet, so only the restored snapshot shows that the log is not version 0."""
     restored = Configuration(("node1",), life=LIFE.replace("g", "r", 1))
     meta = SnapshotMeta(9, 1, 1_000, restored)
     write_beginning(tmp_path / "lock", meta, [b"\x91\xc4\x01\x00"])
@@ -93,7 +93,7 @@ def test_what_was_restored_and_never_started_goes_by_the_rules_of_today(tmp_path
     assert beginning_of(tmp_path / "lock", meta) == FIRST_VERSION
 
 
-def test_a_log_that_begins_where_another_was_is_a_new_one(tmp_path: Path) -> None:
+def test_a_fresh_log_ignores_the_version_marker_of_the_previous_log(tmp_path: Path) -> None:
     write_log(tmp_path / "lock")
     reserve(tmp_path).close()
 
@@ -101,7 +101,7 @@ def test_a_log_that_begins_where_another_was_is_a_new_one(tmp_path: Path) -> Non
     assert begun(tmp_path) == FIRST_VERSION
 
 
-def test_who_only_reads_a_folder_finds_the_same_and_writes_nothing(tmp_path: Path) -> None:
+def test_offline_reading_detects_version_0_without_writing(tmp_path: Path) -> None:
     write_log(tmp_path / "lock")
     before = sorted(path.name for path in tmp_path.rglob("*"))
 
@@ -111,7 +111,7 @@ def test_who_only_reads_a_folder_finds_the_same_and_writes_nothing(tmp_path: Pat
     assert sorted(path.name for path in tmp_path.rglob("*")) == before
 
 
-def test_what_else_is_in_the_data_directory_is_not_looked_at(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unrelated_folders_are_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The root of a volume has a folder lost+found, which only root may read."""
     write_log(tmp_path / "lock")
     (tmp_path / "lost+found").mkdir()

@@ -1,4 +1,4 @@
-"""Certificates: what `mufakat certs` makes is what nodes and clients ask for, and an operator hears of their end."""
+"""Tests that nodes and clients accept the certificates of `mufakat certs`, and that nodes warn about expiry."""
 
 import ssl
 import stat
@@ -34,7 +34,7 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> No
     asking.do_handshake()
 
 
-def test_a_node_starts_with_its_certificate_and_keeps_its_key_to_itself(tmp_path: Path) -> None:
+def test_generated_certificates_load_and_keys_have_mode_600(tmp_path: Path) -> None:
     make_certificates(tmp_path, {"node1": ["10.0.0.1", "db1.example.org"], "node_2": []}, days=30)
 
     for node in ("node1", "node_2"):
@@ -43,8 +43,8 @@ def test_a_node_starts_with_its_certificate_and_keeps_its_key_to_itself(tmp_path
     assert {0o600} == {stat.S_IMODE(key.stat().st_mode) for key in tmp_path.glob("*.key")}
 
 
-def test_certificates_bear_a_strict_look(tmp_path: Path) -> None:
-    """Python 3.13 has one by default (RFC 5280), and browsers do."""
+def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
+    """Python 3.13 (by default) and browsers verify certificates strictly, according to RFC 5280."""
     make_certificates(tmp_path, {"node1": ["10.0.0.1"]}, days=30)
     files = files_of(tmp_path, "node1")
     client = ssl.create_default_context(cafile=files.ca)
@@ -53,8 +53,8 @@ def test_certificates_bear_a_strict_look(tmp_path: Path) -> None:
     shake_hands(client, Tls(files).server, "10.0.0.1")
 
 
-def test_an_authority_that_openssl_makes_by_itself_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`openssl req -x509` names no key usage, and Python 3.13 asks for one by default."""
+def test_a_ca_without_key_usage_is_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`openssl req -x509` sets no key usage, but Python 3.13 requires the extension by default."""
     authority = Authority(tmp_path)
     files = authority.issue("node1")
     authority.forget_key_usage()
@@ -76,8 +76,8 @@ def test_an_authority_that_openssl_makes_by_itself_does(tmp_path: Path, monkeypa
         shake_hands(create_strict(cafile=files.ca), Tls(files).server, "node1")
 
 
-def test_the_next_call_keeps_the_authority(tmp_path: Path) -> None:
-    """Who trusts it need not be told anything when certificates are made anew."""
+def test_a_second_run_keeps_the_ca(tmp_path: Path) -> None:
+    """Clients that trust the CA need no change when node certificates are renewed."""
     make_certificates(tmp_path, {"node1": []}, days=30)
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
 
@@ -87,8 +87,8 @@ def test_the_next_call_keeps_the_authority(tmp_path: Path) -> None:
     assert kept == {"ca.pem", "ca.key"}
 
 
-def test_half_an_authority_is_not_written_over(tmp_path: Path) -> None:
-    """All certificates that it has signed would be worth nothing."""
+def test_a_ca_with_a_missing_key_is_not_overwritten(tmp_path: Path) -> None:
+    """A new CA would invalidate all certificates that the old CA has signed."""
     make_certificates(tmp_path, {}, days=30)
     (tmp_path / "ca.key").unlink()
 
@@ -96,8 +96,8 @@ def test_half_an_authority_is_not_written_over(tmp_path: Path) -> None:
         make_certificates(tmp_path, {}, days=30)
 
 
-def test_no_node_takes_the_place_of_the_authority(tmp_path: Path) -> None:
-    """Who asks for a certificate of `ca` means the authority, and would lose it."""
+def test_the_node_name_ca_is_rejected(tmp_path: Path) -> None:
+    """The files of a node named `ca` would overwrite the CA."""
     make_certificates(tmp_path, {}, days=30)
     before = (tmp_path / "ca.pem").read_text()
 
@@ -108,8 +108,8 @@ def test_no_node_takes_the_place_of_the_authority(tmp_path: Path) -> None:
     assert before == (tmp_path / "ca.pem").read_text()
 
 
-def test_without_the_package_there_is_a_sentence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes do not need it, so `make up` does not install it."""
+def test_a_missing_package_gives_an_install_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes do not need the package, so `make up` does not install it."""
     monkeypatch.setitem(sys.modules, "services.cluster.certificates", None)
 
     told = CliRunner().invoke(main, ["certs", "--folder", str(tmp_path)])
@@ -117,11 +117,10 @@ def test_without_the_package_there_is_a_sentence(tmp_path: Path, monkeypatch: py
     assert 1 == told.exit_code and "pip install cryptography" in told.output
 
 
-# What a node tells
+# Warnings of a node
 
 
-def test_a_certificate_that_ends_soon_is_told_of(tmp_path: Path) -> None:
-    """It ends on a day on which nobody has changed anything."""
+def test_a_node_warns_about_an_expiring_certificate(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("node1")
     used = encryption(load_settings({**environ_of(files), **environ_of(files, "MUFAKAT_PEER_TLS_")}))
     assert used.clients is not None
@@ -134,8 +133,8 @@ def test_a_certificate_that_ends_soon_is_told_of(tmp_path: Path) -> None:
     assert "the certificate for peers has ended" in told[-1][1]
 
 
-def test_optional_tls_is_told_of(tmp_path: Path) -> None:
-    """It is for a while, and easily forgotten."""
+def test_a_node_warns_while_tls_is_optional(tmp_path: Path) -> None:
+    """The setting is meant to be temporary, and it is easy to forget."""
     files = Authority(tmp_path).issue("node1")
     used = encryption(load_settings({**environ_of(files), "MUFAKAT_TLS_OPTIONAL": "true"}))
 

@@ -1,4 +1,4 @@
-"""The commands that look at stored data, as they are called: one sentence and an exit code, never a trace."""
+"""Tests `mufakat wal verify` and `mufakat wal dump`. Errors give a message and an exit code, never a traceback."""
 
 import errno
 import os
@@ -19,16 +19,13 @@ def run(*arguments: str | Path) -> Result:
 
 
 def told(result: Result) -> str:
-    """What was printed, in one line; fails where it is a trace."""
+    """Returns the output as one line. Fails if the command raised an unexpected exception."""
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exc_info
     return " ".join(result.output.split())
 
 
-# wal verify, wal dump
-
-
-def test_a_node_that_was_repaired_verifies_as_clean(tmp_path: Path) -> None:
-    """What was put aside is mentioned, and checked where it is named itself."""
+def test_a_repaired_node_verifies_as_clean(tmp_path: Path) -> None:
+    """The folder that the repair moved aside is mentioned, but it is checked only if its own path is given."""
     filled(tmp_path / "a node" / "lock")
     filled(tmp_path / "a node" / "queue")
     aside = put_aside(tmp_path / "a node" / "queue", DAMAGED_SUFFIX)
@@ -45,7 +42,7 @@ def test_a_node_that_was_repaired_verifies_as_clean(tmp_path: Path) -> None:
         assert f"note: not looked at, because no node opens it: '{aside}'" in told(result)
 
 
-def test_where_only_something_put_aside_is_left_it_is_named(tmp_path: Path) -> None:
+def test_the_error_names_a_moved_aside_folder_if_no_other_data_exists(tmp_path: Path) -> None:
     filled(tmp_path / "lock")
     aside = put_aside(tmp_path / "lock", DAMAGED_SUFFIX)
 
@@ -56,7 +53,7 @@ def test_where_only_something_put_aside_is_left_it_is_named(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("command", ["verify", "dump"])
-def test_a_file_that_may_not_be_read_is_named_in_one_sentence(
+def test_an_unreadable_file_gives_a_short_error(
     command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     filled(tmp_path / "lock")
@@ -72,7 +69,7 @@ def test_a_file_that_may_not_be_read_is_named_in_one_sentence(
     assert told(result).endswith("cannot be read: permission denied.")
 
 
-def test_a_folder_in_the_place_of_a_segment_is_named_in_one_sentence(tmp_path: Path) -> None:
+def test_a_segment_that_is_a_folder_gives_a_short_error(tmp_path: Path) -> None:
     filled(tmp_path / "lock")
     last = segments(tmp_path / "lock")[-1]
     last.unlink()

@@ -1,4 +1,4 @@
-"""services/http/direct.py: whoever is answered directly gets what the ordinary way answers, byte for byte."""
+"""Tests that the HTTP fast path (services/http/direct.py) sends the same responses as the aiohttp routes."""
 
 import asyncio
 import re
@@ -14,10 +14,10 @@ from services.testing.world import CLIENT_PORT, mufakat_world
 
 JSON = b"Content-Type: application/json\r\n"
 TOKEN = "token-of-an-admin"
-#: aiohttp's own handler reads it, and finds that nothing is expected.
+#: An empty `Expect` header sends a request through aiohttp's handler and has no other effect.
 ORDINARY = b"Expect:\r\n"
 
-#: Requests that differ in what is wrong with them, or in what is found.
+#: Valid and invalid requests with different outcomes.
 ASKED = {
     "granted": (b"POST /lock/acquire", JSON, b'{"key":"a","client_id":"me"}'),
     "held by another": (b"POST /lock/acquire", JSON, b'{"key":"a","client_id":"you"}'),
@@ -50,7 +50,8 @@ ASKED = {
 
 
 class Asked:
-    """What a client gets from a node of its own world, and how many of its requests were answered directly."""
+    """Sends all requests to a new simulated node. Records the responses, the metrics and the uses of the fast path.
+    """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, further: bytes, settings: Mapping[str, str]) -> None:
         self.directly: list[str] = []
@@ -79,7 +80,7 @@ class Asked:
             first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
             size = next(int(each.partition(": ")[2]) for each in lines if each.startswith("Content-Length: "))
             said = (await reader.readexactly(size)).decode()
-            # Times differ, and so does their length.
+            # Mask the times and the body length, which depends on them.
             shown = [re.sub(r"^(Date|Content-Length): .*", r"\1", each) for each in lines]
             found[name] = ([first, *shown], re.sub(r"(?<=_s\":)[0-9.]+", "TIME", said))
         assert await reader.read() == b""
@@ -87,8 +88,7 @@ class Asked:
 
 
 @pytest.mark.parametrize("token", [None, TOKEN], ids=["open", "with tokens"])
-def test_both_ways_answer_and_count_alike(monkeypatch, token):
-    """Goal: nobody can tell by an answer or by a metric which way a request went."""
+def test_fast_path_and_aiohttp_give_the_same_responses_and_metrics(monkeypatch, token):
     settings = {} if token is None else {"MUFAKAT_AUTH_TOKENS": f"admin:{token}"}
     header = b"" if token is None else b"Authorization: Bearer %b\r\n" % token.encode()
     directly, ordinary = Asked(monkeypatch, header, settings), Asked(monkeypatch, header + ORDINARY, settings)
@@ -99,8 +99,8 @@ def test_both_ways_answer_and_count_alike(monkeypatch, token):
     assert (len(directly.directly), ordinary.directly) == (len(ASKED) - 7, [])
 
 
-def test_long_bodies_take_turns(monkeypatch):
-    """Goal: a thousand clients that put in a hundred messages each, all at once, do not cost a group its leader."""
+def test_large_bodies_are_decoded_one_at_a_time(monkeypatch):
+    """A thousand clients that each enqueue a hundred messages at once must not cause a leader change."""
     sizes = []
 
     async def wait(self, size):

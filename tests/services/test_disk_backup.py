@@ -1,4 +1,4 @@
-"""A backup out of a data directory whose node does not run is what that node would have, and nothing is changed."""
+"""Tests offline backups from the data directory of a stopped node. The directory must stay unchanged."""
 
 import os
 from pathlib import Path
@@ -25,7 +25,7 @@ def content_of(root: Path) -> dict[str, bytes]:
 
 @pytest.mark.parametrize("group", ["lock", "queue", "cache"])
 @pytest.mark.parametrize("snapshot_at", [0, 4, -1], ids=["log alone", "snapshot and log", "snapshot of all"])
-def test_it_holds_the_snapshot_and_every_entry_behind_it(group: str, snapshot_at: int, tmp_path: Path) -> None:
+def test_the_backup_includes_the_snapshot_and_all_later_entries(group: str, snapshot_at: int, tmp_path: Path) -> None:
     entries = entries_of(group)
     data, file = tmp_path / "data", tmp_path / "a.backup"
     write_disk(data / group, group, snapshot_at=snapshot_at % (len(entries) + 1))
@@ -43,8 +43,8 @@ def test_it_holds_the_snapshot_and_every_entry_behind_it(group: str, snapshot_at
     assert load_backup(file).index > last.index
 
 
-def test_it_says_whose_disk_it_is_and_that_it_is_one_disk(tmp_path: Path) -> None:
-    """The record of the node's process tells its id; else who asks does."""
+def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_path: Path) -> None:
+    """The node id comes from the PROCESS file or from `--id`."""
     write_disk(tmp_path / "data" / "lock", "lock")
     index = entries_of("lock")[-1].index
 
@@ -61,8 +61,8 @@ def test_it_says_whose_disk_it_is_and_that_it_is_one_disk(tmp_path: Path) -> Non
         assert "It is the state of one disk, not of the group: a write that only other nodes" in told(result)
 
 
-def test_the_moment_at_which_it_was_taken_is_the_one_of_the_last_write(tmp_path: Path) -> None:
-    """Numbers leap by the time since then: an old disk of a group that went on must leap further."""
+def test_the_backup_time_is_the_time_of_the_last_write(tmp_path: Path) -> None:
+    """A restore advances counters by the age of the backup, because the group may have continued after this disk."""
     write_disk(tmp_path / "lock", "lock")
     for path in (tmp_path / "lock").iterdir():
         os.utime(path, (1_600_000_000, 1_600_000_000))
@@ -72,7 +72,7 @@ def test_the_moment_at_which_it_was_taken_is_the_one_of_the_last_write(tmp_path:
     assert old.head.taken_ms == 1_600_000_000_000
 
 
-def test_which_group_is_meant_is_asked_for_where_it_is_not_clear(tmp_path: Path) -> None:
+def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path: Path) -> None:
     data, file = tmp_path / "data", tmp_path / "a.backup"
     for group in ("lock", "queue"):
         write_disk(data / group, group)
@@ -96,7 +96,7 @@ def test_which_group_is_meant_is_asked_for_where_it_is_not_clear(tmp_path: Path)
     assert back_up_disk(data / "queue.damaged-20260131T120000", "", file).head.group == "queue"
 
 
-def test_what_a_newer_version_wrote_is_told(tmp_path: Path) -> None:
+def test_an_entry_from_a_newer_release_is_reported(tmp_path: Path) -> None:
     write_disk(tmp_path / "lock", "lock")
     storage, recovered = open_storage(tmp_path / "lock")
     index = recovered.entries[-1].index + 1
@@ -108,7 +108,7 @@ def test_what_a_newer_version_wrote_is_told(tmp_path: Path) -> None:
         back_up_disk(tmp_path / "lock", "", tmp_path / "a.backup")
 
 
-def test_what_no_version_wrote_is_told(tmp_path: Path) -> None:
+def test_a_malformed_entry_is_reported(tmp_path: Path) -> None:
     write_disk(tmp_path / "lock", "lock")
     storage, recovered = open_storage(tmp_path / "lock")
     index = recovered.entries[-1].index + 1
@@ -119,8 +119,8 @@ def test_what_no_version_wrote_is_told(tmp_path: Path) -> None:
         back_up_disk(tmp_path / "lock", "", tmp_path / "a.backup")
 
 
-def test_a_file_in_the_directory_that_is_read_is_refused(tmp_path: Path) -> None:
-    """A segment of the log is a regular file, too."""
+def test_a_target_inside_the_data_directory_is_rejected(tmp_path: Path) -> None:
+    """A log segment is a regular file, so the backup could otherwise replace it."""
     write_disk(tmp_path / "data" / "lock", "lock")
     before = content_of(tmp_path)
 
@@ -140,7 +140,7 @@ def test_a_file_in_the_directory_that_is_read_is_refused(tmp_path: Path) -> None
         (["--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is no node id"),
     ],
 )
-def test_options_that_do_not_go_together_are_told(arguments: list[str], problem: str) -> None:
+def test_invalid_option_combinations_are_rejected(arguments: list[str], problem: str) -> None:
     result = run("backup", *arguments)
 
     assert result.exit_code == 2

@@ -1,4 +1,4 @@
-"""The end of the rules of `fc3f489`: nothing that they would have kept is lost at that entry, or by it."""
+"""Tests the upgrade from log version 0 (release `fc3f489`). No data that the old rules would keep may be lost."""
 
 import gc
 import sys
@@ -25,7 +25,7 @@ DAY_MS = 86_400_000
 
 
 class EarliestLog(Log):
-    """One that begins with version 0."""
+    """A log that starts at version 0."""
 
     def __init__(self, group: str) -> None:
         super().__init__(group, EARLIEST_VERSION)
@@ -37,8 +37,8 @@ class EarliestLog(Log):
 # Queues
 
 
-def test_dead_letters_are_neither_dropped_nor_given_an_end() -> None:
-    """Then they were bounded by the queue's `max_messages` alone, and stayed until somebody cleared them away."""
+def test_dead_letters_are_kept_and_get_no_expiry() -> None:
+    """In version 0, only `max_messages` limited dead letters, and they stayed until a client removed them."""
     log = EarliestLog("queue")
     log(Configure("q", max_deliveries=1, visibility_ms=1))
     log(EnqueueBatch((("q", b"1", 0, 0, 0),) * 2))
@@ -53,7 +53,7 @@ def test_dead_letters_are_neither_dropped_nor_given_an_end() -> None:
     assert log(Redrive("q"))["moved"] == 2
 
 
-def test_a_queue_has_as_much_room_as_before() -> None:
+def test_a_queue_keeps_its_capacity() -> None:
     log = EarliestLog("queue")
     log(Configure("q", max_bytes=10_000))
     for number in range(200):
@@ -66,8 +66,8 @@ def test_a_queue_has_as_much_room_as_before() -> None:
         assert log(Enqueue("q", b"1"))["ok"]
 
 
-def test_a_message_without_an_end_gets_none() -> None:
-    """It came in before its queue had a time to live; today's rules would give it that."""
+def test_a_message_without_expiry_still_never_expires() -> None:
+    """The message was enqueued before its queue had a TTL. The current rules would apply that TTL to it."""
     log = EarliestLog("queue")
     log(Enqueue("q", b'"endless"'))
     log(Configure("q", message_ttl_ms=DAY_MS))
@@ -82,7 +82,7 @@ def test_a_message_without_an_end_gets_none() -> None:
     assert [log(Pop("q")).get("item") for _ in range(2)] == [b'"endless"', None]
 
 
-def test_queues_that_nobody_uses_stay() -> None:
+def test_unused_queues_are_kept() -> None:
     log = EarliestLog("queue")
     log(Enqueue("q", b"1"))
     log(Pop("q"))
@@ -95,7 +95,7 @@ def test_queues_that_nobody_uses_stay() -> None:
     assert list(log.machine.inner.store.queues) == ["q"]
 
 
-def test_a_delivery_is_told_again_to_who_asks_again() -> None:
+def test_a_retried_dequeue_returns_the_same_delivery() -> None:
     log = EarliestLog("queue")
     log(Enqueue("q", b'"payload"'))
     first = log(Dequeue("q"), key="k")
@@ -110,7 +110,7 @@ def test_a_delivery_is_told_again_to_who_asks_again() -> None:
 # Locks and the cache
 
 
-def test_requests_of_one_owner_share_its_place_and_all_are_told() -> None:
+def test_requests_of_one_owner_merge_into_one_waiter_and_all_are_notified() -> None:
     log = EarliestLog("lock")
     log(Acquire("k", "holder"))
     for waiter, owner in (("w1", "a"), ("w2", "b"), ("w3", "a")):
@@ -124,8 +124,8 @@ def test_requests_of_one_owner_share_its_place_and_all_are_told() -> None:
     assert [told.waiter for topic, told in log.events if topic == "lock.told"] == ["w1", "w3"]
 
 
-def test_who_asked_again_while_it_waits_hears_that_it_has_to_ask_anew() -> None:
-    """What it would have been told by is known at its own node alone."""
+def test_a_retry_of_a_waiting_request_is_cancelled_and_can_be_sent_again() -> None:
+    """In version 0, only the node that received the retry knows which waiter it depends on."""
     log = EarliestLog("lock")
     log(Acquire("k", "holder"))
     log(Acquire("k", "a", wait_ms=DAY_MS, waiter="w1"), key="key")
@@ -141,8 +141,8 @@ def test_who_asked_again_while_it_waits_hears_that_it_has_to_ask_anew() -> None:
     assert [told.waiter for topic, told in log.events if topic == "lock.told"] == ["w1", "w2"]
 
 
-def test_no_line_of_the_cache_has_to_go() -> None:
-    """A line counts for more today."""
+def test_no_cache_line_is_evicted() -> None:
+    """The current rules count more bytes per cache line than version 0."""
     log = EarliestLog("cache")
     log.machine.limits.in_force["bytes_max"] = 1_000
     for number in range(100):
@@ -155,11 +155,11 @@ def test_no_line_of_the_cache_has_to_go() -> None:
     assert log.machine.inner.statistics().evicted == 0
 
 
-# What it costs
+# Cost of the upgrade
 
 
 def calls_of_the_end(locks: int) -> int:
-    """Python functions that the entry calls in a group that holds so many locks, and the answer to each request."""
+    """Counts the Python calls of the upgrade entry, in a group with `locks` held locks and stored responses."""
     log = EarliestLog("lock")
     for number in range(locks):
         log(Acquire(f"k{number}", "me"), key=f"key{number}")
@@ -169,7 +169,7 @@ def calls_of_the_end(locks: int) -> int:
         nonlocal calls
         calls += event == "call"
 
-    # What other tests left behind may have functions that the collector calls.
+    # The garbage collector could run finalizers of objects from other tests.
     gc.disable()
     sys.setprofile(count)
     try:
@@ -180,18 +180,17 @@ def calls_of_the_end(locks: int) -> int:
     return calls
 
 
-def test_locks_and_kept_answers_go_over_at_once() -> None:
-    """A busy group keeps 100,000 answers. If the entry took time for each, all nodes would stand still together, and
-    nobody would lead."""
-    calls_of_the_end(locks=1)  # what is done once in a process
+def test_upgrade_cost_does_not_grow_with_locks_and_stored_responses() -> None:
+    """A busy group stores 100,000 responses. Work for each one would stall all nodes at once and lose the leader."""
+    calls_of_the_end(locks=1)  # warm-up
 
     assert calls_of_the_end(locks=10) == calls_of_the_end(locks=1_000)
 
 
-# What is said meanwhile
+# Commands before the upgrade
 
 
-def test_what_that_release_does_not_know_is_not_for_such_a_log() -> None:
+def test_commands_unknown_to_fc3f489_require_a_later_log_version() -> None:
     newer = (Purge("q", (0,)), GiveBack(((1, "1"),)), CancelWaits(()), SetLimits(()), Release("k", "a", token=1))
 
     assert all(since(command) > EARLIEST_VERSION for command in newer)

@@ -1,4 +1,4 @@
-"""services/node/elections.py: what a node says of the elections that it saw."""
+"""Tests `GET /elections` (services/node/elections.py), which lists the elections that a node has observed."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -17,13 +17,13 @@ async def get(url: str) -> Any:
 
 
 def told(world: World, node: str) -> list[dict[str, Any]]:
-    """The elections of the group `lock`, as this node tells them."""
+    """Returns the elections of the `lock` group that this node reports."""
     answer = world.run(get(f"{world.url(node)}/elections?group=lock"))
     assert (answer["ok"], answer["node"]) == (True, node)
     return answer["groups"]["lock"]["elections"]
 
 
-def test_whoever_kills_a_leader_sees_the_election_on_the_nodes_that_are_left() -> None:
+def test_surviving_nodes_report_the_election_after_the_leader_is_killed() -> None:
     with mufakat_world(seed=5, groups=("lock",)) as world:
         leader = world.leader("lock")
         assert leader is not None
@@ -42,8 +42,7 @@ def test_whoever_kills_a_leader_sees_the_election_on_the_nodes_that_are_left() -
     assert 0 < winner["steps"][-1]["after_ms"] < 1_000
 
 
-async def test_times_of_the_nodes_own_clock_become_times_of_day() -> None:
-    """The clock that measures elections means nothing to others."""
+async def test_monotonic_times_are_reported_as_wall_clock_times() -> None:
     record = ElectionRecord(90_000, "node1", 25)
     record.add(Step("leader_lost", 90_000, 4, "node1"))
     record.add(Step("pre_vote", 90_012, 4, "node2"))
@@ -51,7 +50,7 @@ async def test_times_of_the_nodes_own_clock_become_times_of_day() -> None:
         node_id="node2",
         settings=SimpleNamespace(groups=("lock", "queue")),
         outside=SimpleNamespace(clock_ms=lambda: 100_000, wall_us=lambda: 1_700_000_000_500_000),
-        # The data of the other group is damaged.
+        # The `queue` group is missing, as if its data were damaged.
         nodes={"lock": SimpleNamespace(elections=SimpleNamespace(records=lambda: [record]))},
     )
 

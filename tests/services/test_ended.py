@@ -1,4 +1,4 @@
-"""services/node/ended.py: what the last line of a node's log says and advises, for what goes wrong with disks."""
+"""Tests the error and the advice that a node logs when it exits on a fatal error (services/node/ended.py)."""
 
 import errno
 import json
@@ -43,8 +43,8 @@ def failure(call: Callable[[], object]) -> BaseException:
         (errno.EINVAL, "Fix what the error names"),
     ],
 )
-def test_an_error_of_the_system_has_its_advice(number: int, said: str) -> None:
-    """Nobody replaces a disk because a folder belongs to root, or because descriptors ran out."""
+def test_each_errno_has_specific_advice(number: int, said: str) -> None:
+    """The advice must not blame the disk for wrong permissions or a lack of file descriptors."""
     error = OSError(number, os.strerror(number), "/data/lock/1.wal")
 
     assert said in advice_for(error)
@@ -52,7 +52,7 @@ def test_an_error_of_the_system_has_its_advice(number: int, said: str) -> None:
     assert describe(error) == f"/data/lock/1.wal: {os.strerror(number)}"
 
 
-def test_a_data_directory_that_is_a_file_is_named(tmp_path: Path) -> None:
+def test_the_error_names_a_data_directory_that_is_a_file(tmp_path: Path) -> None:
     (tmp_path / "data").touch()
 
     error = failure(lambda: open_storage(tmp_path / "data" / "lock"))
@@ -61,8 +61,8 @@ def test_a_data_directory_that_is_a_file_is_named(tmp_path: Path) -> None:
     assert "a file stands where a folder must be" in advice_for(error)
 
 
-def test_a_segment_that_is_a_folder_is_named(tmp_path: Path) -> None:
-    """Opening a folder for reading works; it is the read that fails, and that has no name of its own."""
+def test_the_error_names_a_segment_that_is_a_folder(tmp_path: Path) -> None:
+    """Opening a folder for reading succeeds. Only the read fails, and its OS error has no file name."""
     open_storage(tmp_path)[0].close()
     segment = next(tmp_path.glob("*.wal"))
     segment.unlink()
@@ -74,10 +74,10 @@ def test_a_segment_that_is_a_folder_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["pread", "pwrite", "fdatasync", "ftruncate", "posix_fallocate", "fstat"])
-def test_every_call_on_an_open_file_fails_with_its_name(
+def test_errors_on_an_open_file_include_its_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """The system names a file where it is opened, and nowhere else."""
+    """Python adds the path to errors from `open`, but not to errors from calls on a descriptor."""
     if not hasattr(os, call):
         pytest.skip("not on this system")
     path = tmp_path / "1.wal"
@@ -98,7 +98,7 @@ def test_every_call_on_an_open_file_fails_with_its_name(
     assert describe(error) == f"{path}: Input/output error"
 
 
-def test_a_directory_that_cannot_be_synced_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_error_names_a_directory_that_cannot_be_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(descriptor: int) -> None:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
@@ -110,7 +110,7 @@ def test_a_directory_that_cannot_be_synced_is_named(tmp_path: Path, monkeypatch:
 
 
 def serve(folder: Path, *flags: str) -> tuple[int, str]:
-    """A node that is to end by itself: its exit code, and all that it wrote to its output."""
+    """Runs a node that is expected to exit. Returns its exit code and its output."""
     done = subprocess.run(
         [sys.executable, "-m", "services.cli", "serve", "--client-port", "0", *flags],
         capture_output=True,
@@ -129,7 +129,7 @@ def last_line(log: str) -> dict[str, str]:
 
 
 @pytest.mark.cluster
-def test_a_node_whose_port_is_taken_says_which(tmp_path: Path) -> None:
+def test_a_node_reports_the_port_that_is_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         code, output = serve(
@@ -143,7 +143,7 @@ def test_a_node_whose_port_is_taken_says_which(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-def test_a_node_that_cannot_write_its_log_file_ends_with_one_sentence(tmp_path: Path) -> None:
+def test_an_unwritable_log_file_gives_a_short_error(tmp_path: Path) -> None:
     log = tmp_path / "nowhere" / "node.log"
 
     code, output = serve(tmp_path, "--log-file", str(log))
@@ -155,7 +155,7 @@ def test_a_node_that_cannot_write_its_log_file_ends_with_one_sentence(tmp_path: 
 
 
 @pytest.mark.cluster
-def test_the_last_line_of_a_log_file_says_why_the_node_ended(tmp_path: Path) -> None:
+def test_the_last_log_line_gives_the_reason_for_the_exit(tmp_path: Path) -> None:
     (tmp_path / "data").touch()
     log = tmp_path / "node.log"
 

@@ -1,4 +1,4 @@
-"""That no log entry does an unbounded amount of work: a node does nothing else while it applies one."""
+"""Tests that the work per log entry is bounded, because applying an entry blocks the node."""
 
 import pytest
 
@@ -11,23 +11,23 @@ from services.replicated.versions import RaiseVersion
 
 @pytest.mark.parametrize("case", [case for case in CASES if case.is_counted], ids=lambda case: case.what)
 def test_the_most_expensive_entry_is_bounded(case):
-    """Counted in instructions, which are the same in each run."""
+    """The cost is counted in instructions, which makes it deterministic."""
     cost = case.count()
 
     assert cost.instructions < INSTRUCTIONS_MAX
 
 
 def test_each_command_has_a_case():
-    """A new command needs one in `bench.costs.entries`."""
+    """A new command needs a case in `bench.costs.entries`."""
     commands = {command for service in SERVICES.values() for command in service.machine().COMMANDS}
 
     assert {command.OP for command in commands} == {command.OP for case in CASES for command in case.of}
-    # These do the same amount of work in any state.
+    # These commands do the same amount of work in any state.
     assert commands.isdisjoint({SetLimits, RaiseVersion})
 
 
-def test_a_missing_bound_is_noticed(monkeypatch):
-    """A planted bug: an entry moves a line to its end."""
+def test_a_missing_bound_is_detected(monkeypatch):
+    """Planted bug: a single entry processes the whole wait list of a lock."""
     monkeypatch.setattr(lines, "STEPS_PER_ENTRY_MAX", 1 << 60)
     case = next(case for case in CASES if "9,999 readers wait" in case.what)
 

@@ -1,4 +1,4 @@
-"""services/operations/refusals.py: each reason has its status, and what Raft raises keeps its meaning."""
+"""Tests the HTTP status of each error reason and the mapping of Raft errors (services/operations/refusals.py)."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from raft import errors as raft_errors
 from raft.errors import NoLeader, NotDone, OutcomeUnknown, RaftError
 from services.operations.refusals import REFUSALS, from_raft, refused
 
-#: What clients of the first release know.
+#: The error reasons that clients of the first release depend on.
 CONTRACT = {
     400: {"bad_request"}, 401: {"unauthenticated"}, 403: {"forbidden"}, 404: {"no_such_route"},
     405: {"method_not_allowed"}, 409: {"deadlock", "fenced", "version_mismatch", "session_expired"},
@@ -14,16 +14,16 @@ CONTRACT = {
     429: {"overloaded", "quota"},
     503: {"no_leader", "no_quorum", "storage_failed", "stopping"}, 504: {"outcome_unknown"},
 }  # fmt: skip
-#: Outcomes of operations: answers, with 200.
+#: Normal outcomes of operations, which have status 200.
 OUTCOMES = {"locked", "timeout", "not_held", "empty", "stale_receipt", "not_found"}
 
 
 class Novel(RaftError):
-    """A kind of error that nobody gave a row."""
+    """An error class without an entry in the mapping."""
 
 
 class NoLeaderInSight(NoLeader):
-    """Raft may refine its errors without changing the contract."""
+    """A subclass that must map to the same reason as its parent."""
 
 
 def test_every_reason_of_the_contract_keeps_its_status():
@@ -33,8 +33,8 @@ def test_every_reason_of_the_contract_keeps_its_status():
 
 
 @pytest.mark.parametrize("reason", REFUSALS)
-def test_what_may_be_sent_again_later_says_when(reason):
-    """`Retry-After` on every 429 and 503, and on nothing else. Facts are fields of the answer."""
+def test_only_429_and_503_have_a_retry_after_header(reason):
+    """Also checks that extra keyword arguments become fields of the response."""
     error = refused(reason, highest_token=9)
 
     assert (int(error.headers.get("Retry-After", 0)) >= 1) == (error.status in (429, 503))
@@ -48,8 +48,8 @@ def kinds_of_raft_error() -> list[type[RaftError]]:
 
 
 @pytest.mark.parametrize("kind", kinds_of_raft_error())
-def test_certainly_not_done_and_unknown_are_told_apart(kind):
-    """Goal: 503 or 429 only where sending again is safe; 504 for everything else, and never the other way."""
+def test_not_done_and_outcome_unknown_have_different_statuses(kind):
+    """Statuses 429 and 503 mean that a retry is safe. Status 504 means that the outcome is unknown."""
     error = from_raft(kind())
 
     assert (error.status in (429, 503)) == issubclass(kind, NotDone)
@@ -57,10 +57,10 @@ def test_certainly_not_done_and_unknown_are_told_apart(kind):
 
 
 @pytest.mark.parametrize(("kind", "reason"), [(Novel, "outcome_unknown"), (NoLeaderInSight, "no_leader")])
-def test_a_kind_without_a_row_is_answered_as_its_parent_and_else_promises_nothing(kind, reason):
+def test_an_unmapped_error_uses_its_parents_reason_or_outcome_unknown(kind, reason):
     assert from_raft(kind()).reason == reason
 
 
-def test_a_bug_is_no_trouble_of_the_cluster():
-    """It is answered as `internal`."""
+def test_other_exceptions_are_not_mapped_to_cluster_errors():
+    """The client receives `internal` for them."""
     assert from_raft(KeyError()) is None

@@ -1,4 +1,4 @@
-"""services/node/history.py: what a node says of its last minutes."""
+"""Tests `GET /history` (services/node/history.py), which returns a node's metrics for the last minutes."""
 
 import asyncio
 from typing import Any
@@ -32,8 +32,8 @@ async def ask(url: str, path: str, body: dict[str, Any] | None = None) -> dict[s
             return told
 
 
-def test_a_chart_has_its_numbers_at_once_and_a_gap_where_the_node_was_frozen() -> None:
-    """Without Prometheus, and however late the page is opened."""
+def test_history_has_recent_samples_and_a_gap_while_the_node_was_frozen() -> None:
+    """The node records the samples itself, so the web page has data without Prometheus."""
     with mufakat_world(seed=11, nodes=1) as world:
         url = world.url("n1")
 
@@ -45,7 +45,7 @@ def test_a_chart_has_its_numbers_at_once_and_a_gap_where_the_node_was_frozen() -
             await asyncio.sleep(INTERVAL_SECONDS)
 
         world.run(use(), within_s=60)
-        # A page that follows asks for the newest numbers only.
+        # An open web page polls only the newest samples.
         busy = world.run(ask(url, "/history?samples=2"))["columns"]
         world.nodes["n1"].freeze()
         world.sleep(2 * INTERVAL_SECONDS)
@@ -65,8 +65,8 @@ def test_a_chart_has_its_numbers_at_once_and_a_gap_where_the_node_was_frozen() -
     assert held[-1] == 5
 
 
-def test_requests_count_by_group_whichever_way_they_came() -> None:
-    """And not those whose client had gone, nor streams of events, which end when their client likes."""
+def test_http_and_stream_requests_are_counted_per_group() -> None:
+    """Requests of disconnected clients and event streams, which have no bounded duration, are not counted."""
     metrics = Metrics()
     requests = Requests(metrics, OPERATIONS)
     for route, method, status in (

@@ -1,4 +1,4 @@
-"""The table of kept answers: bounded in bytes, forgotten in time, and never a reason for `apply` to raise."""
+"""Tests the stored responses of idempotency keys: size limits, expiry, and that storing never makes `apply` raise."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def kept(table: IdempotencyTable, key: str, answer: dict, time_ms: int = 0, wait
     table.keep(key, b"f", answer, waiter=waiter, time_ms=time_ms)
 
 
-def test_answers_are_bounded_in_bytes_and_the_oldest_go_first() -> None:
+def test_the_byte_limit_evicts_the_oldest_responses_first() -> None:
     bytes_max = 3 * (ROW_OVERHEAD_BYTES + 1_100)
     limits = Limits(LIMITS)
     limits.set([("idempotency_bytes_max", bytes_max)])
@@ -36,8 +36,8 @@ def test_answers_are_bounded_in_bytes_and_the_oldest_go_first() -> None:
     assert 3 * ROW_OVERHEAD_BYTES < table.bytes <= bytes_max
 
 
-def test_a_lowered_bound_is_reached_in_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And a limit that is set in the log reaches the table, also that of a replica which was restored."""
+def test_a_lowered_limit_is_reached_in_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A limit that is set through the log also applies after a restore from a snapshot."""
     monkeypatch.setattr(idempotency, "ROOM_PER_ENTRY_MAX", 3)
     log = Log("queue")
     for number in range(8):
@@ -54,8 +54,7 @@ def test_a_lowered_bound_is_reached_in_bounded_steps(monkeypatch: pytest.MonkeyP
     assert left == [(6, 6), (4, 4), (2, 2)]
 
 
-def test_the_bytes_of_a_table_follow_every_change() -> None:
-    """Settled, forgotten, restored: never a drift."""
+def test_the_byte_count_stays_exact_after_settle_removal_and_restore() -> None:
     table = IdempotencyTable()
     kept(table, "waits", {"waiting": True}, waiter="w")
     kept(table, "withdrawn", {"waiting": True}, waiter="v")
@@ -70,8 +69,8 @@ def test_the_bytes_of_a_table_follow_every_change() -> None:
         assert (each.bytes, len(each)) == (0, 0)
 
 
-def test_an_answer_that_cannot_be_kept_is_replaced_by_a_word() -> None:
-    """Longer than what can be packed: raising would stop every node, again at each restart."""
+def test_an_oversized_response_is_stored_as_a_placeholder() -> None:
+    """The response is too large to pack. An exception would stop every node, and again after each restart."""
     table = IdempotencyTable()
 
     kept(table, "k", {"ok": True, "item": b"x" * MESSAGE_BYTES_MAX})
@@ -79,8 +78,8 @@ def test_an_answer_that_cannot_be_kept_is_replaced_by_a_word() -> None:
     assert answer_of(table.find("k", 0)) == {"ok": True, "answer": "not_kept"}
 
 
-def test_keys_are_forgotten_in_time_though_no_command_with_a_key_comes() -> None:
-    """A bounded number with each entry."""
+def test_commands_without_a_key_also_remove_expired_keys() -> None:
+    """Each entry removes a bounded number of keys."""
     log = Log("queue")
     for number in range(FORGOTTEN_PER_ENTRY_MAX + 1):
         log(Enqueue("q", b"1"), f"k{number}")
@@ -94,7 +93,7 @@ def test_keys_are_forgotten_in_time_though_no_command_with_a_key_comes() -> None
     assert left == [1, 0]
 
 
-def test_a_key_whose_time_is_over_is_new_though_its_row_is_still_there(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_expired_key_counts_as_new_before_it_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idempotency, "FORGOTTEN_PER_ENTRY_MAX", 0)
     log = Log("queue")
     log(Enqueue("q", b"1"), "k")
@@ -105,8 +104,9 @@ def test_a_key_whose_time_is_over_is_new_though_its_row_is_still_there(monkeypat
     assert again == {"ok": True, "msg_id": "2"}
 
 
-def test_a_delivery_is_kept_without_its_payloads() -> None:
-    """Two messages of the largest legal size in one answer cannot be packed; the queue holds them anyhow."""
+def test_a_dequeue_response_is_stored_without_payloads() -> None:
+    """Two payloads of the maximum size are too large to pack. The queue still has them, so a retry can return them.
+    """
     log = Log("queue")
     payload = b'"' + b"x" * (4 * 1024 * 1024 - 40) + b'"'
     for _ in range(2):
@@ -120,8 +120,8 @@ def test_a_delivery_is_kept_without_its_payloads() -> None:
     assert log.machine.idempotency.bytes < 2_000
 
 
-def test_an_item_of_the_largest_size_is_kept() -> None:
-    """It is in no queue any more: the answer is all that there is of it."""
+def test_a_pop_response_of_the_maximum_size_is_stored() -> None:
+    """A popped item has left the queue, so the stored response has the only copy."""
     log = Log("queue")
     payload = b'"' + b"x" * (4 * 1024 * 1024 - 40) + b'"'
     log(Enqueue("q", payload))
@@ -133,8 +133,8 @@ def test_an_item_of_the_largest_size_is_kept() -> None:
     assert again == {**first, "replayed": True}
 
 
-def test_a_cycle_of_many_owners_with_long_names_can_be_refused_under_a_key() -> None:
-    """Named in full, two thousand owners would fill a hundred answers like it; ten thousand, none could be packed."""
+def test_a_long_deadlock_cycle_is_truncated_in_the_response() -> None:
+    """A full list of 2,000 long names would be a hundred times larger, and 10,000 names could not be packed."""
     log = Log("lock")
 
     def name(kind: str, number: int) -> str:

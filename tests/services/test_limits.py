@@ -1,4 +1,4 @@
-"""Limits that the replicas of a group share: set by an entry, carried in snapshots, told and refused by HTTP."""
+"""Tests replicated limits: setting them through the log, keeping them in snapshots, and `/admin/limits`."""
 
 import asyncio
 import random
@@ -29,8 +29,7 @@ def set_to(**limits: int | None) -> SetLimits:
     return SetLimits(tuple(limits.items()))
 
 
-def test_a_limit_holds_from_its_entry_on_and_null_takes_it_back() -> None:
-    """Goal: what one replica refuses every replica refuses, because the log says so."""
+def test_a_limit_applies_from_its_entry_and_null_resets_it() -> None:
     replica = Log("lock")
     assert replica(set_to(holds_max=1)) == {"ok": True, "limits": {"holds_max": 1}}
     replica(Acquire("a", "one"))
@@ -43,8 +42,8 @@ def test_a_limit_holds_from_its_entry_on_and_null_takes_it_back() -> None:
     assert replica(Acquire("b", "one"))["ok"]
 
 
-def test_a_lowered_limit_takes_nothing_away() -> None:
-    """It refuses what is new until there is room."""
+def test_a_lowered_limit_removes_no_data() -> None:
+    """New data is rejected until the usage is below the limit."""
     replica = Log("queue")
     replica(Enqueue("q", b"1"))
     replica(Enqueue("r", b"2"))
@@ -57,9 +56,8 @@ def test_a_lowered_limit_takes_nothing_away() -> None:
 
 
 @pytest.mark.parametrize("group", SERVICES)
-def test_what_was_set_survives_a_snapshot(group: str) -> None:
-    """A replica that was restored knows the same numbers; one of a group that set none, or took them back, has the
-    same bytes as ever."""
+def test_limits_survive_a_snapshot(group: str) -> None:
+    """If no limit is set, or all were reset, the snapshot has the same bytes as a snapshot without limits."""
     name = next(iter(Log(group).machine.limits.declared))
     plain, replica = Log(group), Log(group)
     replica(set_to(**{name: 7}))
@@ -75,9 +73,11 @@ def test_what_was_set_survives_a_snapshot(group: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_limits_that_change_at_any_moment_are_kept_alike_by_a_restored_replica(seed: int) -> None:
-    """Goal: every legal number at any place of the log, with what is there far above it or far below: nothing raises,
-    what is refused is refused by both, and nothing but dead letters goes because of it."""
+def test_a_restored_replica_behaves_the_same_under_random_limit_changes(seed: int) -> None:
+    """Sets valid limits at random log positions, far above and far below the usage.
+
+    No command may raise, both replicas must return the same results, and a new limit may remove only dead letters.
+    """
     rng = random.Random(seed)
     replica, twin = Log("queue"), Log("queue")
     delivered: list[tuple[int, str]] = []
@@ -107,8 +107,8 @@ def test_limits_that_change_at_any_moment_are_kept_alike_by_a_restored_replica(s
 
 
 @pytest.mark.parametrize("group", SERVICES)
-def test_a_repeated_change_is_answered_as_before_and_not_made_again(group: str) -> None:
-    """By its `Idempotency-Key`, in every group: a machine is never shown a command that is not its own."""
+def test_a_retried_change_returns_the_stored_response_and_is_not_reapplied(group: str) -> None:
+    """The retry must not pass `SetLimits` to the service's state machine, which does not know this command."""
     replica = Log(group)
     name = next(iter(replica.machine.limits.declared))
     first = replica(set_to(**{name: 7}), "key")
@@ -120,7 +120,7 @@ def test_a_repeated_change_is_answered_as_before_and_not_made_again(group: str) 
     assert replica.machine.limits.in_force[name] == 8
 
 
-def test_a_lowered_bound_of_the_cache_evicts_when_something_is_written() -> None:
+def test_a_lowered_cache_limit_evicts_on_the_next_write() -> None:
     replica = Log("cache")
     for key in "abc":
         replica(Put(key, b"1", "node1"))
@@ -132,8 +132,8 @@ def test_a_lowered_bound_of_the_cache_evicts_when_something_is_written() -> None
     assert (lines, replica.machine.used()["lines_max"]) == (3, 2)
 
 
-def test_a_limit_of_a_later_version_is_not_guessed() -> None:
-    """Neither in the log nor in a snapshot: a replica that ignored it would refuse other things than the rest."""
+def test_an_unknown_limit_is_an_error_in_the_log_and_in_a_snapshot() -> None:
+    """A replica that ignored a limit from a later release would diverge from the other replicas."""
     replica = Log("queue")
     chunks = [pack([pack([["of_a_later_version_max", 3]]), pack(0)])]
 
@@ -146,8 +146,10 @@ def test_a_limit_of_a_later_version_is_not_guessed() -> None:
 
 
 def test_the_defaults_are_frozen() -> None:
-    """Nothing in a log says which default its entries were applied with: another number here would make the replicas
-    of two versions refuse different things. A test that fails here is right."""
+    """Do not update this test to match a new default.
+
+    The log does not record the defaults, so replicas of two releases with different defaults would diverge.
+    """
     declared = {group: Log(group).machine.limits.declared.values() for group in SERVICES}
     defaults = {group: {limit.name: limit.default for limit in limits} for group, limits in declared.items()}
 
@@ -176,8 +178,8 @@ def test_the_defaults_are_frozen() -> None:
 
 
 @pytest.mark.parametrize(("text", "size"), [("", 0), ("abc", 3), ("é", 4), ("abc\U0001f600", 16)])
-def test_a_text_counts_as_it_may_lie_in_memory(text: str, size: int) -> None:
-    """One character beyond the basic plane makes each of them take four bytes."""
+def test_text_is_counted_by_its_worst_case_size_in_memory(text: str, size: int) -> None:
+    """With one character outside the Basic Multilingual Plane, Python uses four bytes for every character."""
     assert text_bytes(text) == size
 
 
@@ -196,8 +198,8 @@ async def asked(served: Queues, body: dict) -> tuple[int, dict]:
         return response.status, await response.json()
 
 
-async def test_limits_are_set_and_shown(served: Queues) -> None:
-    """With what is used of them; `group` may be left out where there is one."""
+async def test_limits_can_be_set_and_read_with_their_usage(served: Queues) -> None:
+    """`group` is optional if the node hosts only one group."""
     await served.ok("enq", {"value": 1})
     status, answer = await asked(served, {"limits": {"bytes_max": 2 << 20, "queues_max": None}})
     async with served.client.get("/admin/limits") as response:
@@ -220,8 +222,7 @@ async def test_limits_are_set_and_shown(served: Queues) -> None:
         ({"limits": {"queues_max": 7}, "group": "lock"}, "group"),
     ],
 )
-async def test_what_cannot_be_set_is_refused_by_name(served: Queues, body: dict, named: str) -> None:
-    """And nothing is proposed."""
+async def test_an_invalid_change_is_rejected_with_the_field_name(served: Queues, body: dict, named: str) -> None:
     status, answer = await asked(served, body)
 
     assert (status, answer["reason"]) == (400, "bad_request")
@@ -229,8 +230,8 @@ async def test_what_cannot_be_set_is_refused_by_name(served: Queues, body: dict,
     assert served.node.proposed == 0
 
 
-async def test_a_refusal_says_nothing_of_what_was_set(served: Queues) -> None:
-    """A client would take `group` for a fact about the refusal."""
+async def test_an_error_response_has_no_fields_of_the_success_response(served: Queues) -> None:
+    """A client would read `group` as a detail of the error."""
     key = {"Idempotency-Key": "one"}
     for number in (7, 8):
         body = {"limits": {"queues_max": number}}
@@ -240,7 +241,7 @@ async def test_a_refusal_says_nothing_of_what_was_set(served: Queues) -> None:
     assert (status, answer.keys()) == (422, {"ok", "reason", "detail"})
 
 
-async def test_bounds_and_what_is_used_of_them_are_metrics(served: Queues) -> None:
+async def test_limits_and_their_usage_are_exported_as_metrics(served: Queues) -> None:
     await served.ok("enq", {"value": 1})
 
     metrics = served.host.metrics

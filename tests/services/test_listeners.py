@@ -1,4 +1,4 @@
-"""services/http/listeners.py: a port for a protocol that is not HTTP."""
+"""Tests listening ports for protocols other than HTTP (services/http/listeners.py)."""
 
 import asyncio
 import errno
@@ -20,7 +20,7 @@ LOOPS = (asyncio.new_event_loop, uvloop.new_event_loop)
 
 
 class Greeter(asyncio.Protocol):
-    """Says how it was reached to whoever says anything, and hangs up."""
+    """Echoes the first data with a prefix, then closes the connection."""
 
     def __init__(self, word: bytes) -> None:
         self._word = word
@@ -34,7 +34,7 @@ class Greeter(asyncio.Protocol):
 
 
 class Greeters:
-    """The smallest listener that a port takes."""
+    """A minimal listener for `listen_to`."""
 
     limits = SimpleNamespace(body_timeout_s=1.0)
 
@@ -50,7 +50,7 @@ class Greeters:
 
 
 def run_in_both_loops(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """uvloop has servers and TLS of its own."""
+    """Runs `work` on asyncio and on uvloop, which has its own server and TLS code."""
     for make in LOOPS:
         with asyncio.Runner(loop_factory=make) as runner:
             runner.run(work())
@@ -82,7 +82,7 @@ def test_a_port_serves_any_protocol_until_it_is_closed() -> None:
         assert b"served hello" == await say_hello(port)
 
         opened.close()
-        await asyncio.sleep(0)  # uvloop closes it in the next turn
+        await asyncio.sleep(0)  # uvloop closes the socket in the next loop iteration
 
         with pytest.raises(ConnectionRefusedError):
             await say_hello(port)
@@ -90,8 +90,8 @@ def test_a_port_serves_any_protocol_until_it_is_closed() -> None:
     run_in_both_loops(work)
 
 
-def test_a_port_with_tls_tells_who_speaks_none(tls: Tls) -> None:
-    """The protocol itself says it, in words that its clients understand."""
+def test_a_tls_port_sends_an_error_to_a_plaintext_client(tls: Tls) -> None:
+    """The protocol writes the error itself, in a format that its clients understand."""
 
     async def work() -> None:
         opened = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2, tls=tls)
@@ -104,7 +104,7 @@ def test_a_port_with_tls_tells_who_speaks_none(tls: Tls) -> None:
     run_in_both_loops(work)
 
 
-async def test_a_port_may_serve_both_while_a_cluster_goes_over(tls: Tls) -> None:
+async def test_optional_tls_serves_both_tls_and_plaintext(tls: Tls) -> None:
     opened = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2, tls=tls, is_plain_served=True)
 
     assert [b"served hello"] * 2 == [await say_hello(port_of(opened), context) for context in (tls.client, None)]
@@ -112,7 +112,7 @@ async def test_a_port_may_serve_both_while_a_cluster_goes_over(tls: Tls) -> None
     opened.close()
 
 
-async def test_a_handshake_that_fails_is_counted(tls: Tls) -> None:
+async def test_a_failed_handshake_is_counted(tls: Tls) -> None:
     listener = Greeters()
     opened = await listen_to(listener, "127.0.0.1", 0, backlog=2, tls=tls)
 
@@ -124,8 +124,8 @@ async def test_a_handshake_that_fails_is_counted(tls: Tls) -> None:
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-async def test_an_address_that_is_taken_is_named(tls: Tls, *, has_tls: bool) -> None:
-    """The node goes on without this port, and its log has to say which one."""
+async def test_the_error_names_an_address_that_is_in_use(tls: Tls, *, has_tls: bool) -> None:
+    """The node continues without this port, so its log must name the port."""
     taken = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2)
     port = port_of(taken)
 

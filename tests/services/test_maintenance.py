@@ -1,4 +1,4 @@
-"""What operators ask of a node, through a real one: backup, hash, repair and a change of members by HTTP."""
+"""Tests the admin routes for backup, state hash, repair and membership changes on a real node."""
 
 import asyncio
 import errno
@@ -23,7 +23,7 @@ def node_app(folder: Path, **overrides: str) -> web.Application:
     values = {
         "data_dir": str(folder / "data"),
         "cluster": "node1=127.0.0.1:8001",
-        # A machine that stands still costs a lone node its office for an election; its clients wait for that.
+        # If the test host stalls, the single node steps down and is re-elected. Requests must wait long enough.
         "leader_wait_ms": "20000",
         "request_timeout_ms": "20000",
         **overrides,
@@ -38,7 +38,7 @@ async def ready(client: TestClient, **headers: str) -> None:
     await eventually(is_ready)
 
 
-async def test_a_backup_holds_everything_acknowledged_before_it_was_asked_for(tmp_path: Path) -> None:
+async def test_a_backup_includes_all_acknowledged_writes(tmp_path: Path) -> None:
     path = tmp_path / "queue.backup"
     async with serving(node_app(tmp_path)) as client:
         await ready(client)
@@ -55,8 +55,7 @@ async def test_a_backup_holds_everything_acknowledged_before_it_was_asked_for(tm
     assert backup.meta.index >= 50
 
 
-async def test_the_hash_follows_the_state(tmp_path: Path) -> None:
-    """Asked twice it is the same; a write changes it; a restart does not."""
+async def test_the_hash_changes_on_a_write_but_not_on_a_restart(tmp_path: Path) -> None:
     hashes = []
     async with serving(node_app(tmp_path)) as client:
         await ready(client)
@@ -65,7 +64,7 @@ async def test_the_hash_follows_the_state(tmp_path: Path) -> None:
             group = (await (await client.get("/status")).json())["groups"]["lock"]
             return group["version"] == group["known"]
 
-        # A new group learns by itself what its members know, which is a part of its state.
+        # A new group raises its log version automatically, which changes the hash.
         await eventually(is_raised)
         for _ in range(2):
             hashes.append((await (await client.get("/admin/hash?group=lock")).json())["hash"])
@@ -81,7 +80,7 @@ async def test_the_hash_follows_the_state(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", ["/admin/backup", "/admin/hash"])
-async def test_the_group_must_be_one_of_the_nodes(tmp_path: Path, path: str) -> None:
+async def test_a_missing_or_unknown_group_is_rejected(tmp_path: Path, path: str) -> None:
     async with serving(node_app(tmp_path)) as client:
         missing = await client.get(path)
         unknown = await client.get(f"{path}?group=locks")
@@ -91,8 +90,8 @@ async def test_the_group_must_be_one_of_the_nodes(tmp_path: Path, path: str) -> 
     assert "lock, queue, cache" in text
 
 
-async def test_only_so_many_copies_are_read_at_one_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each costs memory for as long as it is read."""
+async def test_concurrent_copies_of_the_state_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each copy uses memory while it is being read."""
     monkeypatch.setattr(maintenance, "COPIES_MAX", 1)
     app = node_app(tmp_path)
     begun, blocked = asyncio.Event(), asyncio.Event()
@@ -115,10 +114,10 @@ async def test_only_so_many_copies_are_read_at_one_time(tmp_path: Path, monkeypa
         assert (second.status, reason) == (429, "overloaded")
 
 
-async def test_damaged_data_is_refused_and_put_aside_on_the_operators_word(
+async def test_a_damaged_group_is_unavailable_and_repair_moves_its_data_aside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The other groups serve meanwhile; nothing is deleted. Where the disk does not let it, that is a sentence."""
+    """The other groups keep serving, and no data is deleted. A failed rename gives a clear error."""
 
     def refuse(old: object, new: object) -> None:
         raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(old), None, str(new))
@@ -164,8 +163,8 @@ async def test_damaged_data_is_refused_and_put_aside_on_the_operators_word(
     assert recovered.fresh
 
 
-async def test_only_a_get_by_our_own_page_or_by_hand_copies_the_state(tmp_path: Path) -> None:
-    """A HEAD would be sent a whole backup, and four images of another site would keep everybody else from one."""
+async def test_backup_and_hash_reject_head_and_cross_origin_requests(tmp_path: Path) -> None:
+    """HEAD would produce a whole backup, and four image tags on another website could use up all backup slots."""
     found = {}
     async with serving(node_app(tmp_path)) as client:
         await ready(client)
@@ -180,10 +179,10 @@ async def test_only_a_get_by_our_own_page_or_by_hand_copies_the_state(tmp_path: 
 
 
 @pytest.mark.parametrize("error", [Stopping("stops"), NoLeader("none")])
-async def test_a_change_that_is_done_in_one_group_is_never_told_to_be_undone(
+async def test_a_partly_applied_membership_change_returns_outcome_unknown(
     error: RaftError, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Goal: the node closes, or a leader is gone, behind the first of its groups."""
+    """The change succeeds in the first group. Then the node stops, or the second group has no leader."""
     asked: list[str] = []
 
     async def change(self: Membership, change: MemberChange) -> bool:

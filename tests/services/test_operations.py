@@ -1,4 +1,4 @@
-"""The table of operations: all else follows from it, and nothing stands outside it."""
+"""Tests that routes, roles, metrics and docs are all derived from the table of operations."""
 
 from typing import Any
 
@@ -31,9 +31,11 @@ def named(operation: Operation) -> str:
     return operation.name
 
 
-def test_no_route_stands_outside_the_table():
-    """Goal: what is not in the table has no role, no docs and no place in what follows. The stream asks its rows, and
-    pages ask it. SQS has a table of its own."""
+def test_every_route_comes_from_the_table():
+    """A route outside the table would have no role and no docs.
+
+    The exceptions are the stream, the OpenAPI document, the web pages and SQS, which has its own table.
+    """
     app = create_app(load_settings({}, {}))
 
     served = {(route.method, route.resource.canonical) for route in app.router.routes() if route.method != "HEAD"}
@@ -44,8 +46,7 @@ def test_no_route_stands_outside_the_table():
 
 @pytest.mark.parametrize("operation", [*OPERATIONS], ids=named)
 def test_every_operation_is_described(operation):
-    """Goal: a name made of its group and what is done; one sentence; an example that is in order; answers that say
-    whether they are ok; a query for a GET and a body for a POST."""
+    """Checks the name (`group.verb`), the summary, the example, the `ok` field of the responses and the method."""
     family, _, verb = operation.name.partition(".")
     assert family == (operation.group or family) and verb.replace("_", "").isalpha()
     assert operation.sentence.endswith(".") and operation.sentence[0].isupper(), operation.sentence
@@ -54,11 +55,11 @@ def test_every_operation_is_described(operation):
     assert operation.at is BY_STREAM or operation.at.method in (GET, POST)
 
 
-# Another group's operation
+# Operations of other groups
 
 
 async def refusal_of(path: str, method: str = "POST", **settings: Any) -> dict[str, Any]:
-    """What a node that carries locks alone answers."""
+    """Returns the 404 response of a node that hosts only the `lock` group."""
     known = load_settings({}, {"groups": "lock", **settings})
     here = Host(settings=known, metrics=Metrics(), boot="b", nodes={})
     async with serving(application(here, OPERATIONS)) as client, client.request(method, path) as response:
@@ -66,8 +67,8 @@ async def refusal_of(path: str, method: str = "POST", **settings: Any) -> dict[s
         return await response.json()
 
 
-async def test_a_call_for_another_group_is_told_what_is_here_and_where_the_other_is():
-    """Goal: who asks the wrong node knows which one to ask, not that the nearest is `GET /admin/hash`."""
+async def test_a_request_for_another_group_returns_that_groups_addresses():
+    """The addresses are more useful to the client than a hint about the most similar local route."""
     told = await refusal_of("/queue/enq", site="queue=127.0.0.1:8100,127.0.0.1:8101;cache=[::1]:8200")
 
     assert (told["reason"], told["operation"], told["group"]) == ("no_such_route", "queue.enq", "queue")
@@ -75,7 +76,7 @@ async def test_a_call_for_another_group_is_told_what_is_here_and_where_the_other
     assert "this node carries `lock`; ask 127.0.0.1:8100, 127.0.0.1:8101." in told["detail"]
 
 
-async def test_a_node_that_was_told_nothing_of_the_others_names_their_group():
+async def test_without_known_addresses_the_error_names_the_other_group():
     told = await refusal_of("/cache/read?key=a", "GET")
 
     assert "addresses" not in told
@@ -87,12 +88,11 @@ async def test_a_node_that_was_told_nothing_of_the_others_names_their_group():
     [("/lock/aquire?x=1", "`POST /lock/acquire`"), ("/lock%2Fstatus2", "`GET /lock/status`"),
      ("/x", "the nearest is"), ("/" + "x" * 5000, "the nearest is"),
      ("/queue/enqq", "`POST /queue/enq`, an operation of the group `queue`"),
-     # By the letters alone, these would be a purge, a deletion, a list and a read.
+     # By spelling alone, the nearest routes would be a purge, a deletion, a list and a read.
      ("/queue/get", "`POST /queue/deq`"), ("/queue/declare", "`POST /queue/config`"),
      ("/lock/unlock", "`POST /lock/release`"), ("/cache/set", "`POST /cache/put`")],
 )  # fmt: skip
 async def test_an_unknown_route_names_the_nearest(path, nearest):
-    """Goal: 404 with a hint that helps, however odd the path."""
     told = await refusal_of(path)
 
     assert told["reason"] == "no_such_route"
@@ -108,7 +108,7 @@ class EchoBody(Struct, forbid_unknown_fields=True):
 
 
 class Echoed(Answer, kw_only=True):
-    """What was said."""
+    """The echoed text."""
 
     text: str
 
@@ -118,7 +118,7 @@ toys = Operations("lock")
 
 @toys.answers("lock.echo", post("/lock/echo", "/lock/parrot"), right="admin", example={"text": "hello"})
 async def echo(call: Call, body: EchoBody) -> Echoed:
-    """Say it again."""
+    """Echoes the text."""
     return Echoed(text=body.text)
 
 
@@ -132,8 +132,7 @@ def toy_app(table: Table, metrics: Metrics) -> web.Application:
     return application(Host(settings=settings, metrics=metrics, boot="b", nodes={}), table)
 
 
-async def test_a_new_operation_is_in_http_roles_metrics_docs_and_openapi(toy_table, monkeypatch):
-    """Goal: a row is all that it takes."""
+async def test_a_new_operation_appears_in_routes_roles_metrics_docs_and_openapi(toy_table, monkeypatch):
     metrics = Metrics()
     async with serving(toy_app(toy_table, metrics)) as client:
         asked = [
@@ -152,12 +151,12 @@ async def test_a_new_operation_is_in_http_roles_metrics_docs_and_openapi(toy_tab
 
     monkeypatch.setattr(tables, "OPERATIONS", toy_table)
     row = next(line for line in tables.operations("lock") if "/lock/echo" in line)
-    assert row == "| `POST /lock/echo`, `POST /lock/parrot` | Say it again. Role `admin`. | `text` | `text` |"
+    assert row == "| `POST /lock/echo`, `POST /lock/parrot` | Echoes the text. Role `admin`. | `text` | `text` |"
     described = openapi.document(toy_table)["paths"]["/lock/echo"]["post"]
-    assert (described["summary"], described["x-role"]) == ("Say it again.", "admin")
+    assert (described["summary"], described["x-role"]) == ("Echoes the text.", "admin")
 
 
-def test_two_operations_of_one_name_or_path_are_a_mistake():
+def test_two_operations_cannot_share_a_path():
     again = Operations("lock")
     again.answers("lock.acquire2", post("/lock/acquire"))(echo)
 
@@ -165,21 +164,21 @@ def test_two_operations_of_one_name_or_path_are_a_mistake():
         Table([*OPERATIONS, *again])
 
 
-# What goes wrong behind the decision
+# Errors after a command was applied
 
 
 class Counted(Answer, kw_only=True):
     count: int
 
 
-async def test_an_answer_that_cannot_be_worded_is_taken_back():
-    """Goal: a lock that was granted to a client which then hears of an error is nobody's."""
+async def test_the_undo_hook_runs_if_the_response_cannot_be_built():
+    """A lock must not stay granted to a client that received an error."""
     taken_back = []
     failing = Operations("lock")
 
     @failing.answers("lock.fail", post("/lock/fail"))
     async def fail(call: Call, body: EchoBody) -> Counted:
-        """Decide, and fail to say so."""
+        """Sets an undo hook, then fails to build the response."""
         call.take_back = lambda: taken_back.append(body.text)
         return msgspec.convert({"ok": True}, Counted)
 
@@ -192,8 +191,7 @@ async def test_an_answer_that_cannot_be_worded_is_taken_back():
 
 
 @pytest.mark.parametrize("operation", [*OPERATIONS], ids=named)
-def test_what_is_misspelled_in_a_body_is_named(operation):
-    """Goal: a typo is told what would be right, also inside of lists."""
+def test_the_error_for_a_misspelled_field_knows_the_valid_fields(operation):
     for field in operation.example:
         wrong = {name if name != field else f"{name}x": value for name, value in operation.example.items()}
         with pytest.raises(msgspec.ValidationError) as refused:

@@ -1,4 +1,4 @@
-"""services/node/outside.py: a node takes its clocks, chance, files, threads and limits from what it is given."""
+"""Tests that a node gets clocks, randomness, files and limits from `Outside` (services/node/outside.py)."""
 
 import asyncio
 from collections.abc import Callable
@@ -35,7 +35,7 @@ def settings_of(folder: Path, **values: str) -> Settings:
 
 @pytest.fixture
 def outside() -> Outside:
-    """As a simulation has it: no disk, a seed, a date."""
+    """Returns an environment as in a simulation, with in-memory files, a fixed seed and a fixed date."""
     return replace(
         SYSTEM,
         files=MemoryFiles(),
@@ -45,7 +45,7 @@ def outside() -> Outside:
     )
 
 
-async def test_damaged_data_is_put_aside_in_the_files_that_it_lies_in(tmp_path, outside):
+async def test_repair_uses_the_injected_file_system(tmp_path, outside):
     settings, files = settings_of(tmp_path), outside.files
     async with serving(create_app(settings, outside)) as client:
         await ready(client)
@@ -60,8 +60,8 @@ async def test_damaged_data_is_put_aside_in_the_files_that_it_lies_in(tmp_path, 
     assert segment.name in files.names(aside) and "lock" not in files.names(aside.parent)
 
 
-async def test_the_same_chance_gives_the_same_names_and_numbers(tmp_path, outside):
-    """A seed must lead to the same run: nothing that a node makes up may come from elsewhere."""
+async def test_the_same_seed_gives_the_same_ids_and_random_state(tmp_path, outside):
+    """A simulation is reproducible only if the node has no other source of randomness."""
 
     async def names(seed: int) -> list[object]:
         files = MemoryFiles()
@@ -80,7 +80,7 @@ async def test_the_same_chance_gives_the_same_names_and_numbers(tmp_path, outsid
     assert not any(one == two for one, two in zip(first, other, strict=True))
 
 
-async def test_lives_and_backups_are_dated_by_the_wall_clock_that_is_given(tmp_path, outside):
+async def test_group_identities_and_backups_use_the_injected_wall_clock(tmp_path, outside):
     async with serving(create_app(settings_of(tmp_path, groups="lock"), outside)) as client:
         await ready(client)
         life = await eventually(lambda: kept_life(tmp_path / "data" / "lock", fresh=False, files=outside.files))
@@ -91,8 +91,8 @@ async def test_lives_and_backups_are_dated_by_the_wall_clock_that_is_given(tmp_p
     assert verify_backup(tmp_path / "lock.backup").head.taken_ms == WALL_US // 1_000
 
 
-async def test_the_limit_of_open_files_is_asked_once(tmp_path, outside):
-    """The two ports must share one number."""
+async def test_the_open_file_limit_is_read_once(tmp_path, outside):
+    """The client port and the peer port must compute their quotas from the same value."""
     asked: list[int] = []
 
     def open_files_max() -> int:
@@ -107,8 +107,8 @@ async def test_the_limit_of_open_files_is_asked_once(tmp_path, outside):
     assert 0 < app[SHARES].clients < 1_000
 
 
-async def test_a_node_that_was_told_of_no_others_says_so(tmp_path, outside):
-    """Goal: who meant a cluster, and whose settings got lost, finds it in the log."""
+async def test_a_node_without_peers_logs_that_it_is_a_cluster_of_one(tmp_path, outside):
+    """This helps an operator to notice missing cluster settings."""
     with capture_logs() as logged:
         async with serving(create_app(settings_of(tmp_path, groups="lock"), outside)):
             pass
@@ -116,8 +116,8 @@ async def test_a_node_that_was_told_of_no_others_says_so(tmp_path, outside):
     assert any("this node is a cluster of one" in line["event"] for line in logged)
 
 
-async def test_a_node_ends_with_the_error_that_what_runs_beside_it_tells(tmp_path, outside):
-    """So a process that lost its directory lets the node end."""
+async def test_serve_returns_the_first_fatal_error_of_a_background_task(tmp_path, outside):
+    """The node uses this mechanism to exit when its data directory is lost."""
     error = OSError("the directory is another one")
 
     async def beside(on_fatal: Callable[[BaseException], None]) -> None:

@@ -1,4 +1,4 @@
-"""What browsers are served: pages and their files."""
+"""Tests how a node serves its web pages and their static files."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -15,15 +15,15 @@ TOKEN = "a-token-of-an-operator"
 
 @pytest.fixture
 async def client(tmp_path: Path) -> AsyncIterator[TestClient]:
-    """Of a node that asks for tokens; this client has none."""
+    """Yields a client without a token for a node that requires tokens."""
     environ = {"MUFAKAT_DATA_DIR": str(tmp_path), "MUFAKAT_AUTH_TOKENS": f"admin:{TOKEN}"}
     async with TestClient(TestServer(create_app(load_settings(environ)))) as client:
         yield client
 
 
 @pytest.mark.parametrize("path", pages.PAGES)
-async def test_a_page_needs_no_token_and_lets_no_script_into_itself(client, path):
-    """A browser that follows a link cannot send a token, also where the link is on another site."""
+async def test_a_page_needs_no_token_and_forbids_inline_scripts(client, path):
+    """A browser cannot send a token when it follows a link, and the link may be on another website."""
     response = await client.get(path, headers={"Sec-Fetch-Site": "cross-site"})
 
     assert response.status == 200
@@ -32,7 +32,7 @@ async def test_a_page_needs_no_token_and_lets_no_script_into_itself(client, path
     assert "<script>" not in await response.text()
 
 
-async def test_a_file_that_was_not_changed_is_not_sent_again(client):
+async def test_an_unchanged_file_returns_304(client):
     first = await client.get("/web/page/index.html")
     second = await client.get("/web/page/index.html", headers={"If-None-Match": first.headers["ETag"]})
 
@@ -40,12 +40,12 @@ async def test_a_file_that_was_not_changed_is_not_sent_again(client):
 
 
 @pytest.mark.parametrize("path", ["/web/__init__.py", "/web/..%2fapp.py", "/web//etc/passwd", "/web/page/"])
-async def test_nothing_but_the_files_of_pages_is_served(client, path):
+async def test_files_outside_the_pages_are_not_served(client, path):
     response = await client.get(path)
 
     assert response.status == 404
     assert (await response.json())["reason"] == "no_such_route"
 
 
-async def test_what_is_no_page_needs_a_token_still(client):
+async def test_api_routes_still_require_a_token(client):
     assert (await client.get("/status")).status == 401

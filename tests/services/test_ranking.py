@@ -1,4 +1,4 @@
-"""Pages that begin with the most of something, while the numbers change."""
+"""Tests pagination in descending order of a count, while the counts change between pages."""
 
 import random
 
@@ -9,7 +9,7 @@ from services.operations.ranking import BEGINNING, first_behind, place_of, writt
 
 
 async def all_pages(numbers: dict[str, int], limit: int, change=lambda: None) -> list[str]:
-    """The names of all pages, each begun where the one before said."""
+    """Follows the cursors through all pages and returns the names. Calls `change` between pages."""
     shown: list[str] = []
     after = BEGINNING
     while True:
@@ -24,8 +24,8 @@ async def all_pages(numbers: dict[str, int], limit: int, change=lambda: None) ->
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_pages_show_everything_once_the_most_first(seed):
-    """Where several have the same number, in the order of their names."""
+async def test_pages_list_each_item_once_in_descending_order(seed):
+    """Ties are ordered by name."""
     rng = random.Random(seed)
     numbers = {f"{rng.randrange(10)}.{each}": rng.randrange(4) for each in range(40)}
 
@@ -35,8 +35,8 @@ async def test_pages_show_everything_once_the_most_first(seed):
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_what_keeps_its_number_is_shown_once_whatever_others_do(seed):
-    """A page goes on although the last row of the one before has moved, or is gone."""
+async def test_an_unchanged_item_is_listed_once_while_others_change(seed):
+    """A cursor stays valid if the last item of the previous page has moved or was removed."""
     rng = random.Random(seed)
     numbers = {f"{kind}{each}": rng.randrange(9) for each in range(20) for kind in ("quiet", "busy")}
 
@@ -53,6 +53,6 @@ async def test_what_keeps_its_number_is_shown_once_whatever_others_do(seed):
 
 
 @pytest.mark.parametrize("text", ["mail", "3", "3.", ".mail", "-3.mail", "3,mail", "٣.mail", "9" * 19 + ".mail"])
-def test_an_address_that_no_page_gave_is_refused(text):
+def test_a_malformed_cursor_is_rejected(text):
     with pytest.raises(ApiError, match="`after`"):
         place_of(text)

@@ -1,4 +1,7 @@
-"""A group of one is made out of one disk, by agreement only, and nothing is lost on the way whenever it is killed."""
+"""Tests `mufakat recover`, which turns the data of one node into a new single-node group.
+
+The command must ask for confirmation, and it must lose no data if it is killed at any step.
+"""
 
 import errno
 import os
@@ -30,7 +33,7 @@ from tests.storage.builders import segments
 
 
 def node_data(root: Path, *groups: str, node: str = "node1") -> Path:
-    """A node's data directory, where local mode has it."""
+    """Writes a node's data directory in the layout of local mode and returns its path."""
     data = root / node / "data"
     for group in groups or ("lock",):
         write_disk(data / group, group, snapshot_at=4)
@@ -42,7 +45,7 @@ def agreed(root: Path, group: str = "", *, node: str = "") -> None:
 
 
 def opened(directory: Path) -> tuple[Recovered, ReplicatedMachine]:
-    """What a node that starts on it recovers, and its machine."""
+    """Opens the directory like a starting node. Returns the recovered storage state and the state machine."""
     storage, recovered = open_storage(directory)
     loaded = storage.load_snapshot()
     assert loaded is not None
@@ -52,8 +55,8 @@ def opened(directory: Path) -> tuple[Recovered, ReplicatedMachine]:
 
 
 @pytest.mark.parametrize("group", ["lock", "queue", "cache"])
-def test_the_disk_becomes_the_beginning_of_a_new_life_with_one_voter(group: str, tmp_path: Path) -> None:
-    """All that it held is there, and the former folder is kept."""
+def test_recovery_creates_a_new_group_identity_with_one_voter(group: str, tmp_path: Path) -> None:
+    """The new group has the complete state, and the old folder is kept."""
     data = node_data(tmp_path, group)
     before = content_of(data / group)
 
@@ -76,7 +79,7 @@ def test_the_disk_becomes_the_beginning_of_a_new_life_with_one_voter(group: str,
     assert list(machine.snapshot()) == list(expected.snapshot())
 
 
-def test_it_says_what_it_found_what_may_be_lost_and_what_to_do_next(tmp_path: Path) -> None:
+def test_the_output_describes_the_data_the_risk_and_the_next_steps(tmp_path: Path) -> None:
     data = node_data(tmp_path)
     index = entries_of("lock")[-1].index
 
@@ -93,8 +96,8 @@ def test_it_says_what_it_found_what_may_be_lost_and_what_to_do_next(tmp_path: Pa
     assert "mufakat member add node3 HOST:PORT --group lock" in text
 
 
-def test_nothing_is_changed_before_it_is_agreed_to(tmp_path: Path) -> None:
-    """Without a terminal nobody can agree."""
+def test_no_data_changes_without_confirmation(tmp_path: Path) -> None:
+    """Without a terminal, the command cannot ask for confirmation."""
     data = node_data(tmp_path, "lock", "queue")
     before = content_of(data)
 
@@ -108,7 +111,7 @@ def test_nothing_is_changed_before_it_is_agreed_to(tmp_path: Path) -> None:
     assert sorted(path.name for path in data.iterdir()) == ["lock", "queue"]
 
 
-def test_a_disk_that_a_node_holds_is_refused(tmp_path: Path) -> None:
+def test_the_directory_of_a_running_node_is_rejected(tmp_path: Path) -> None:
     data = node_data(tmp_path)
     storage, _ = open_storage(data / "lock")
 
@@ -119,8 +122,8 @@ def test_a_disk_that_a_node_holds_is_refused(tmp_path: Path) -> None:
     agreed(data)
 
 
-def test_a_damaged_disk_is_named_and_left_as_it_is(tmp_path: Path) -> None:
-    """Also where another group's is sound: all or none is what was asked for."""
+def test_damaged_data_is_reported_and_left_unchanged(tmp_path: Path) -> None:
+    """The intact group is not recovered either, because the command handles all requested groups or none."""
     data = node_data(tmp_path, "lock", "queue")
     log = segments(data / "queue")[0]
     content = bytearray(log.read_bytes())
@@ -142,7 +145,7 @@ def test_one_group_of_several_can_be_recovered(tmp_path: Path) -> None:
     assert [path.name.partition("-")[0] for path in sorted(data.iterdir())] == ["lock", "queue", "queue.recovered"]
 
 
-def test_a_disk_that_is_full_is_told_and_everything_is_as_it_was(
+def test_a_full_disk_is_reported_and_changes_no_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = node_data(tmp_path)
@@ -160,8 +163,8 @@ def test_a_disk_that_is_full_is_told_and_everything_is_as_it_was(
     agreed(data)
 
 
-def test_what_an_administrator_recovers_is_its_nodes(tmp_path: Path) -> None:
-    """Else the node, which runs as somebody else, could not open it."""
+def test_recovery_as_root_keeps_the_file_owner(tmp_path: Path) -> None:
+    """Otherwise the node, which runs as another user, could not open the files."""
     if os.geteuid() != 0:
         pytest.skip("only root gives files away")
     data = node_data(tmp_path)
@@ -174,7 +177,7 @@ def test_what_an_administrator_recovers_is_its_nodes(tmp_path: Path) -> None:
     assert owners == {(12_345, 54_321)}
 
 
-# Whose disk it is
+# Finding the node id
 
 
 @pytest.mark.parametrize(
@@ -188,7 +191,7 @@ def test_what_an_administrator_recovers_is_its_nodes(tmp_path: Path) -> None:
     ],
     ids=["recorded", "the record is damaged", "by the path", "said, which is more than a path", "said"],
 )
-def test_the_node_is_the_recorded_one_or_the_one_that_was_said_or_told_by_the_path(
+def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
     record: str, path: str, given: str, expected: str, tmp_path: Path
 ) -> None:
     data = tmp_path / path
@@ -224,8 +227,8 @@ def test_a_disk_whose_node_is_not_clear_is_left_alone(record: str, given: str, p
     assert (tmp_path / "lock").is_dir() and not list(tmp_path.glob("lock.*"))
 
 
-def test_a_disk_that_does_not_tell_its_members_is_recovered_as_who_is_named(tmp_path: Path) -> None:
-    """A group that was cut off before its first binding."""
+def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path: Path) -> None:
+    """This happens if a group stopped before it wrote its first configuration entry."""
     write_disk(tmp_path / "lock", "lock", members=None)
 
     result = run("recover", tmp_path, "--id", "node5", "--yes")
@@ -251,7 +254,7 @@ def test_what_is_no_groups_folder_is_told(make: Callable[[Path], object], proble
         agreed(tmp_path, node="node1")
 
 
-def test_a_folder_that_no_node_opens_must_get_its_name_first(tmp_path: Path) -> None:
+def test_a_moved_aside_folder_must_be_renamed_first(tmp_path: Path) -> None:
     aside = tmp_path / "node1" / "data" / "lock.damaged-20260131T120000"
     write_disk(aside, "lock")
 
@@ -259,11 +262,11 @@ def test_a_folder_that_no_node_opens_must_get_its_name_first(tmp_path: Path) -> 
         agreed(aside)
 
 
-# Interrupted
+# Interrupted recovery
 
 
 def interrupt(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the disk fail when the old directory is put aside and the new one has no name yet."""
+    """Injects a disk error after the old directory was moved aside and before the new directory is renamed."""
 
     def broken(draft: Path, directory: Path) -> None:
         raise OSError(5, "Input/output error", str(draft))
@@ -275,8 +278,8 @@ def interrupt(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long
-def test_a_recovery_that_is_killed_at_any_step_goes_on_or_has_changed_nothing(tmp_path: Path) -> None:
-    """At no moment can a node start on an empty folder in the place of the one that is being recovered."""
+def test_a_recovery_killed_at_any_step_can_be_resumed(tmp_path: Path) -> None:
+    """A node must never start on an empty folder while that folder is being recovered."""
     between = 0
     for step in range(STEPS_MAX):
         data = node_data(tmp_path / str(step), "lock", "queue")
@@ -301,10 +304,10 @@ def test_a_recovery_that_is_killed_at_any_step_goes_on_or_has_changed_nothing(tm
     assert between == 2
 
 
-def test_what_was_interrupted_is_finished_by_the_groups_folder_that_is_not_there(
+def test_an_interrupted_recovery_is_finished_with_the_missing_folders_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As the node's last words have it; it was agreed to before."""
+    """The node's error message suggests this command. It needs no second confirmation."""
     data = node_data(tmp_path)
     interrupt(data, monkeypatch)
     missing = not (data / "lock").exists()
@@ -317,10 +320,9 @@ def test_what_was_interrupted_is_finished_by_the_groups_folder_that_is_not_there
 
 
 @pytest.mark.cluster
-def test_a_node_whose_recovery_is_unfinished_ends_with_what_to_do(
+def test_a_node_exits_with_advice_if_its_recovery_is_unfinished(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In a process of its own, as it is started."""
     data = node_data(tmp_path)
     interrupt(data, monkeypatch)
 
@@ -333,10 +335,10 @@ def test_a_node_whose_recovery_is_unfinished_ends_with_what_to_do(
     assert not (data / "lock").exists()
 
 
-def test_a_folder_that_is_a_link_is_recovered_where_it_leads_to(
+def test_a_symlinked_folder_is_recovered_at_its_target(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On the disk that the operator gave it, also where it was interrupted."""
+    """The data stays on the disk that the operator chose, even after an interruption."""
     elsewhere = tmp_path / "other disk" / "locks"
     write_disk(elsewhere, "lock")
     data = tmp_path / "node1" / "data"
@@ -355,8 +357,8 @@ def test_a_folder_that_is_a_link_is_recovered_where_it_leads_to(
     assert recovered.snapshot.configuration.voters == ("node1",)
 
 
-def test_a_draft_whose_disk_was_not_put_aside_counts_for_nothing(tmp_path: Path) -> None:
-    """A recovery was killed just before that; the node went on, and later its folder was moved away."""
+def test_a_temporary_folder_is_ignored_if_the_old_one_was_not_moved_aside(tmp_path: Path) -> None:
+    """A recovery was killed before the move. The node then ran again, and a repair later moved its folder."""
     data = node_data(tmp_path)
     shutil.copytree(data / "lock", data / "lock.recovering-20260131T120000")
     (data / "lock").rename(data / "lock.damaged-20260131T120000")
@@ -370,7 +372,7 @@ def test_a_draft_whose_disk_was_not_put_aside_counts_for_nothing(tmp_path: Path)
     assert (data / "lock.recovering-20260131T120000").exists()
 
 
-def test_what_an_earlier_recovery_left_half_written_goes_with_the_next(tmp_path: Path) -> None:
+def test_a_recovery_removes_the_temporary_folder_of_an_earlier_attempt(tmp_path: Path) -> None:
     data = node_data(tmp_path)
     storage, recovered = open_storage(data / "lock.recovering-20260131T120000")
     take_incarnation(data / "lock.recovering-20260131T120000", fresh=recovered.fresh)
@@ -381,8 +383,8 @@ def test_what_an_earlier_recovery_left_half_written_goes_with_the_next(tmp_path:
     assert not list(data.glob("*.recovering*"))
 
 
-def test_a_group_of_one_is_left_alone(tmp_path: Path) -> None:
-    """Asked a second time, it is not given another life."""
+def test_a_single_node_group_is_left_unchanged(tmp_path: Path) -> None:
+    """A second run of the command must not create another group identity."""
     data = node_data(tmp_path)
     agreed(data)
     before = content_of(data)

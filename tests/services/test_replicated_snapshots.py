@@ -1,7 +1,7 @@
-"""A replica that was restored from a snapshot equals the one that took it, hash for hash, and goes on like it.
+"""Tests that a replica restored from a snapshot has the same hash as the original and behaves the same afterwards.
 
-The whole `ReplicatedMachine` of every service: the idempotency table with keys whose request still waits (known
-bug 46) goes with the service's own state, which the random tests of each service know better.
+These tests cover the whole `ReplicatedMachine`, including idempotency keys of requests that are still waiting
+(known bug 46). The random tests of each service cover the service's own state in more depth.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from services.replicated import machine as replicated
 from services.replicated.envelope import encode_command, fingerprint
 from services.replicated.machine import ReplicatedMachine
 
-#: Cluster time, command, idempotency key.
+#: A command history. Each item is (cluster time, command, idempotency key).
 Life = list[tuple[int, Any, str | None]]
 
 
@@ -31,7 +31,7 @@ def waiting(waiter: str, node: str) -> Acquire:
     return Acquire("a", "two", wait_ms=90_000, waiter=waiter, node=node, boot="x")
 
 
-#: A life of each group, and what may come after it: keys of before are sent again, waits and deadlines end.
+#: The commands before and after the snapshot, per group. The later commands retry keys and pass deadlines.
 LIVES: dict[str, tuple[Life, Life]] = {
     "lock": (
         [
@@ -73,7 +73,7 @@ LIVES: dict[str, tuple[Life, Life]] = {
 
 
 def live(machine: ReplicatedMachine, life: Life, *, first_index: int) -> list[tuple[Any, list]]:
-    """Apply a life; the answers, and the events that listeners hear."""
+    """Applies the commands and returns the result and the events of each."""
     told = []
     for number, (time_ms, command, key) in enumerate(life):
         context = ApplyContext(first_index + number, time_ms)
@@ -94,8 +94,8 @@ def digest(machine: ReplicatedMachine) -> str:
 
 
 @pytest.mark.parametrize("group", LIVES)
-def test_a_restored_replica_equals_the_original_and_goes_on_like_it(group: str) -> None:
-    """Equal bytes as of the snapshot, which is drained later, and after everything that may happen next."""
+def test_a_restored_replica_equals_the_original_and_behaves_the_same(group: str) -> None:
+    """The snapshot is read after further commands were applied, but it must show the state at its creation."""
     before, after = LIVES[group]
     original = SERVICES[group].replicated()
     live(original, before, first_index=1)
@@ -111,8 +111,8 @@ def test_a_restored_replica_equals_the_original_and_goes_on_like_it(group: str) 
     assert digest(copy) == digest(original) != wanted
 
 
-def test_chunks_are_closed_by_the_bytes_that_they_hold(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A queue's records hold hundreds of messages each; all in one chunk would be beyond what can be packed."""
+def test_chunks_are_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each queue record holds hundreds of messages, so a single chunk would be too large to pack."""
     monkeypatch.setattr(replicated, "CHUNK_BYTES", 4_096)
     machine = SERVICES["queue"].replicated()
     live(machine, [(1_000, Enqueue("q", b'"%s"' % (b"x" * 1_000)), None) for _ in range(2_000)], first_index=1)
@@ -126,8 +126,8 @@ def test_chunks_are_closed_by_the_bytes_that_they_hold(monkeypatch: pytest.Monke
 @pytest.mark.parametrize(
     ("group", "command", "number"), [("lock", Acquire("new", "me"), "token"), ("queue", Enqueue("q", b"1"), "msg_id")]
 )
-def test_numbers_that_were_given_after_a_backup_are_not_given_again(group: str, command: Any, number: str) -> None:
-    """Fencing tokens, message ids and receipts: a client may hold them still."""
+def test_numbers_issued_after_a_backup_are_not_reused_after_a_restore(group: str, command: Any, number: str) -> None:
+    """Clients may still hold fencing tokens, message ids and receipts from before the restore."""
     machine = SERVICES[group].replicated()
     live(machine, LIVES[group][0], first_index=1)
     backup = list(machine.snapshot())
@@ -141,8 +141,8 @@ def test_numbers_that_were_given_after_a_backup_are_not_given_again(group: str, 
 
 
 @pytest.mark.parametrize("group", LIVES)
-def test_a_life_is_the_same_under_another_hash_seed(group: str) -> None:
-    """Replicas are processes with hash seeds of their own: no answer may depend on the order of a set."""
+def test_results_do_not_depend_on_the_hash_seed(group: str) -> None:
+    """Each replica process has its own hash seed, so no result may depend on the iteration order of a set."""
     program = f"from tests.services.{group}.test_machine_random import digest; print(digest(7))"
 
     digests = {

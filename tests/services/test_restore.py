@@ -1,6 +1,7 @@
-"""From a backup file to data directories: no number is given twice, nothing is overwritten or left half-done.
+"""Tests restoring a backup file into data directories.
 
-tests/released/data restores the backups of earlier releases.
+A restore never reuses a number (such as a fencing token), overwrites data or leaves a partial result. The tests in
+tests/released/data restore backups of earlier releases.
 """
 
 import os
@@ -37,12 +38,12 @@ from tests.services.test_replicated_snapshots import live, restored
 
 VOTERS = ("node1", "node2", "node3")
 SECOND_US = 1_000_000
-#: Some time after the backups were taken.
+#: A time after the sample backups were taken.
 NOON_US = 1_800_000_000 * SECOND_US
 
 
-def test_a_restored_directory_begins_with_the_backup_in_a_life_of_its_own(tmp_path: Path) -> None:
-    """From the first moment: an old disk that finds itself beside it is told apart (tests/node/test_lives.py)."""
+def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path: Path) -> None:
+    """The new identity lets the group detect a node with old data from the start (see tests/node/test_lives.py)."""
     group = load_backup(backup_in(tmp_path, "lock"))
 
     meta = write_group(group, tmp_path / "lock", voters=VOTERS)
@@ -55,7 +56,7 @@ def test_a_restored_directory_begins_with_the_backup_in_a_life_of_its_own(tmp_pa
     assert tuple(recovered.chunks()) == group.chunks
 
 
-def test_a_directory_that_holds_anything_is_left_alone(tmp_path: Path) -> None:
+def test_a_non_empty_directory_is_not_overwritten(tmp_path: Path) -> None:
     directory = tmp_path / "lock"
     storage, _ = open_storage(directory)
     storage.close()
@@ -70,8 +71,8 @@ def test_a_directory_that_holds_anything_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("group", ["lock", "nothing"])
-def test_a_backup_whose_content_no_version_wrote_is_refused(group: str, tmp_path: Path) -> None:
-    """Whole by its checksums and still not ours: told as such, not by a trace."""
+def test_a_backup_with_invalid_content_is_rejected(group: str, tmp_path: Path) -> None:
+    """The checksums are valid, but the content is not a snapshot. The result must be a clear error."""
     path = tmp_path / "strange.backup"
     path.write_bytes(b"".join(BackupEncoder(BackupHead(TAKEN_MS, group, "", ""), PLACE).pieces([b"strange"])))
 
@@ -79,25 +80,25 @@ def test_a_backup_whose_content_no_version_wrote_is_refused(group: str, tmp_path
         load_backup(path)
 
 
-# Numbers are given once
+# Numbers are never reused
 
 
 def at(monkeypatch: pytest.MonkeyPatch, us: int) -> None:
-    """This machine's wall clock says so."""
+    """Sets the wall clock of the restore code, in microseconds."""
     monkeypatch.setattr(restore, "restored_life", partial(life.restored_life, wall_us=lambda: us))
     monkeypatch.setattr(restore, "wall_us", lambda: us)
 
 
 def leap(taken_us: int, now_us: int) -> Leap:
-    """Of a backup that was taken then and is restored now."""
+    """Returns the jump in numbers for a backup that was taken at `taken_us` and is restored at `now_us`."""
     return Leap.since(taken_us, life.restored_life(1, wall_us=lambda: now_us))
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_number_is_given_twice_in_whatever_order_backups_are_taken_and_restored(seed: int) -> None:
-    """By groups that give half a million numbers a second all the time."""
+def test_no_order_of_backups_and_restores_reuses_a_number(seed: int) -> None:
+    """Every group keeps issuing 500,000 numbers per second."""
     chance, now_us = Random(seed), NOON_US
-    #: When each began or was taken, and its next number then.
+    #: Pairs of (start or backup time, next number at that time).
     groups, backups = [(now_us, 5)], [(now_us, 5)]
 
     for _ in range(40):
@@ -112,15 +113,15 @@ def test_no_number_is_given_twice_in_whatever_order_backups_are_taken_and_restor
 
 @pytest.mark.parametrize("number", [5, 10**15], ids=["as ever", "ahead of the clock, since one ran ahead"])
 @pytest.mark.parametrize("behind_us", [0, 1, 5 * SECOND_US - 3, -60 * SECOND_US])
-def test_a_clock_that_is_somewhat_behind_gives_no_number_twice(behind_us: int, number: int) -> None:
-    """A backup is restored on a machine that believes it was not taken yet."""
+def test_a_slightly_slow_clock_reuses_no_number(behind_us: int, number: int) -> None:
+    """On the restoring host, the time of the backup may still be in the future."""
     begins = [leap(NOON_US, NOON_US - behind_us + again)(number) for again in range(3)]
 
     assert [number, *begins] == sorted({number, *begins})
 
 
 @pytest.mark.parametrize("name", ["lock", "queue"])
-def test_a_restored_group_gives_numbers_beyond_the_leap(
+def test_a_restored_group_issues_numbers_above_the_jump(
     name: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     at(monkeypatch, NOON_US)
@@ -134,15 +135,15 @@ def test_a_restored_group_gives_numbers_beyond_the_leap(
     assert len(str(NUMBERS_MAX)) <= MSG_ID_DIGITS_MAX
 
 
-def test_a_clock_that_is_clearly_wrong_is_told(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """All numbers follow it: nothing is restored by a clock that lost its battery, or that is centuries ahead."""
+def test_a_clearly_wrong_clock_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """The new numbers are derived from the clock, so it must not be reset to 1970 or be centuries ahead."""
     for wrong_us in (0, TAKEN_MS * 1_000 - 6 * SECOND_US, NUMBERS_MAX + NUMBERS_SINCE_US + 1):
         at(monkeypatch, wrong_us)
         with pytest.raises(RestoreRefused, match="set it right first"):
             load_backup(backup_in(tmp_path, "lock"))
 
 
-# All nodes of a group are restored alike
+# All nodes of a group get the same state
 
 
 @pytest.mark.parametrize(
@@ -150,16 +151,16 @@ def test_a_clock_that_is_clearly_wrong_is_told(monkeypatch: pytest.MonkeyPatch, 
     [lambda _: "r0", lambda _: life.given_life(), lambda folder: load_backup(backup_in(folder, "lock")).life],
     ids=["no life", "not of a restore", "of another backup"],
 )
-def test_a_life_that_no_restore_of_this_backup_has_named_is_refused(
+def test_a_group_identity_from_another_source_is_rejected(
     wrong: Callable[[Path], str], tmp_path: Path
 ) -> None:
-    """Two backups under one life would be two states at one index."""
+    """Two backups with one group identity would give two different states at the same index."""
     with pytest.raises(RestoreRefused):
         load_backup(backup_in(tmp_path, "queue"), life=wrong(tmp_path))
 
 
-def test_a_life_is_for_the_beginning_only(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """A day later a node whose data is missing has lost it, and with it what it promised."""
+def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """A node that has no data after a day has lost it, including its votes and acknowledged entries."""
     path = backup_in(tmp_path, "queue")
     at(monkeypatch, NOON_US)
     first = load_backup(path)
@@ -171,8 +172,8 @@ def test_a_life_is_for_the_beginning_only(monkeypatch: pytest.MonkeyPatch, tmp_p
         load_backup(path, life=first.life)
 
 
-def test_all_directories_of_a_group_are_written_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The disk is full at the third of three nodes: none of them begins, with half of the group."""
+def test_restore_writes_all_directories_or_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The disk fills up at the third of three nodes. The first two must not be left with restored data."""
     group: RestorableGroup = load_backup(backup_in(tmp_path, "lock"))
     folders = [tmp_path / name / "lock" for name in VOTERS]
     for folder in folders:
@@ -195,8 +196,8 @@ def test_all_directories_of_a_group_are_written_or_none(tmp_path: Path, monkeypa
     assert not any(map(is_empty, folders))
 
 
-def test_what_a_pod_restores_stays_its_own_where_the_volume_is_of_root(tmp_path: Path) -> None:
-    """It may not give files to root, and could not use them then."""
+def test_restored_files_keep_their_owner_on_a_root_owned_volume(tmp_path: Path) -> None:
+    """A pod is not allowed to give files to root, and it could not use them afterwards."""
     volume, draft = tmp_path / "volume", tmp_path / "volume" / "lock.restoring"
     draft.mkdir(parents=True)
     if os.geteuid() != 0:

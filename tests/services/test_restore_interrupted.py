@@ -1,4 +1,4 @@
-"""A restore into a local cluster that was ended at any moment is recognised, goes on as one life, or is given up."""
+"""Tests that an interrupted restore into a local cluster is detected and can be resumed or abandoned."""
 
 import os
 import shutil
@@ -20,7 +20,7 @@ from tests.services.backups import backup_in
 from tests.services.killing import STEPS_MAX, is_killed_at
 from tests.services.test_cli_storage import run, told
 
-#: By group.
+#: Backup files by group.
 FILES: dict[str, Path] = {}
 
 
@@ -31,7 +31,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> None:
 
 
 def restore_into(home: Path, file: Path | str = "lock", topology: str = "combined") -> None:
-    """From a file, or from that of a group."""
+    """Restores `file`, which is a path or the name of a group with a sample backup."""
     restore_cluster(Home(home), FILES.get(str(file), Path(file)), topology)
 
 
@@ -52,7 +52,7 @@ def snapshots(home: Path) -> set[bytes]:
 
 
 def interrupt(home: Path, monkeypatch: pytest.MonkeyPatch, *, after: int, file: Path | str = "lock") -> None:
-    """Begin a restore and let the disk fail once so many folders are published."""
+    """Starts a restore and injects a disk error once `after` folders have their final name."""
     real, done = restore.publish, []
 
     def broken(draft: Path, directory: Path) -> None:
@@ -67,8 +67,8 @@ def interrupt(home: Path, monkeypatch: pytest.MonkeyPatch, *, after: int, file: 
 
 
 @pytest.mark.long
-def test_a_restore_that_is_killed_at_any_step_is_recognised_and_goes_on(tmp_path: Path) -> None:
-    """Some nodes never hold the group while others may be started without it, unseen; and all are of one life."""
+def test_a_restore_killed_at_any_step_is_detected_and_resumed(tmp_path: Path) -> None:
+    """A partly restored cluster is always detected, and all nodes end up with the same group identity."""
     resumed = 0
     for step in range(STEPS_MAX):
         home = tmp_path / str(step)
@@ -90,12 +90,12 @@ def test_a_restore_that_is_killed_at_any_step_is_recognised_and_goes_on(tmp_path
         if not killed:
             break
 
-    # Before the second folder, before the third, and before the journal went.
+    # Resumed before the second folder, before the third folder, and before the journal was deleted.
     assert resumed >= 3
 
 
 @pytest.mark.long
-def test_giving_up_that_is_killed_at_any_step_is_given_up_again(
+def test_an_abandon_killed_at_any_step_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for step in range(STEPS_MAX):
@@ -113,7 +113,7 @@ def test_giving_up_that_is_killed_at_any_step_is_given_up_again(
     assert step > 5
 
 
-def test_an_unfinished_restore_says_how_to_finish_it_and_is_readable_for_its_owner_only(
+def test_an_unfinished_restore_gives_advice_and_its_journal_has_mode_600(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backup = tmp_path / "a file.backup"
@@ -132,7 +132,7 @@ def test_an_unfinished_restore_says_how_to_finish_it_and_is_readable_for_its_own
 @pytest.mark.parametrize(
     ("file", "topology"), [("queue", "combined"), ("lock", "separated")], ids=["another backup", "another topology"]
 )
-def test_another_restore_is_refused_until_the_first_is_finished_or_given_up(
+def test_a_second_restore_is_rejected_while_the_first_is_unfinished(
     file: str, topology: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     interrupt(tmp_path, monkeypatch, after=1)
@@ -144,7 +144,7 @@ def test_another_restore_is_refused_until_the_first_is_finished_or_given_up(
     restore_into(tmp_path, file, topology)
 
 
-def test_a_folder_that_is_a_link_is_written_and_emptied_where_it_leads_to(
+def test_a_symlinked_folder_is_written_and_emptied_at_its_target(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home, elsewhere = tmp_path / "home", tmp_path / "other disk"
@@ -163,8 +163,8 @@ def test_a_folder_that_is_a_link_is_written_and_emptied_where_it_leads_to(
     assert sorted(path.name for path in tmp_path.iterdir()) == ["home", "other disk"]
 
 
-def test_what_a_node_has_started_on_is_not_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may have acknowledged something since. The other folder is not removed either."""
+def test_abandon_fails_once_a_node_has_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node may have acknowledged writes. The folders of the other nodes are also kept."""
     interrupt(tmp_path, monkeypatch, after=2)
     storage, recovered = open_storage(folders(tmp_path)[0])
     take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
@@ -181,10 +181,10 @@ def test_what_a_node_has_started_on_is_not_given_up(tmp_path: Path, monkeypatch:
     assert len(set(map(life_of, folders(tmp_path)))) == 1
 
 
-def test_a_restore_that_was_interrupted_long_ago_begins_anew(
+def test_a_restore_interrupted_over_a_day_ago_must_start_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Others may have been given its numbers since; but where a node has started on it, its group is that one."""
+    """Its numbers may have been issued since then. However, it can still be finished if a node has started on it."""
     interrupt(tmp_path, monkeypatch, after=1)
     later_us = wall_us() + restore.LIFE_AGE_US_MAX + 60_000_000
     monkeypatch.setattr(restoring, "wall_us", lambda: later_us)
@@ -200,7 +200,7 @@ def test_a_restore_that_was_interrupted_long_ago_begins_anew(
     assert len(set(map(life_of, folders(tmp_path)))) == 1
 
 
-def test_what_is_no_regular_file_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_named_pipe_is_rejected_without_blocking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path / "home"))
     os.mkfifo(tmp_path / "pipe")
 
@@ -212,10 +212,10 @@ def test_what_is_no_regular_file_is_not_waited_for(tmp_path: Path, monkeypatch: 
         assert told(result) == f"{tmp_path / 'pipe'} is no regular file. Name the file of a backup."
 
 
-def test_data_that_came_since_is_neither_written_over_nor_removed(
+def test_data_from_another_restore_is_neither_overwritten_nor_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A folder of another life is not this restore's."""
+    """A folder with a different group identity does not belong to this restore."""
     interrupt(tmp_path / "one", monkeypatch, after=1)
     restore_into(tmp_path / "two")
     shutil.copytree(folders(tmp_path / "two")[2], folders(tmp_path / "one")[2], dirs_exist_ok=True)
@@ -228,7 +228,7 @@ def test_data_that_came_since_is_neither_written_over_nor_removed(
     assert [life_of(folder) for folder in folders(tmp_path / "one")] == ["", "", other]
 
 
-def test_a_journal_that_cannot_be_read_is_told_in_one_sentence(
+def test_an_unreadable_journal_gives_a_short_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     interrupt(tmp_path, monkeypatch, after=1)
@@ -242,8 +242,8 @@ def test_a_journal_that_cannot_be_read_is_told_in_one_sentence(
         assert "cannot be read" in (unfinished_restore(tmp_path) or "")
 
 
-def test_the_command_ends_with_how_to_start_what_it_wrote(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It wrote the folders of local mode, so this is the mode to start."""
+def test_the_output_shows_how_to_start_the_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The restore writes the folders of local mode, so the suggested command must use that mode."""
     monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path))
 
     nothing, done = run("restore", "--abandon"), run("restore", "--topology", "combined", FILES["lock"])
@@ -257,7 +257,7 @@ def test_the_command_ends_with_how_to_start_what_it_wrote(tmp_path: Path, monkey
     ("arguments", "problem"),
     [([], "Name the FILE to restore from."), (["--abandon", __file__], "--abandon stands alone")],
 )
-def test_a_restore_that_is_asked_for_wrongly_is_told(arguments: list[str], problem: str) -> None:
+def test_invalid_arguments_are_rejected(arguments: list[str], problem: str) -> None:
     result = run("restore", *arguments)
 
     assert result.exit_code == 2

@@ -1,4 +1,4 @@
-"""Commands of a service that share an entry of the log."""
+"""Tests batching of several commands of a service into one log entry."""
 
 from typing import Any
 
@@ -20,8 +20,8 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize("group", COMMANDS)
-def test_they_do_what_they_would_do_one_by_one(group: str) -> None:
-    """What is due happens, too, and those who wait are told."""
+def test_batched_commands_behave_like_separate_entries(group: str) -> None:
+    """Timeouts and events for waiters must also be the same."""
     shared, single = Log(group), Log(group)
     data = [encode_command(command) for command in COMMANDS[group]]
     for _ in range(3):
@@ -38,7 +38,7 @@ def test_they_do_what_they_would_do_one_by_one(group: str) -> None:
         assert shared.machine.next_due_ms() == single.machine.next_due_ms()
 
 
-def test_a_request_that_comes_twice_in_one_entry_is_carried_out_once() -> None:
+def test_a_request_that_is_twice_in_one_entry_is_applied_once() -> None:
     log, command = Log("queue"), Enqueue("q", b"1")
     data = encode_command(command, idempotency_key="one", fingerprint=fingerprint(command))
 
@@ -48,8 +48,8 @@ def test_a_request_that_comes_twice_in_one_entry_is_carried_out_once() -> None:
     assert len(log.machine.inner.store.messages) == 1
 
 
-def test_what_one_drops_leaves_its_neighbour_as_much_to_drop(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Messages that are past their time, behind one that is not: a consumer meets them."""
+def test_each_command_has_its_own_budget_for_expired_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The expired messages are behind a live message, so they are dropped only when a consumer reaches them."""
     monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
     log = Log("queue")
     for queue, old in (("many", 3), ("few", 2)):
@@ -64,13 +64,13 @@ def test_what_one_drops_leaves_its_neighbour_as_much_to_drop(monkeypatch: pytest
 
 
 class Sharer(Node):
-    """Notes what may share an entry."""
+    """Records for each proposal whether it may share an entry."""
 
     async def propose(self, command: bytes, *, shares: bool, **_: Any) -> None:
         self.proposed.append(shares)
 
 
-async def test_only_small_commands_share_and_only_once_all_members_know_of_it() -> None:
+async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_raised() -> None:
     log = Log("lock")
     node = Sharer(log.machine)
     for version in (SHARED_SINCE - 1, SHARED_SINCE):
@@ -82,8 +82,9 @@ async def test_only_small_commands_share_and_only_once_all_members_know_of_it() 
     assert node.proposed == [False, False, False, True, False, False]
 
 
-async def test_what_moves_a_long_line_has_an_entry_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Eight locks with ten thousand readers in line each would hold up the nodes for more than a second."""
+async def test_a_release_with_a_long_wait_list_gets_its_own_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One entry that releases eight locks with 10,000 waiting readers each would block the nodes for over a second.
+    """
     monkeypatch.setattr("services.lock.replicated.machine.SHORT_LINE", 2)
     log = Log("lock")
     log(RaiseVersion(SHARED_SINCE))

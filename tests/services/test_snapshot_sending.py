@@ -1,4 +1,4 @@
-"""A node that lacks what the log has forgotten is sent a snapshot, whatever happens to it meanwhile."""
+"""Tests that a follower behind the compacted log receives a snapshot, even if it fails during the transfer."""
 
 import aiohttp
 
@@ -14,22 +14,22 @@ async def take_locks(url: str, count: int) -> None:
                 assert answer.status == 200
 
 
-def test_a_node_that_loses_power_meanwhile_has_it_soon_after() -> None:
-    """The leader waits for an answer that never comes; it must not wait for as long as a slow disk may take."""
+def test_a_follower_that_loses_power_during_the_transfer_catches_up_quickly() -> None:
+    """The reply never arrives. The leader must retry before the long timeout that it allows for slow disks."""
     with mufakat_world(seed=1, groups=("lock",), settings=SMALL_SNAPSHOTS) as world:
         leader = world.leader("lock")
         assert leader is not None and leader.here is not None
         core = leader.here.nodes["lock"].core
         behind = next(node for node in world.nodes.values() if node is not leader)
-        world.until(lambda: core.configuration.incarnation_of(behind.name), 10, "the group knows its disk")
+        world.until(lambda: core.configuration.incarnation_of(behind.name), 10, "its incarnation is known")
         behind.kill()
         world.run(take_locks(world.url(leader.name), 50))
-        world.until(lambda: core.log.first_index > 10, 10, "the log has forgotten what it lacks")
+        world.until(lambda: core.log.first_index > 10, 10, "the log is compacted")
         behind.disk.delay_s = (0.02, 0.02)
         behind.start()
         world.until(lambda: core.progress[behind.name].state is ProgressState.SNAPSHOT, 10, "it is sent a snapshot")
 
-        world.sleep(0.02)  # by then it writes it to its disk
+        world.sleep(0.02)  # the follower is now writing the snapshot to disk
         behind.power_off()
         behind.heal()
 

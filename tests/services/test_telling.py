@@ -1,4 +1,4 @@
-"""What a real node of one tells of its disk: in its log, on its pages, and by ending where going on is not safe."""
+"""Tests how a real single node reacts to disk problems: with log messages, with metrics, or by exiting."""
 
 import os
 from functools import partial
@@ -19,8 +19,8 @@ def looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("gone", ["data", "data/cache"])
-async def test_a_node_whose_directory_was_deleted_ends(tmp_path, gone):
-    """It could go on for hours, writing to files that nobody finds again at the next start."""
+async def test_a_node_exits_when_its_directory_is_removed(tmp_path, gone):
+    """Otherwise the node could keep writing for hours to files that are missing at the next start."""
     app = node_app(tmp_path)
     async with serving(app) as client:
         await ready(client)
@@ -34,8 +34,8 @@ async def test_a_node_whose_directory_was_deleted_ends(tmp_path, gone):
     assert str(error.filename).startswith(str(tmp_path / gone))
 
 
-async def test_a_damaged_snapshot_that_was_put_aside_is_logged_and_counted(tmp_path):
-    """The node can do without it, and says so: the disk under it is not sound."""
+async def test_a_damaged_snapshot_is_moved_aside_logged_and_counted(tmp_path):
+    """The node can start without the snapshot, but the operator must learn that the disk may be faulty."""
     folder = tmp_path / "data" / "lock"
     async with serving(node_app(tmp_path, snapshot_entries="10")) as client:
         await ready(client)

@@ -1,4 +1,4 @@
-"""The version of a group's log: what raises it, what it lets through, and what stops a node that knows less."""
+"""Tests the log version of a group: how it is raised, which commands it allows, and how it stops an older node."""
 
 from inspect import signature
 from pathlib import Path
@@ -40,7 +40,7 @@ from tests.services.test_replicated_snapshots import digest
 
 
 def applied(machine: ReplicatedMachine, *commands: Any) -> list[tuple[dict, list]]:
-    """Each answer, and what listeners hear with it."""
+    """Applies the commands and returns the result and the events of each."""
     told = []
     for index, command in enumerate(commands, 1):
         context = ApplyContext(index, 1_000)
@@ -49,7 +49,7 @@ def applied(machine: ReplicatedMachine, *commands: Any) -> list[tuple[dict, list
 
 
 class Node:
-    """As much of a `RaftNode` as proposing needs: what was proposed."""
+    """A fake `RaftNode` that records proposals."""
 
     def __init__(self, machine: ReplicatedMachine) -> None:
         self.machine = machine
@@ -60,10 +60,10 @@ class Node:
         return {"ok": True}
 
 
-# What the log says
+# Raising the version
 
 
-def test_the_version_rises_and_never_falls() -> None:
+def test_the_version_never_decreases() -> None:
     machine = ReplicatedMachine(SERVICES["lock"].machine, 9)
 
     told = applied(machine, *map(RaiseVersion, (3, 2, 3, 7, FIRST_VERSION)))
@@ -73,7 +73,7 @@ def test_the_version_rises_and_never_falls() -> None:
     assert machine.version == 7
 
 
-def test_time_reaches_the_machine_with_the_entry_as_with_any_other() -> None:
+def test_a_version_entry_also_advances_the_cluster_time() -> None:
     machine = nexts()
     applied(machine, Acquire("k", "a", ttl_ms=10))
 
@@ -82,7 +82,7 @@ def test_time_reaches_the_machine_with_the_entry_as_with_any_other() -> None:
     assert machine.next_due_ms() is None
 
 
-def test_a_release_that_knows_less_stops_and_says_what_it_takes() -> None:
+def test_an_older_release_stops_and_names_the_required_version() -> None:
     machine = todays()
 
     with pytest.raises(UnknownVersion) as caught:
@@ -101,8 +101,8 @@ def test_a_release_that_knows_less_stops_and_says_what_it_takes() -> None:
 # Snapshots and backups
 
 
-def test_a_snapshot_of_a_group_that_was_never_raised_is_as_before_there_were_versions() -> None:
-    """Earlier releases read it: the number of kept answers, or the limits that were set, come first."""
+def test_a_snapshot_keeps_the_old_format_until_the_version_is_raised() -> None:
+    """Earlier releases expect the number of stored responses, or the changed limits, as the first record."""
     plain, limited = todays(), todays()
     applied(plain, Acquire("k", "a"))
     applied(limited, SetLimits((("idempotency_keys_max", 7),)))
@@ -114,7 +114,7 @@ def test_a_snapshot_of_a_group_that_was_never_raised_is_as_before_there_were_ver
     assert digest(nexts()) == digest(todays())
 
 
-def test_a_snapshot_of_a_group_that_was_raised_carries_the_version_on() -> None:
+def test_a_snapshot_preserves_a_raised_version() -> None:
     machine = nexts()
     applied(machine, SetLimits((("idempotency_keys_max", 7),)), Acquire("k", "a"), RaiseVersion(NEXT), Take("other"))
 
@@ -126,7 +126,7 @@ def test_a_snapshot_of_a_group_that_was_raised_carries_the_version_on() -> None:
     assert digest(copy) == digest(machine)
 
 
-def test_a_snapshot_of_a_later_version_is_refused_and_nothing_of_it_is_taken() -> None:
+def test_a_snapshot_of_a_later_version_is_rejected_without_changing_the_state() -> None:
     machine, earlier = nexts(), todays()
     applied(machine, Acquire("k", "a"), RaiseVersion(NEXT))
     applied(earlier, Acquire("mine", "a"))
@@ -140,11 +140,11 @@ def test_a_snapshot_of_a_later_version_is_refused_and_nothing_of_it_is_taken() -
         loaded_machine("lock", machine.snapshot(), "lock")
 
 
-# A node
+# A real node
 
 
 def write_raised(directory: Path, *, snapshot: bool) -> None:
-    """The data of a node of the next release, in a group of one that was raised: in its log, or in a snapshot."""
+    """Writes the data of a single-node group at the next log version, optionally with a snapshot."""
     machine = nexts()
     applied(machine, RaiseVersion(NEXT))
     entry = Entry(1, 1, 1_000, EntryKind.COMMAND, encode_command(RaiseVersion(NEXT)))
@@ -159,7 +159,7 @@ def write_raised(directory: Path, *, snapshot: bool) -> None:
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
 async def test_a_node_does_not_start_a_group_on_the_data_of_a_later_version(tmp_path: Path, snapshot: bool) -> None:
-    """It serves its other groups, says what to start, and leaves the data as it is."""
+    """The node serves its other groups, names the required release and keeps the data."""
     write_raised(tmp_path / "data" / "lock", snapshot=snapshot)
     files = {path.name for path in (tmp_path / "data" / "lock").iterdir()}
 
@@ -179,7 +179,7 @@ async def test_a_node_does_not_start_a_group_on_the_data_of_a_later_version(tmp_
     assert {path.name for path in (tmp_path / "data" / "lock").iterdir()} >= files
 
 
-async def test_status_and_metrics_tell_the_version_and_what_the_node_knows(tmp_path: Path) -> None:
+async def test_status_and_metrics_report_the_log_version(tmp_path: Path) -> None:
     async with serving(node_app(tmp_path)) as client:
         await ready(client)
 
@@ -195,14 +195,14 @@ async def test_status_and_metrics_tell_the_version_and_what_the_node_knows(tmp_p
 
 
 def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "voter") -> Seat:
-    """A node of the group `lock`; one that does not answer where it knows nothing."""
+    """Returns a member of the `lock` group. `known=0` means that the node is not running."""
     told = GroupTold("follower", 1, None, version=version, known=known)
     answer = Told(id, None, groups={"lock": told}) if known else "does not run"
     return Seat(TopologyNode(id, ("lock",), 8_000), NodeProcess(1, "running"), answer, {"lock": membership})
 
 
-def test_mufakat_status_says_who_keeps_a_version_where_it_is() -> None:
-    """And nothing of it where all know the same, or only a removed node knows less."""
+def test_mufakat_status_names_the_nodes_that_block_a_version_raise() -> None:
+    """There is no remark if all members support the same version, or if only a removed node is older."""
     mixed = Roster((seat("node1", 2), seat("node2", 1), seat("node3", 0), seat("node4", 1, membership="none")))
     alike = Roster((seat("node1", 2), seat("node2", 2), seat("node3", 1, membership="none")))
 
@@ -213,10 +213,10 @@ def test_mufakat_status_says_who_keeps_a_version_where_it_is() -> None:
     assert version_remarks(Roster((seat("node1", 2, 2), seat("node2", 0)))) == []
 
 
-# What may be proposed
+# Proposals
 
 
-async def test_what_not_all_members_know_is_not_proposed() -> None:
+async def test_a_new_command_is_rejected_until_the_version_is_raised() -> None:
     node = Node(nexts())
 
     await propose(node, Acquire("k", "a"))
@@ -232,8 +232,8 @@ async def test_what_not_all_members_know_is_not_proposed() -> None:
     assert refusal.detail == "Not every node of the group knows this yet; upgrade all of them first."
 
 
-async def test_a_field_that_came_later_is_written_only_where_it_says_something() -> None:
-    """So an upgraded node goes on with a command of today's while others do not know its new field."""
+async def test_a_new_field_is_encoded_only_if_it_differs_from_its_default() -> None:
+    """An upgraded node can therefore keep proposing the command while other nodes do not know the new field."""
     node = Node(nexts())
 
     await propose(node, Note("a"))
@@ -250,20 +250,20 @@ async def test_a_field_that_came_later_is_written_only_where_it_says_something()
     assert fingerprint(Note("a")) == fingerprint(EarlierNote("a"))
 
 
-def test_a_release_that_forgot_to_raise_what_it_knows_does_not_start() -> None:
+def test_a_release_fails_to_start_if_a_command_is_newer_than_its_version() -> None:
     with pytest.raises(AssertionError, match="newer than the version that is known"):
         ReplicatedMachine(nexts()._make_inner, KNOWN)
 
 
-# What each version is
+# The commands of each version
 
 
-#: Of every group.
+#: Commands that all groups have.
 OF_EVERY_GROUP = {"+set_limits": "limits", "raise_version": "version"}
-#: Each kind of command with its fields, as the first version has it: what nodes of that version read. Never changed.
-#: A command that is not here has a `SINCE`, and a field that is not here stands in `FIELDS_SINCE`, with a version
-#: that `services.replicated.versions` tells. Version 0, which `fc3f489` reads, lacks the commands with a plus, and
-#: all fields from a plus on.
+#: The commands and fields that nodes of the first log version can read. Never change this table.
+#: A later command must declare `SINCE`, and a later field must be in `FIELDS_SINCE`, with a version from
+#: `services.replicated.versions`.
+#: A plus marks the parts that version 0 (`fc3f489`) lacks: a whole command, or a field and all fields after it.
 FIRST_COMMANDS: dict[str, dict[str, str]] = {
     "lock": {
         "acquire": "key owner exclusive ttl_ms wait_ms waiter node boot",
@@ -316,8 +316,8 @@ def known_to(version: int, group: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("version", [EARLIEST_VERSION, FIRST_VERSION])
 @pytest.mark.parametrize("group", SERVICES)
-def test_what_a_version_does_not_have_says_since_when_it_is(group: str, version: int) -> None:
-    """Else a node of that version would be sent what stops it."""
+def test_newer_commands_and_fields_declare_their_version(group: str, version: int) -> None:
+    """Otherwise an older node could receive a command that makes it stop."""
 
     def fields(command: Any) -> str:
         later = getattr(command, "FIELDS_SINCE", {})
@@ -330,7 +330,7 @@ def test_what_a_version_does_not_have_says_since_when_it_is(group: str, version:
 
 
 @pytest.mark.parametrize("group", SERVICES)
-def test_fields_that_came_later_stand_at_the_end_with_their_defaults(group: str) -> None:
+def test_newer_fields_are_last_and_have_the_declared_defaults(group: str) -> None:
     for command in SERVICES[group].machine.COMMANDS:
         later = getattr(command, "FIELDS_SINCE", {})
         fields = signature(command).parameters

@@ -1,4 +1,4 @@
-"""Nodes and a client for whoever asks for them."""
+"""Fixtures for the Redis protocol tests: a fake cluster and a connected client."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Commands of many clients run in order and share entries of the log (`services.redis.batches`)."""
+"""Tests that commands of many clients run in order and share log entries (`services.redis.batches`)."""
 
 import asyncio
 
@@ -14,8 +14,8 @@ from tests.services.redis.tools import Pushed, Refused, redis_cluster, said
 COUNT = "local v = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], v) return v"
 
 
-async def test_commands_that_wait_together_share_an_entry(redis):
-    """Goal: the cost of an entry does not limit how often a key can be changed."""
+async def test_concurrent_commands_share_an_entry(redis):
+    """The cost of a log entry must not limit the update rate of a key."""
     clients = [await redis.connect() for _ in range(50)]
     before = redis.cluster.log.index
 
@@ -38,7 +38,7 @@ async def test_a_pipeline_of_any_commands_is_one_entry(redis, client):
     assert redis.cluster.log.index - before == 1
 
 
-async def test_a_command_that_fails_does_not_affect_those_of_others(redis):
+async def test_a_failing_command_does_not_affect_other_clients(redis):
     clients = [await redis.connect() for _ in range(3)]
     await clients[0]("SET", "text", "x")
 
@@ -51,8 +51,8 @@ async def test_a_command_that_fails_does_not_affect_those_of_others(redis):
     assert await clients[0]("MGET", "number", "text") == [b"1", b"x"]
 
 
-async def test_a_commit_whose_answer_is_lost_counts_once(redis, client):
-    """Goal: a leader that dies costs no client an error, and no command is carried out twice."""
+async def test_a_commit_with_a_lost_result_is_applied_once(redis, client):
+    """When the leader dies, the node resends the commit. The client sees no error and no duplicate effect."""
     node = redis.cluster.replica("node1")
     node.troubles = [node.lose, node.lose]
 
@@ -60,8 +60,8 @@ async def test_a_commit_whose_answer_is_lost_counts_once(redis, client):
     assert await client("GET", "a") == b"1"
 
 
-async def test_a_node_that_is_cut_off_closes_the_connection_without_further_tries(redis, client):
-    """Each try takes seconds. An election is worth the wait, but a node without a majority is not."""
+async def test_a_partitioned_node_closes_the_connection_without_more_retries(redis, client):
+    """Each retry takes seconds. The node retries during an election, but not when it has no quorum."""
     node = redis.cluster.replica("node1")
     node.troubles = [node.lose, NoLeader("none"), NoQuorum("cut off")]
 
@@ -71,15 +71,15 @@ async def test_a_node_that_is_cut_off_closes_the_connection_without_further_trie
     assert node.troubles == []
 
 
-async def test_a_commit_that_was_not_done_is_refused(redis, client):
+async def test_a_commit_that_was_certainly_not_applied_returns_loading(redis, client):
     redis.cluster.replica("node1").troubles = [NoLeader("none")]
 
     assert (await client("INCR", "a")).startswith("LOADING")
     assert await client("INCR", "a") == 1
 
 
-async def test_only_the_command_that_exceeds_a_limit_is_refused(redis):
-    """Goal: a full half for locks does not stop other writes that come at the same moment."""
+async def test_only_the_command_that_exceeds_a_limit_is_rejected(redis):
+    """Locks may fill half of the cache. Reaching that quota must not fail other writes in the same batch."""
     clients = [await redis.connect() for _ in range(4)]
     redis.cluster.log.apply(SetLimits((("lines_max", 2),)))
 
@@ -94,7 +94,7 @@ async def test_only_the_command_that_exceeds_a_limit_is_refused(redis):
     assert told[2].startswith("OOM")
 
 
-async def test_more_keys_than_an_entry_takes_are_removed(redis, client):
+async def test_del_handles_more_keys_than_fit_into_one_entry(redis, client):
     keys = [f"k{number}" for number in range(KEYS_MAX + 5)]
     for first in range(0, len(keys), 500):
         await client("MSET", *(word for key in keys[first : first + 500] for word in (key, 1)))
@@ -103,7 +103,7 @@ async def test_more_keys_than_an_entry_takes_are_removed(redis, client):
     assert await client("DBSIZE") == 0
 
 
-async def test_a_script_that_only_reads_needs_no_entry_once_its_node_holds_the_line(redis, client):
+async def test_a_read_only_script_needs_no_entry_if_the_line_is_cached_locally(redis, client):
     redis.cluster.log.apply(Put("a", b"1", "node2"))
     read = "return redis.call('get', KEYS[1])"
     for _ in ("loads the script", "reads the line"):
@@ -114,8 +114,8 @@ async def test_a_script_that_only_reads_needs_no_entry_once_its_node_holds_the_l
     assert redis.cluster.log.index == before
 
 
-async def test_a_node_that_lost_a_key_has_the_next_turn(redis, client):
-    """Goal: a node far from the leader is not overtaken again and again."""
+async def test_a_node_that_lost_a_conflict_on_a_key_commits_next(redis, client):
+    """Otherwise a node with a slow link to the leader could lose every conflict."""
     changes = (("a", b"5", None, (), False),)
     redis.cluster.log.apply(Commit((("a", 7),), changes, "node2", "node2's commits", 1))
 
@@ -127,14 +127,14 @@ async def test_a_node_that_lost_a_key_has_the_next_turn(redis, client):
     assert await waiting == 6
 
 
-async def test_a_node_that_does_not_use_its_turn_holds_up_nobody_for_long(redis, client):
+async def test_a_node_that_skips_its_turn_blocks_others_only_briefly(redis, client):
     redis.cluster.log.apply(Commit((("a", 7),), (), "node2", "node2's commits", 1))
 
     assert await client("INCR", "a") == 1
 
 
-async def test_a_member_of_an_earlier_release_stops_no_script():
-    """Goal: a rolling upgrade. Until all members know replicated scripts, each node keeps those of its clients."""
+async def test_scripts_work_while_a_member_runs_an_earlier_release():
+    """During a rolling upgrade, each node stores scripts locally until all members support replicated scripts."""
     async with redis_cluster(version=Commit.FIELDS_SINCE["scripts"] - 1) as redis:
         client, other = await redis.connect("node1"), await redis.connect("node2")
         digest = await client("SCRIPT", "LOAD", COUNT)
@@ -158,8 +158,8 @@ async def test_small_commits_do_not_wait_for_large_values(redis):
     assert ["OK"] * 5 == await asyncio.gather(*large, small)
 
 
-async def test_what_commands_of_one_entry_do_to_a_key_adds_up(redis, client):
-    """Goal: a key that is changed twice keeps its tags, and a lock stays a lock."""
+async def test_changes_to_one_key_in_one_entry_are_merged(redis, client):
+    """A key that is changed twice keeps its tags, and a lock stays pinned."""
     redis.cluster.log.apply(Put("tagged", b"1", "node2", tags=("t",)))
     await client.together(("INCR", "tagged"), ("INCR", "tagged"))
     await client.together(("SET", "lock", "me", "NX", "PX", 1000), ("APPEND", "lock", "!"))
@@ -169,7 +169,7 @@ async def test_what_commands_of_one_entry_do_to_a_key_adds_up(redis, client):
 
 
 async def test_a_client_gets_its_replies_before_all_its_commands_have_run(redis, client):
-    """Goal: a client that does not read its replies does not fill the memory of the node."""
+    """Otherwise a client that does not read its replies could fill the node's memory."""
     await client("SET", "large", "x" * 900_000)
     other = await redis.connect()
 
@@ -180,8 +180,8 @@ async def test_a_client_gets_its_replies_before_all_its_commands_have_run(redis,
     assert [len(each) for each in told[1:]] == [900_000] * 100
 
 
-async def test_a_client_with_noloop_hears_of_others_in_the_same_moment(redis, client):
-    """Its own change must not hide another one of the same key."""
+async def test_a_noloop_client_is_notified_of_a_concurrent_change_by_another_client(redis, client):
+    """The client's own change must not hide another client's change to the same key."""
     other = await redis.connect()
     await client("HELLO", 3)
     await client("CLIENT", "TRACKING", "ON", "NOLOOP")

@@ -1,4 +1,4 @@
-"""One connection: who is let in, in which order replies come, and what a client cannot do to a node."""
+"""Tests Redis connections: the order of replies, connection limits and protection against misbehaving clients."""
 
 import asyncio
 
@@ -11,7 +11,7 @@ from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
 
 
-async def test_both_interfaces_see_one_keyspace(redis, client):
+async def test_redis_and_http_share_one_keyspace(redis, client):
     await redis.cluster.post("/cache/put", {"key": "user:42", "val": {"name": "Arya"}}, "node2")
     assert await client("GET", "user:42") == b'{"name": "Arya"}'
     assert await client("SET", "greeting", "halo dunia") == "OK"
@@ -21,8 +21,7 @@ async def test_both_interfaces_see_one_keyspace(redis, client):
     assert (await redis.cluster.post("/cache/incr", {"key": "visits"}))["value"] == 4
 
 
-async def test_a_pipeline_is_answered_in_order_and_written_by_few_entries(redis, client):
-    """Goal: as fast as one entry of the log allows, however many commands it carries."""
+async def test_a_pipeline_replies_in_order_and_uses_few_entries(redis, client):
     before = redis.cluster.log.index
     commands = [("SET", f"k{number % 50}", number) for number in range(100)]
     replies = await client.together(*commands, ("GET", "k0"), ("SET", "k0", "x"), ("GET", "k0"), ("GET", "k1"))
@@ -30,7 +29,7 @@ async def test_a_pipeline_is_answered_in_order_and_written_by_few_entries(redis,
     assert redis.cluster.log.index - before <= 3
 
 
-async def test_what_is_done_is_told_while_what_follows_waits(redis, client):
+async def test_finished_commands_reply_while_later_commands_wait(redis, client):
     redis.cluster.log.way = asyncio.Event()
     client.writer.write(said("PING") + said("INCR", "a"))
     assert await client.heard() == "PONG"
@@ -38,13 +37,13 @@ async def test_what_is_done_is_told_while_what_follows_waits(redis, client):
     assert await client.heard() == 1
 
 
-async def test_one_refused_write_of_a_pipeline_leaves_its_neighbours(client):
+async def test_a_rejected_write_does_not_affect_the_rest_of_the_pipeline(client):
     replies = await client.together(("SET", "a", 1), ("SET", "", 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"))
     assert [type(reply) is Refused for reply in replies] == [False, True, False, True]
     assert await client("MGET", "a", "b", "c") == [b"1", b"3", None]
 
 
-async def test_what_is_no_command_ends_the_connection_behind_the_replies_to_all_before(client):
+async def test_a_protocol_error_closes_the_connection_after_the_earlier_replies(client):
     client.writer.write(said("SET", "a", 1) + said("GET", "a") + b"*x\r\n" + said("SET", "a", 2))
     assert [await client.heard() for _ in range(3)] == [
         "OK",
@@ -54,7 +53,7 @@ async def test_what_is_no_command_ends_the_connection_behind_the_replies_to_all_
     assert await client.reader.read() == b""
 
 
-async def test_a_command_that_is_too_large_is_refused_and_the_next_one_answered(redis, client):
+async def test_an_oversized_command_is_rejected_and_the_connection_stays_usable(redis, client):
     refusal = await client("SET", "a", b"x" * 3_000_000)
     assert isinstance(refusal, Refused) and "too large" in refusal
     refusal = await client("SET", "a", b"x" * 1_100_000)
@@ -62,14 +61,14 @@ async def test_a_command_that_is_too_large_is_refused_and_the_next_one_answered(
     assert await client("GET", "a") is None
 
 
-async def test_a_command_that_is_too_large_behind_a_write_has_its_reply(client):
-    """Goal: the next command got that reply, and so on."""
+async def test_an_oversized_command_after_a_write_gets_its_own_reply(client):
+    """Regression test: the replies used to shift by one command."""
     client.writer.write(said("SET", "a", 1) + said("DEL", *["k"] * 28_000) + said("ECHO", "after"))
     first, second, third = [await client.heard() for _ in range(3)]
     assert (first, second[:29], third) == ("OK", "ERR the command is too large;", b"after")
 
 
-async def test_one_small_command_does_not_ask_for_gigabytes(client):
+async def test_a_small_request_cannot_produce_gigabytes(client):
     await client("SET", "a", b"x" * 1_000_000)
     assert "together" in await client("MGET", *["a"] * 500)
     replies = await client.together(("MULTI",), *[("APPEND", "a", "x")] * 100, ("EXEC",))
@@ -77,8 +76,8 @@ async def test_one_small_command_does_not_ask_for_gigabytes(client):
     assert await client("STRLEN", "a") < 1_000_020
 
 
-async def test_others_have_their_turns_beside_a_long_pipeline(redis, client):
-    """Goal: an election must not wait for somebody's hundred thousand commands."""
+async def test_a_long_pipeline_yields_to_the_event_loop(redis, client):
+    """A pipeline of 100,000 commands must not delay an election."""
     await client("SET", "a", 1)
     turns = 0
 
@@ -94,8 +93,8 @@ async def test_others_have_their_turns_beside_a_long_pipeline(redis, client):
     assert turns > 20
 
 
-async def test_who_does_not_read_is_not_answered_on_and_ends(redis, client):
-    """Goal: a client asks for gigabytes and takes none."""
+async def test_a_client_that_does_not_read_is_paused_and_then_disconnected(redis, client):
+    """The client requests 2 GB of replies and never reads them."""
     await client("SET", "a", b"x" * 1_000_000)
     client.writer.transport.pause_reading()
     client.writer.write(said("GET", "a") * 2_000)
@@ -107,7 +106,7 @@ async def test_who_does_not_read_is_not_answered_on_and_ends(redis, client):
     await eventually(lambda: not redis.listeners["node1"]._open)
 
 
-async def test_half_a_command_has_to_go_on(redis, client):
+async def test_an_incomplete_command_times_out(redis, client):
     client.writer.write(b"*2\r\n$3\r\nGET\r\n$10\r\nab")
     listener = redis.listeners["node1"]
     await eventually(lambda: listener._open and next(iter(listener._open)).progress())
@@ -118,8 +117,8 @@ async def test_half_a_command_has_to_go_on(redis, client):
         await client.heard()
 
 
-async def test_who_says_nothing_may_stay(redis, client):
-    """Goal: pools keep connections for hours."""
+async def test_an_idle_connection_stays_open(redis, client):
+    """Connection pools keep idle connections for hours."""
     assert await client("PING") == "PONG"
     (connection,) = redis.listeners["node1"]._open
     for now in (0.0, 100.0, 10_000.0):
@@ -127,14 +126,14 @@ async def test_who_says_nothing_may_stay(redis, client):
     assert await client("PING") == "PONG"
 
 
-async def test_one_client_too_many_hears_why(redis):
+async def test_a_client_over_the_connection_limit_gets_an_error(redis):
     clients = [await redis.connect() for _ in range(101)]
     assert await clients[-1].heard() == "ERR max number of clients reached"
     assert await clients[0]("PING") == "PONG"
 
 
-async def test_an_open_outcome_ends_the_connection(redis, client):
-    """So clients know it from Redis: some try again, others tell the program."""
+async def test_an_unknown_outcome_closes_the_connection(redis, client):
+    """Redis clients already handle a lost connection: they retry or report an error."""
     client.writer.write(said("PING") + said("INCR", "a") + said("PING"))
     redis.cluster.log.broken = OutcomeUnknown("the leader was lost")
 
@@ -143,5 +142,5 @@ async def test_an_open_outcome_ends_the_connection(redis, client):
         await client.heard()
 
 
-def test_every_refusal_has_a_code():
+def test_every_error_reason_has_a_redis_error_code():
     assert CODES.keys() == REFUSALS.keys()

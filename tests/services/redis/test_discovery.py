@@ -1,4 +1,4 @@
-"""Each node answers as a Redis Sentinel, and names one that serves."""
+"""Tests that every node acts as a Redis Sentinel and directs clients to an available node."""
 
 import pytest
 
@@ -12,7 +12,7 @@ SITE = {"node1": ("a.example", 6380), "node2": ("b.example", 6381), "node3": ("c
 
 @pytest.fixture
 def site(redis):
-    """Nodes that are connected to each other, and know where clients reach them; how each looks around."""
+    """Connects the nodes, gives them their client addresses, and returns the `Sentinel` of each node."""
     sentinels = {}
     for node, here in redis.cluster.hosts.items():
         redis.cluster.replica(node).connected = SITE.keys() - {node}
@@ -23,7 +23,7 @@ def site(redis):
 
 
 def lose(redis, gone):
-    """The others are no longer connected to that node."""
+    """Disconnects the node `gone` from all other nodes."""
     for node in SITE.keys() - {gone}:
         redis.cluster.replica(node).connected.discard(gone)
 
@@ -33,7 +33,7 @@ async def named(client, name="mufakat"):
     return None if found is None else found[0].decode().partition(".")[0]
 
 
-async def test_a_node_names_itself_as_its_client_reached_it(redis, client):
+async def test_a_node_returns_the_address_that_the_client_connected_to(redis, client):
     address = [b"127.0.0.1", b"%d" % redis.ports["node1"]]
 
     assert address == await client("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "anything")
@@ -42,21 +42,21 @@ async def test_a_node_names_itself_as_its_client_reached_it(redis, client):
     assert [] == await client("SENTINEL", "sentinels", "mufakat")
 
 
-async def test_every_node_names_itself_and_the_same_node_by_its_id(redis, site):
+async def test_a_node_returns_itself_unless_the_master_name_is_a_node_id(redis, site):
     clients = [await redis.connect(node) for node in SITE]
 
     assert ["a", "b", "c"] == [await named(each) for each in clients]
     assert ["b", "b", "b"] == [await named(each, "node2") for each in clients]
 
 
-async def test_who_is_gone_is_not_named(redis, site, client):
+async def test_a_disconnected_node_is_not_returned(redis, site, client):
     lose(redis, "node2")
 
     assert "c" == await named(client, "node2")
     assert "a" == await named(client)
 
 
-async def test_a_node_that_takes_no_more_requests_names_the_next(redis, site, client):
+async def test_a_stopping_node_returns_the_next_node(redis, site, client):
     redis.cluster.replica("node1").close(Stopping("this node is stopping"))
 
     assert "b" == await named(client)
@@ -64,7 +64,7 @@ async def test_a_node_that_takes_no_more_requests_names_the_next(redis, site, cl
     assert b"role:slave" in await client("INFO", "replication")
 
 
-async def test_a_node_without_a_leader_names_another_only_after_an_election_would_be_over(redis, site, client):
+async def test_a_leaderless_node_returns_another_node_only_after_a_grace_period(redis, site, client):
     replica = redis.cluster.replica("node1")
     replica.is_ready = False
     during = await named(client)
@@ -74,7 +74,7 @@ async def test_a_node_without_a_leader_names_another_only_after_an_election_woul
     assert ("a", "b") == (during, await named(client))
 
 
-async def test_where_nobody_serves_nobody_is_named(redis, client):
+async def test_no_master_is_returned_if_no_node_is_available(redis, client):
     redis.cluster.replica("node1").close(Stopping("this node is stopping"))
 
     assert await named(client) is None
@@ -82,7 +82,7 @@ async def test_where_nobody_serves_nobody_is_named(redis, client):
     assert (await client("SENTINEL", "ckquorum", "mufakat")).startswith("NOQUORUM")
 
 
-async def test_the_rows_say_what_clients_look_for(redis, site, client):
+async def test_sentinel_listings_have_the_fields_that_clients_use(redis, site, client):
     lose(redis, "node3")
     await client("HELLO", "3")
 
@@ -100,7 +100,7 @@ async def test_the_rows_say_what_clients_look_for(redis, site, client):
     assert [b"sentinel", b"s_down,sentinel,disconnected"] == [row[b"flags"] for row in sentinels]
 
 
-async def test_listeners_hear_where_to_go_before_a_node_stops(redis, site, client):
+async def test_subscribers_receive_switch_master_before_a_node_stops(redis, site, client):
     await client("SUBSCRIBE", "+switch-master")
 
     redis.cluster.replica("node1").close(Stopping("this node is stopping"))
@@ -108,7 +108,7 @@ async def test_listeners_hear_where_to_go_before_a_node_stops(redis, site, clien
     assert [b"message", b"+switch-master", b"mufakat a.example 6380 b.example 6381"] == await client.heard()
 
 
-async def test_listeners_hear_of_other_nodes_that_go_and_come_back(redis, site, client):
+async def test_subscribers_receive_sdown_events_for_other_nodes(redis, site, client):
     await client("PSUBSCRIBE", "[-+]sdown")
 
     lose(redis, "node2")
@@ -123,7 +123,7 @@ async def test_listeners_hear_of_other_nodes_that_go_and_come_back(redis, site, 
     assert [b"pmessage", b"[-+]sdown", b"-sdown", about] == back
 
 
-async def test_by_resp2_who_listens_takes_only_messages(client):
+async def test_a_resp2_subscriber_cannot_run_data_commands(client):
     assert [b"subscribe", b"+switch-master", 1] == await client("SUBSCRIBE", "+switch-master")
     assert [b"pong", b""] == await client("PING")
     assert (await client("GET", "a")).startswith("ERR Can't execute 'get'")
@@ -133,7 +133,7 @@ async def test_by_resp2_who_listens_takes_only_messages(client):
     assert await client("GET", "a") is None
 
 
-async def test_by_resp3_who_listens_goes_on_as_before(client):
+async def test_a_resp3_subscriber_can_run_normal_commands(client):
     await client("HELLO", "3")
 
     told = await client("SUBSCRIBE", "+switch-master", "+sdown")
@@ -144,7 +144,7 @@ async def test_by_resp3_who_listens_goes_on_as_before(client):
     assert "PONG" == await client("PING")
 
 
-async def test_other_channels_are_refused(client):
+async def test_other_channels_are_rejected(client):
     told = await client("SUBSCRIBE", "news")
 
     assert isinstance(told, Refused)

@@ -1,4 +1,4 @@
-"""What users of Redis's clients would meet first: replies that are lost, and states that never were."""
+"""Tests edge cases of the Redis protocol that could lose replies or expose inconsistent state."""
 
 import asyncio
 
@@ -11,9 +11,9 @@ from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
 
 
-async def test_a_command_too_large_behind_a_plain_write_is_answered(client, monkeypatch):
-    """Else each later reply is taken for that of the command before."""
-    # So it comes in one piece with those before it.
+async def test_an_oversized_command_after_a_plain_write_gets_a_reply(client, monkeypatch):
+    """Otherwise the client would match every later reply to the wrong command."""
+    # Make a short command count as too large, so that it arrives in the same read as the write before it.
     monkeypatch.setattr(requests, "ARGUMENT_OVERHEAD_BYTES", 100_000)
     too_large = ("DEL", *["k"] * 20)
     client.writer.write(said("SET", "a", 1) + said(*too_large) + said("ECHO", "after"))
@@ -30,19 +30,19 @@ async def test_unwatch_in_a_transaction_waits_for_exec(redis, client):
 
 
 async def test_a_reply_is_bounded(client):
-    """A request of some hundred bytes makes no reply of many megabytes."""
+    """A request of a few hundred bytes must not produce a reply of many megabytes."""
     await client("SET", "a", "x" * 1_000_000)
     reply = await client("MGET", *["a"] * 40)
     assert isinstance(reply, Refused)
 
 
-async def test_nothing_is_answered_behind_quit(client):
+async def test_commands_after_quit_get_no_reply(client):
     await client("SET", "a", 1)
     client.writer.write(said("QUIT") + said("GET", "a"))
     assert await client.reader.read() == b"+OK\r\n"
 
 
-async def test_a_listing_that_others_push_out_does_not_begin_anew(client, monkeypatch):
+async def test_an_evicted_scan_cursor_does_not_restart_the_scan(client, monkeypatch):
     monkeypatch.setattr(keyspace, "CURSORS_MAX", 3)
     await client("MSET", *(word for number in range(10, 30) for word in (f"key{number}", 1)))
     cursor, first = await client("SCAN", 0, "COUNT", 2)
@@ -59,14 +59,14 @@ async def test_a_lock_that_is_renewed_by_a_plain_set_stays_pinned(redis, client)
     assert "lock" in redis.cluster.machine._pinned.by_key
 
 
-async def test_who_has_said_all_is_answered(client):
-    """As by `printf ... | nc`."""
+async def test_a_client_that_half_closes_still_gets_its_replies(client):
+    """`printf ... | nc` behaves like this."""
     client.writer.write(said("SET", "a", 1) + said("INCR", "a") + said("GET", "a"))
     client.writer.write_eof()
     assert await client.reader.read() == b"+OK\r\n:2\r\n$1\r\n2\r\n"
 
 
-async def test_what_a_client_asked_that_has_gone_is_done(redis, client):
+async def test_commands_of_a_disconnected_client_still_run(redis, client):
     other = await redis.connect("node2")
     redis.cluster.log.way, is_proposed = asyncio.Event(), asyncio.Event()
     redis.cluster.replica().before_append = is_proposed.set
@@ -81,7 +81,7 @@ async def test_what_a_client_asked_that_has_gone_is_done(redis, client):
     await eventually(is_done)
 
 
-async def test_no_refusal_is_taken_for_the_reply_to_an_open_outcome(redis, client):
+async def test_a_later_error_is_not_sent_after_a_command_with_unknown_outcome(redis, client):
     client.writer.write(said("SET", "a", 1) + said("SET", "b", 1, "EX", 0))
     redis.cluster.log.broken = OutcomeUnknown("the leader was lost")
 
@@ -89,7 +89,7 @@ async def test_no_refusal_is_taken_for_the_reply_to_an_open_outcome(redis, clien
         await client.heard()
 
 
-async def test_exec_that_did_nothing_is_no_array(redis, client):
+async def test_an_aborted_exec_returns_a_null_array(redis, client):
     other = await redis.connect("node2")
     await client("WATCH", "a")
     await other("SET", "a", 1)

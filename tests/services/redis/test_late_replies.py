@@ -1,4 +1,4 @@
-"""A node that learns late of its commit does not report an expired lock as acquired."""
+"""Tests that a node does not report an expired lock as acquired when the result of its commit arrives late."""
 
 import asyncio
 
@@ -12,7 +12,10 @@ EXTEND = "if redis.call('get', KEYS[1]) == 'A' then return redis.call('pexpire',
 
 
 def lose_answer(redis, *, after_ms, is_taken):
-    """The next commit of node1 is applied, but its answer is lost. The node sends it again after that time."""
+    """Applies the next commit of node1 but loses its result. The node resends the commit `after_ms` later.
+
+    With `is_taken`, another client acquires the lock in the meantime.
+    """
     node, log = redis.cluster.replica("node1"), redis.cluster.log
 
     def trouble(command):
@@ -36,7 +39,7 @@ async def test_a_lock_is_reported_as_acquired_only_while_it_lasts(redis, client,
     assert await client("GET", "lock") == holder
 
 
-async def test_a_first_answer_that_arrives_late_is_corrected_too(redis, client):
+async def test_a_late_result_is_also_corrected_without_a_resend(redis, client):
     log = redis.cluster.log
     log.way, applied = asyncio.Event(), asyncio.Event()
     redis.cluster.replica("node1").before_append = applied.set

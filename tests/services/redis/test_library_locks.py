@@ -1,4 +1,7 @@
-"""Locks of libraries that use scripts. Those of Symfony are known by their digests, because they need sorted sets."""
+"""Tests the script-based locks of redis-py, Laravel and Symfony.
+
+Symfony's scripts need sorted sets, which are not supported. The node recognizes them by digest and emulates them.
+"""
 
 import asyncio
 from random import Random
@@ -9,7 +12,7 @@ from redis.lock import Lock
 from services.redis.scripts.symfony import plain_digest_of
 from tests.services.redis.tools import Refused
 
-# Symfony
+# Digests of Symfony's scripts
 TO_WRITE = "6fdee501a3714553b74c0d67687b921b90b05d18"
 TO_READ = "b5745b5be27d9033eb5d3eb254df2faf502b88df"
 RENEW_HOLD = "63be12a3515941092212f15c08327d60916de9fa"
@@ -18,7 +21,7 @@ IS_HELD = "3b6bdbbe16f821f49177b16c7707f331f015a779"
 
 
 async def test_a_known_script_does_not_have_to_be_loaded(redis):
-    """Goal: a program continues at the next node."""
+    """A client can therefore fail over to another node."""
     first, second = await redis.connect("node1"), await redis.connect("node2")
     assert await first("EVALSHA", TO_WRITE, 1, "lock", 0, "me", 10_000) == 1
 
@@ -28,7 +31,7 @@ async def test_a_known_script_does_not_have_to_be_loaded(redis):
 
 
 async def test_locks_are_never_evicted(redis):
-    """Goal: a full cache costs nobody a lock, however it was acquired and extended."""
+    """A full cache must not evict a lock, regardless of how the lock was acquired or extended."""
     client = await redis.connect()
     await client("SET", "redis-py", "me", "NX", "PX", 1000)
     await client("EVAL", Lock.LUA_EXTEND_SCRIPT, 1, "redis-py", "me", 5000, 0)
@@ -52,7 +55,7 @@ async def test_only_the_holder_extends_and_releases_a_lock(client):
     assert await client("EXISTS", "lock") == 0
 
 
-async def test_readers_share_a_lock_until_the_time_of_each_is_over(redis):
+async def test_each_reader_holds_a_shared_lock_until_its_own_ttl_expires(redis):
     client = await redis.connect()
     assert await client("EVALSHA", TO_READ, 1, "lock", 0, "me", 1000) == 1
     assert await client("EVALSHA", TO_READ, 1, "lock", 0, "you", 5000) == 1
@@ -70,7 +73,7 @@ async def test_readers_share_a_lock_until_the_time_of_each_is_over(redis):
     assert await client("EXISTS", "lock") == 0
 
 
-async def test_another_value_is_no_shared_lock(client):
+async def test_a_key_with_another_value_cannot_be_used_as_a_shared_lock(client):
     for value in ("text", "7", '{"is_exclusive": 1}'):
         await client("SET", "lock", value)
         assert await client("EVALSHA", TO_WRITE, 1, "lock", 0, "me", 1000) is None
@@ -83,12 +86,12 @@ async def test_a_read_only_script_acquires_no_lock(client):
     assert await client("EXISTS", "lock") == 0
 
 
-async def test_a_known_script_says_what_it_lacks(client):
+async def test_a_known_script_rejects_missing_arguments(client):
     assert isinstance(await client("EVALSHA", TO_WRITE, 0), Refused)
     assert isinstance(await client("EVALSHA", TO_WRITE, 1, "lock", 0, "me"), Refused)
 
 
-def test_style_does_not_matter():
+def test_the_plain_digest_ignores_comments_spacing_and_quote_style():
     text = b"""
         -- Why.
         if redis.call('get', KEYS[1]) == "a b" then --[==[ and ]] how
@@ -101,12 +104,12 @@ def test_style_does_not_matter():
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_a_lock_has_never_two_holders(redis, seed):
-    """Goal: the promise for which locks are held here. Clients at all nodes act at once, and time passes."""
+async def test_a_writer_never_shares_the_lock(redis, seed):
+    """Clients on all nodes acquire, renew and release the lock concurrently while time advances."""
     random = Random(seed)
     log = redis.cluster.log
     clients = {f"client{number}": await redis.connect(f"node{number % 3 + 1}") for number in range(5)}
-    #: Who holds it, until when, and whether alone, as each one knows for itself.
+    #: Each client's own view: when its hold expires, and whether the hold is exclusive.
     until: dict[str, int] = {}
     writers: set[str] = set()
     granted = 0

@@ -1,6 +1,6 @@
-"""Random commands, said to a node and to Redis itself: both answer the same.
+"""Differential test: sends random commands to a node and to a real Redis server, and compares the replies.
 
-It is left out where Redis is not installed; `test_commands` has what people meet most.
+The test is skipped if Redis is not installed. `test_commands` covers the most common commands.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ SECONDS = (b"100", b"200", b"0", b"-1", b"x", b"9223372036854775807")
 
 @pytest.fixture
 async def real(tmp_path):
-    """A connection to Redis."""
+    """Starts a Redis server and yields a client for it."""
     path = str(tmp_path / "redis")
     options = ("--port", "0", "--unixsocket", path, "--save", "", "--appendonly", "no", "--dir", str(tmp_path))
     process = await asyncio.create_subprocess_exec("redis-server", *options, stdout=asyncio.subprocess.PIPE)
@@ -38,7 +38,7 @@ async def real(tmp_path):
 
 
 def command(random: Random) -> list[bytes]:
-    """One command with arguments that mostly suit it."""
+    """Returns a random command. Its arguments are usually valid."""
     key, other = random.choice(KEYS), random.choice(KEYS)
     value, number = random.choice(VALUES), random.choice(NUMBERS)
     seconds = random.choice(SECONDS)
@@ -46,7 +46,7 @@ def command(random: Random) -> list[bytes]:
         [[], [b"EX", seconds], [b"px", seconds + b"000"], [b"KEEPTTL"], [b"EX"], [b"EX", b"5", b"PX", b"5"]]
     )
     some = random.choices([b"NX", b"XX", b"GT", b"LT"], k=random.choice([0, 0, 1, 1, 2]))
-    # Never the same moment twice: which is later would depend on how fast the two answer.
+    # Avoid equal expiry times: the result of GT and LT would then depend on the speed of the two servers.
     later = random.choice([b"%d" % random.randrange(100_000, 999_999)] * 4 + [b"0", b"-5", b"x"])
     flags = [random.choice([b"NX", b"xx"])] if random.random() < 0.5 else []
     get = [b"GET"] if random.random() < 0.3 else []
@@ -78,7 +78,7 @@ def command(random: Random) -> list[bytes]:
 
 
 def alike(ours, theirs):
-    """The same, but for the time that passes between the two, and for words that say more."""
+    """Compares two replies. Integers may differ by one because time passes, and errors are compared by code only."""
     if isinstance(theirs, int) and isinstance(ours, int):
         return abs(ours - theirs) <= 1
     if isinstance(theirs, Refused) and isinstance(ours, Refused):
@@ -87,8 +87,7 @@ def alike(ours, theirs):
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_a_node_answers_as_redis_does(redis, real, seed):
-    """Goal: programs that were written for Redis meet nothing new, in MULTI and out of it."""
+async def test_a_node_replies_like_redis(redis, real, seed):
     random = Random(seed)
     client = await redis.connect(random.choice(["node1", "node2"]))
     before = []

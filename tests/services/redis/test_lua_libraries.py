@@ -1,4 +1,4 @@
-"""The Lua libraries of scripts: each expression has the value that Redis 7.0.15 returned."""
+"""Tests the Lua libraries that scripts can use. The expected values were recorded from Redis 7.0.15."""
 
 from pathlib import Path
 from random import Random
@@ -32,7 +32,7 @@ end
 return describe(function() return collect(EXPRESSION) end)
 """
 
-#: An error begins with "line:" if it names the line of the script.
+#: The prefix "line:" marks an error message that includes the script's line number.
 EXPECTED = r"""
 cjson.encode({1, 'a', true, cjson.null, {}, {a = 1.5}}), cjson.encode(-0) => '[1,"a",true,null,{},{"a":1.5}]' '-0'
 cjson.encode({2^53, 1e14, 1/3, 99999999999999}) => '[9.007199254741e+15,1e+14,0.33333333333333,99999999999999]'
@@ -138,11 +138,11 @@ CASES = [case.split(" => ") for case in EXPECTED.strip().replace("\n  => ", " =>
 
 
 class Interpreter:
-    """Lua with the libraries."""
+    """A Lua runtime with the libraries loaded."""
 
     def __init__(self) -> None:
         self.lua = lua51.LuaRuntime(encoding=None, unpack_returned_tuples=True)
-        #: Every charge of a library.
+        #: The step counts that the libraries have charged.
         self.steps: list[float] = []
         for name in ("bit", "cjson", "cmsgpack", "struct"):
             text = (SCRIPTS / f"{name}.lua").read_bytes()
@@ -152,7 +152,7 @@ class Interpreter:
             self.lua.globals()[name.encode()] = library
 
     def __call__(self, expression: str) -> str:
-        """The values of the expression as text."""
+        """Evaluates the expression and returns its values as text."""
         self.reset()
         script = DESCRIBE.replace("EXPRESSION", expression).encode()
         return self.lua.globals().loadstring(script, b"@user_script")().decode()
@@ -164,12 +164,12 @@ def evaluate():
 
 
 @pytest.mark.parametrize(("expression", "expected"), CASES, ids=[expression for expression, _ in CASES])
-def test_a_library_returns_what_it_does_in_redis(evaluate, expression, expected):
+def test_a_library_returns_the_same_value_as_in_redis(evaluate, expression, expected):
     assert evaluate(expression) == expected
 
 
 def random_value(random: Random, depth: int = 0) -> str:
-    """A value in the syntax of Lua. Its numbers have at most 14 digits, because JSON has no more."""
+    """Returns a random Lua literal. Numbers have at most 14 digits, which is the precision of `cjson`."""
     kind = random.randrange(6 if depth < 4 else 3)
     if kind == 0:
         return f"{random.randrange(-(10**14), 10**14)}e{random.choice((0, 0, -7, 30))}"
@@ -192,7 +192,7 @@ def test_values_survive_json_and_messagepack(evaluate):
 
 
 def test_long_strings_survive_json(evaluate):
-    """Goal: their escapes are replaced in pieces, between which a script can be ended."""
+    """Long strings are escaped in chunks, so that a script can be aborted between two chunks."""
     assert evaluate("""(function()
         local text = ('a"\\n\\\\b\\200'):rep(50000)
         local found = cjson.decode(cjson.encode({text, ('x'):rep(300000), ''}))

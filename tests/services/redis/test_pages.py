@@ -1,4 +1,4 @@
-"""The programs of the pages for users of Redis's clients print what the pages say."""
+"""Runs the Redis client examples from the docs and checks their documented output."""
 
 import asyncio
 import re
@@ -11,7 +11,7 @@ from tests.helpers import programs_of
 
 pytest.importorskip("redis")
 
-#: The page's programs go on from one to the next.
+#: The examples of one page build on each other, so they run as one program.
 PROGRAMS = {
     "README.md": "".join(program for program in programs_of("../README.md", "python") if "import redis" in program),
     "redis.md": "".join(programs_of("redis.md", "python")),
@@ -19,7 +19,7 @@ PROGRAMS = {
 
 
 @pytest.mark.parametrize("page", PROGRAMS)
-async def test_a_program_prints_what_its_page_says(redis, page):
+async def test_the_examples_print_their_documented_output(redis, page):
     program = PROGRAMS[page]
     for published, port in zip(("6380", "6381", "6382"), redis.ports.values(), strict=True):
         program = program.replace(published, str(port))

@@ -1,4 +1,4 @@
-"""Patterns of keys."""
+"""Tests glob patterns for keys."""
 
 from fnmatch import fnmatchcase
 from random import Random
@@ -25,12 +25,12 @@ from services.redis.patterns import beginning_of, glob
         (b"", [b""], [b"x"]),
     ],
 )
-def test_a_pattern_means_what_it_does_in_redis(pattern, fits, fits_not):
+def test_a_pattern_matches_like_in_redis(pattern, fits, fits_not):
     assert [key for key in [*fits, *fits_not] if glob(pattern).fullmatch(key)] == fits
     assert all(key.startswith(beginning_of(pattern)) for key in fits)
 
 
-def test_stars_and_question_marks_find_what_they_do_elsewhere():
+def test_stars_and_question_marks_match_like_fnmatch():
     random = Random(1)
     for _ in range(5_000):
         pattern = "".join(random.choices("ab*?", k=random.randint(0, 7)))
@@ -38,6 +38,6 @@ def test_stars_and_question_marks_find_what_they_do_elsewhere():
         assert bool(glob(pattern.encode()).fullmatch(key.encode())) == fnmatchcase(key, pattern), (pattern, key)
 
 
-def test_many_stars_take_no_longer_than_one():
-    """Goal: `*a*a*a*a*b` would hold a loop for longer than there is a universe."""
+def test_many_stars_do_not_cause_exponential_backtracking():
+    """With naive backtracking, this pattern would block the event loop indefinitely."""
     assert not glob(b"*a" * 60 + b"b").fullmatch(b"a" * 250)

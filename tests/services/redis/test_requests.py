@@ -1,4 +1,4 @@
-"""What clients send, cut into commands."""
+"""Tests the parser that splits a client's byte stream into commands."""
 
 from random import Random
 
@@ -9,7 +9,7 @@ from tests.services.redis.tools import said
 
 
 def cut(requests, data, random=None):
-    """All commands in the data, which comes in pieces."""
+    """Feeds the data to the parser and returns all commands. With `random`, the data is fed in random chunks."""
     found, at = [], 0
     while at < len(data):
         size = random.randint(1, 400) if random else len(data)
@@ -21,8 +21,8 @@ def cut(requests, data, random=None):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_commands_come_out_as_they_were_said_however_they_are_cut(seed):
-    """Goal: bytes are bytes, and what is too large is left out without its neighbours."""
+def test_commands_are_parsed_correctly_from_random_chunks(seed):
+    """Arguments are binary-safe, and an oversized command is skipped without affecting the others."""
     random = Random(seed)
     bytes_max = 2_000
     sizes = [[random.choice([0, 1, 5, 100, 3_000]) for _ in range(random.randint(1, 5))] for _ in range(40)]
@@ -39,9 +39,11 @@ def test_commands_come_out_as_they_were_said_however_they_are_cut(seed):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_commands_that_are_alike_come_out_as_they_were_said(seed):
-    """Goal: a pipeline is cut all at once, and what does not fit into it is still found: a line break in an argument,
-    a command of another length, one that is not whole yet."""
+def test_a_pipeline_of_similar_commands_is_parsed_correctly(seed):
+    """The parser splits a uniform pipeline in one step.
+
+    It must still handle a line break in an argument, a command of a different length and an incomplete command.
+    """
     random = Random(seed)
     words = [b"", b"SET", b"*3", b"$3", b"xxx"]
     sent = [random.choices(words, k=3) for _ in range(30)]
@@ -55,7 +57,7 @@ def test_commands_that_are_alike_come_out_as_they_were_said(seed):
     assert cut(requests, data[:split]) + cut(requests, data[split:]) == sent
 
 
-def test_a_wrong_length_in_a_pipeline_is_refused_behind_what_was_right():
+def test_a_bad_length_in_a_pipeline_fails_after_the_valid_commands():
     requests = Requests(100_000)
     requests.feed(said("SET", "a", "b") * 9 + said("SET", "a", "b").replace(b"$3", b"$x") + said("SET", "a", "b") * 9)
 
@@ -74,7 +76,7 @@ def test_a_wrong_length_in_a_pipeline_is_refused_behind_what_was_right():
         (b"*0\r\n*-1\r\nPING\r\n", [b"PING"]),
     ],
 )
-def test_a_line_that_is_typed_is_a_command(line, words):
+def test_inline_commands_are_parsed(line, words):
     assert cut(Requests(1_000), line) == [words]
 
 
@@ -94,13 +96,13 @@ def test_a_line_that_is_typed_is_a_command(line, words):
         (b"Host: x\r\n", "HTTP"),
     ],
 )
-def test_what_is_no_command_is_refused(data, problem):
+def test_malformed_input_is_a_protocol_error(data, problem):
     with pytest.raises(ProtocolError, match=problem):
         cut(Requests(1_000), data)
 
 
-def test_what_is_announced_takes_no_room():
-    """Goal: a client says 512 MB, or a million arguments, and sends little."""
+def test_a_declared_length_allocates_no_memory():
+    """The client declares a million arguments and 512 MB, but sends only 100 kB."""
     requests = Requests(1_000)
     assert cut(requests, b"*1048576\r\n$536870912\r\n" + b"x" * 100_000) == []
     kept = (requests._data, requests._pieces, requests._command)
@@ -108,8 +110,8 @@ def test_what_is_announced_takes_no_room():
     assert sum(map(len, requests._pieces)) == 0
 
 
-def test_a_long_argument_is_put_together_once():
-    """Goal: time grows no faster than the value: the pieces are joined when all are there."""
+def test_a_long_argument_is_joined_only_once():
+    """Joining the chunks only at the end keeps the parse time linear in the size of the value."""
     requests = Requests(10_000_000)
     data = said("SET", "a", b"x" * 4_000_000)
     found = []

@@ -1,4 +1,4 @@
-"""Scripts that run in Lua. What Redis 7 answers to them stands beside them."""
+"""Tests Lua scripts. The expected replies follow Redis 7."""
 
 import asyncio
 import gc
@@ -9,7 +9,7 @@ from services.cache.replicated.commands import Put
 from services.redis.scripts import lua
 from tests.services.redis.tools import Refused
 
-#: A script, which gets the keys "a" and "b" and the arguments "x" and "7", and its reply.
+#: Maps a script to its reply. Each script gets the keys "a" and "b" and the arguments "x" and "7".
 REPLIES = {
     "return {KEYS[2], ARGV[1], ARGV[2] + 1, #ARGV}": [b"b", b"x", 8, 2],
     "return {3.99, -3.99, true, false, {ok = 'fine'}, nil, 5}": [3, -3, 1, None, "fine"],
@@ -71,7 +71,7 @@ REPLIES = {
     "local t = {3, 1, 2} table.sort(t) return t": [1, 2, 3],
 }
 
-#: How the refusal begins.
+#: Maps a failing script to the start of its error message.
 REFUSALS = {
     "return redis.call('lpush', 'list', 1)": "ERR There are no lists here",
     "return redis.call('nosuch')": "ERR Unknown Redis command called from script",
@@ -86,7 +86,7 @@ REFUSALS = {
     "x()": "ERR user_script:1: Script attempted to access nonexistent global variable 'x' script: ",
 }
 
-#: What would keep others waiting, or take all memory, and how that is said.
+#: Maps a script that uses too much time or memory to a part of its error message.
 ENDED = {
     "while true do end": "too long",
     "while true do pcall(function() while true do end end) end": "too long",
@@ -104,12 +104,12 @@ ENDED = {
 
 
 @pytest.mark.parametrize("text", REPLIES)
-async def test_a_script_is_answered_as_by_redis(client, text):
+async def test_a_script_replies_like_in_redis(client, text):
     assert await client("EVAL", text, 2, "a", "b", "x", "7") == REPLIES[text]
 
 
 @pytest.mark.parametrize("text", REFUSALS)
-async def test_a_script_that_fails_says_why_and_changes_nothing(client, text):
+async def test_a_failing_script_returns_an_error_and_changes_no_data(client, text):
     said = await client("EVAL", f"redis.call('set', 'a', 1) {text}", 0)
 
     assert isinstance(said, Refused)
@@ -119,22 +119,22 @@ async def test_a_script_that_fails_says_why_and_changes_nothing(client, text):
 
 @pytest.mark.parametrize("text", ENDED)
 async def test_a_script_is_bounded(client, text):
-    """Goal: whatever a script does, the node goes on serving others."""
+    """No script may prevent the node from serving other clients."""
     assert ENDED[text] in await client("EVAL", text, 0)
     assert await client("EVAL", "return 1", 0) == 1
 
 
 @pytest.mark.parametrize("name", ["python", "os", "io", "debug", "package", "require", "load", "getfenv"])
-async def test_a_script_reaches_nothing_but_the_store(client, name):
+async def test_unsafe_globals_are_not_available(client, name):
     assert "nonexistent global variable" in await client("EVAL", f"return {name}", 0)
 
 
-async def test_a_script_is_no_bytecode(client):
+async def test_bytecode_is_rejected(client):
     assert "bytecode is not allowed" in await client("EVAL", b"\x1bLua", 0)
 
 
-async def test_a_script_begins_anew_where_others_came_first(redis):
-    """Goal: what it read still holds when its changes are made."""
+async def test_a_script_runs_again_after_a_conflicting_write(redis):
+    """The values that the script has read must still be current when its changes are committed."""
     client = await redis.connect()
     await client("SET", "a", 1)
 
@@ -150,7 +150,7 @@ async def test_a_script_begins_anew_where_others_came_first(redis):
     assert await client("GET", "a") == b"11"
 
 
-async def test_a_script_that_catches_an_error_keeps_the_rest(client):
+async def test_a_caught_error_keeps_the_other_changes_of_the_script(client):
     text = "redis.call('set', 'a', 1) redis.pcall('mset', 'a', 2, 'b', ARGV[1]) return redis.call('get', 'a')"
 
     assert await client("EVAL", text, 0, "x" * 2**20) == b"1"
@@ -170,7 +170,7 @@ async def test_a_script_that_one_node_has_loaded_is_known_to_all(redis):
     assert (await client("SCRIPT", "LOAD", "return 1 +")).startswith("ERR Error compiling script")
 
 
-async def test_scripts_to_read_write_nothing(client):
+async def test_read_only_scripts_cannot_write(client):
     await client("SET", "a", 1)
 
     assert await client("EVAL_RO", "return redis.call('get', 'a')", 0) == b"1"
@@ -178,8 +178,8 @@ async def test_scripts_to_read_write_nothing(client):
     assert await client("GET", "a") == b"1"
 
 
-async def test_scripts_of_one_transaction_share_their_time(client):
-    """Goal: MULTI does not multiply how long a node may stand still."""
+async def test_scripts_of_one_transaction_share_one_time_limit(client):
+    """MULTI must not multiply the time for which scripts can block a node."""
     for text in ("for i = 1, 100000 do end", "while true do end"):
         replies = await client.together(["MULTI"], ["GET", "a"], *[["EVAL", text, 0]] * 60, ["EXEC"])
 
@@ -188,7 +188,7 @@ async def test_scripts_of_one_transaction_share_their_time(client):
 
 
 async def test_an_interpreter_that_is_replaced_is_freed_at_once(client):
-    """Goal: memory does not wait for Python's collector, which looks at old objects seldom."""
+    """The memory must be freed without Python's garbage collector, which rarely visits old objects."""
     gc.collect()
     gc.disable()
     before = len([each for each in gc.get_objects() if type(each).__name__ == "LuaRuntime"])
@@ -210,7 +210,7 @@ async def test_an_interpreter_that_is_replaced_is_freed_at_once(client):
         (("0", *"a" * (lua.ARGUMENTS_MAX + 1)), f"ERR a script takes at most {lua.ARGUMENTS_MAX} keys and arguments"),
     ],
 )
-async def test_keys_are_counted(client, arguments, said):
+async def test_the_number_of_keys_is_validated(client, arguments, said):
     assert await client("EVAL", "return 1", *arguments) == said
 
 
@@ -229,8 +229,8 @@ async def test_the_flags_of_a_script_are_obeyed(client, text):
     assert await client("EXISTS", "a") == 0
 
 
-async def test_a_script_leaves_nothing_for_the_next_one(client):
-    """Goal: one interpreter runs all scripts, and no program sees what another one does."""
+async def test_a_script_leaves_no_state_for_the_next_script(client):
+    """All scripts run in one interpreter, so they must be isolated from each other."""
     for text in (
         "rawset(_G, 'left', 1)", "rawset(string, 'left', 1)", "table.insert(math, 1)", "KEYS.left = 1",
         "pcall(loadstring, 'left = 1')", "local _, t = pairs(string) t.left = 1", "getmetatable(_G)",
@@ -242,13 +242,13 @@ async def test_a_script_leaves_nothing_for_the_next_one(client):
     assert "excessively sparse" in await client("EVAL", "return cjson.encode({[1000] = 1})", 0)
 
 
-async def test_a_script_cannot_load_its_way_out(client):
+async def test_loadstring_does_not_escape_the_sandbox(client):
     text = "local _, f = pcall(loadstring, 'return type(os)') return f()"
 
     assert "nonexistent global variable 'os'" in await client("EVAL", text, 0)
 
 
-async def test_scripts_of_different_clients_do_not_share_their_steps(redis):
+async def test_scripts_of_different_clients_have_separate_limits(redis):
     clients = [await redis.connect() for _ in range(20)]
 
     told = await asyncio.gather(
@@ -259,15 +259,15 @@ async def test_scripts_of_different_clients_do_not_share_their_steps(redis):
     assert [1] * 19 == told[1:]
 
 
-async def test_an_empty_script_removes_no_other(client):
+async def test_an_empty_script_does_not_remove_loaded_scripts(client):
     digest = await client("SCRIPT", "LOAD", "return 1")
 
     assert await client("EVAL", "", 0) is None
     assert await client("EVALSHA", digest, 0) == 1
 
 
-async def test_a_node_that_is_behind_finds_a_loaded_script(redis):
-    """Goal: a program loads a script at one node and uses it at the next, in the same moment."""
+async def test_a_lagging_node_finds_a_loaded_script(redis):
+    """A client may load a script on one node and immediately run it on another node."""
     client, other = await redis.connect("node1"), await redis.connect("node2")
     node, log = redis.cluster.replica("node2"), redis.cluster.log
     missed = []
@@ -284,7 +284,7 @@ async def test_a_node_that_is_behind_finds_a_loaded_script(redis):
     assert await other("EVALSHA", digest, 0) == 1
 
 
-async def test_numbers_by_chance_differ_from_run_to_run(client):
+async def test_random_numbers_differ_between_runs(client):
     drawn = {await client("EVAL", "return math.random(1000000)", 0) for _ in range(5)}
 
     assert len(drawn) == 5

@@ -1,4 +1,4 @@
-"""How much a script can do before it is ended."""
+"""Tests the time and memory limits of Lua scripts."""
 
 from itertools import count
 from types import SimpleNamespace
@@ -7,11 +7,11 @@ import pytest
 
 from services.redis.scripts import lua
 
-#: A clock of the process that shows the work of other threads, so that the one of the thread is always read, too.
+#: A fake process clock that always advances, as if other threads were busy. It forces a read of the thread's clock.
 CLOCK = b"local now = 0; local os = {clock = function() now = now + 1 return now end} "
 
-#: Operations that may take long. `zeros` and `text` have 500 kB, and `part` has 200 kB. `row` has 2,000 numbers, and
-#: `rows` has 20 times `part`.
+#: Potentially slow operations. `zeros` and `text` are 500 kB, and `part` is 200 kB. `row` has 2,000 numbers, and
+#: `rows` has 20 copies of `part`.
 EXPENSIVE = {
     "compare": "local a = zeros < zeros",
     "join": "local a = part .. i",
@@ -60,8 +60,9 @@ EXPENSIVE = {
     "after an error of a library": "pcall(cjson.decode, '[') local a = zeros < zeros",
 }
 
-#: Functions in C that scripts can call. Each reads its arguments once at most, which is what the hook of `limits.lua`
-#: expects. Another function has to tell how much work it does, as those in `functions.lua`.
+#: The C functions that scripts can call. The hook in `limits.lua` assumes that each reads its arguments at most
+#: once.
+#: Any other function must report the amount of its work, like the functions in `functions.lua`.
 IN_C = """
     assert error getmetatable ipairs next rawequal rawget rawset select setmetatable tonumber tostring type
     coroutine.create coroutine.running coroutine.status coroutine.yield
@@ -72,7 +73,7 @@ IN_C = """
     table.getn table.maxn table.setn
 """
 
-#: Lists the functions in C, of which no coroutine can be made.
+#: A script that lists the C functions. It detects them by the failure of `coroutine.create`.
 LIST = """
     local found = {}
     local function add(name, value)
@@ -92,9 +93,9 @@ LIBRARIES = ("string", "table", "math", "coroutine", "redis", "bit", "cjson", "c
 
 @pytest.mark.parametrize("name", EXPENSIVE)
 async def test_the_clock_is_read_between_expensive_operations(client, monkeypatch, name):
-    """Goal: no operation of Lua keeps the node from its other clients."""
+    """No Lua operation may block the node's other clients for long."""
     monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
-    # A millisecond passes between two looks.
+    # Each read of the thread's clock advances it by one millisecond.
     monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=count(step=0.001).__next__, perf_counter=float))
     text = f"""
         local zeros, text, part, row, rows = ARGV[1], ARGV[2], ARGV[3], {{}}, {{}}
@@ -110,14 +111,14 @@ async def test_the_clock_is_read_between_expensive_operations(client, monkeypatc
     assert await client("EVAL", "return 1", 0) == 1
 
 
-async def test_work_of_other_threads_ends_no_script(client, monkeypatch):
+async def test_cpu_time_of_other_threads_does_not_abort_a_script(client, monkeypatch):
     monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=float, perf_counter=count().__next__))
 
     assert await client("EVAL", "for i = 1, 1000 do redis.call('get', 'a') end return 1", 0) == 1
 
 
-async def test_a_long_value_is_read_each_time(client, monkeypatch):
+async def test_a_large_value_can_be_read_repeatedly(client, monkeypatch):
     monkeypatch.setattr(lua, "TIME_MS_MAX", 1000)
     await client("SET", "a", "x" * 500_000)
     command = "EVAL", "return #redis.call('get', KEYS[1])", 1, "a"
@@ -126,7 +127,7 @@ async def test_a_long_value_is_read_each_time(client, monkeypatch):
     assert (await client.together(["MULTI"], *5 * [command], ["EXEC"]))[-1] == 5 * [500_000]
 
 
-async def test_every_function_in_c_is_known_to_read_its_arguments_once(client):
+async def test_scripts_can_call_only_the_listed_c_functions(client):
     names = [name.decode() for name in lua.LuaRuntime(encoding=None).globals()]
 
     found = await client("EVAL", LIST, len(LIBRARIES), *LIBRARIES, *names)
@@ -166,8 +167,8 @@ async def test_memory_and_strings_are_bounded(client, monkeypatch, text, said):
         ("table.insert({}, -2 ^ 31 + 1, 9)", "ended"),
     ],
 )
-async def test_numbers_are_taken_with_32_bits(client, text, said):
-    """Goal: no function in C gets a number with which it overflows or counts for seconds."""
+async def test_integer_arguments_are_truncated_to_32_bits(client, text, said):
+    """No C function may receive a number that makes it overflow or loop for seconds."""
     told = await client("EVAL", text, 0)
 
     assert said in told if isinstance(said, str) else said == told
@@ -179,8 +180,8 @@ async def test_garbage_does_not_count_as_memory(client, monkeypatch):
     assert await client("EVAL", "local s = ('x'):rep(1e6) for i = 1, 40 do local t = s .. i end return 1", 0) == 1
 
 
-async def test_a_text_that_is_slow_to_compile_is_refused(client):
-    """Goal: Lua looks for each name among the local variables of all functions around it."""
+async def test_a_script_that_is_slow_to_compile_is_rejected(client):
+    """The compiler searches for each name in the local variables of all enclosing functions."""
     names = ",".join(f"a{number}" for number in range(190))
     text = f"local {names} function f() " * 80 + "x = x " * 8000 + "end " * 80
 
@@ -188,7 +189,7 @@ async def test_a_text_that_is_slow_to_compile_is_refused(client):
         assert "too long" in await client(*command)
 
 
-async def test_a_script_uses_few_large_values_at_once(client):
+async def test_one_call_in_a_script_cannot_use_many_large_values(client):
     text = "return redis.call('mset', 'a', ARGV[1], 'b', ARGV[1], 'c', ARGV[1])"
     assert "take fewer keys" in await client("EVAL", text, 0, "x" * 500_000)
     for key in ("a", "b", "c"):
