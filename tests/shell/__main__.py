@@ -1,4 +1,7 @@
-"""`python -m tests.shell`: run seeds, one seed, less of a seed, or the planted bugs. See docs/testing.md."""
+"""Command line of the whole-node simulation: runs seeds, shrinks a failing seed, or searches for the planted bugs.
+
+See docs/testing.md.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +77,7 @@ def _print_failure(outcome: Outcome) -> None:
 
 if __name__ == "__main__":
     if os.environ.get("PYTHONHASHSEED") != "0":
-        # The order of a set of texts depends on it, and with it a run.
+        # The iteration order of string sets depends on the hash seed. Fix the seed to make runs reproducible.
         command = [sys.executable, "-m", "tests.shell", *sys.argv[1:]]
         os.execve(sys.executable, command, {**os.environ, "PYTHONHASHSEED": "0"})
     sys.exit(main())

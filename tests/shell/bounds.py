@@ -1,4 +1,4 @@
-"""Constants of the nodes that a plan may make small, so that what happens beyond them comes about in a short run."""
+"""Lowers some limits of the nodes as the plan specifies, so that a short run can exceed them."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -11,7 +11,8 @@ from services.cache.node import changes
 from services.testing import sockets
 from tests.shell.plan import Plan
 
-#: Where lines are thin: what may be on its way of one connection, and what may wait before heartbeats overtake it.
+#: Used with the low-bandwidth fault `thin_lines`: the backlog at which heartbeats overtake other messages, and half
+#: the size of a socket's send buffer.
 THIN_BUFFER_BYTES = 500
 
 

@@ -1,15 +1,16 @@
-"""Whether what all clients of the cache were told can be true at once.
+"""Checks that the responses which the cache clients received are consistent with each other.
 
-Rules, each a function that yields what breaks it:
+Each rule is a function that yields its violations:
 
-    register    reads, writes, swaps and removals of one key have an order (`linearizable`)
-    versions    a version stands for one value; whoever asks later is told no smaller one
-    counter     increments are neither lost nor done twice
-    leases      one lease to fill a key at a time; a fill is refused if, and only if, something happened meanwhile
-    stale       what a read may show that says it is stale was once written
-    watch       each watcher was told of each change once, or of a gap
+    register    reads, writes, swaps and removals of one key are linearizable
+    versions    a version identifies one value, and a later request never sees a smaller version
+    counter     no increment is lost or applied twice
+    leases      a key has one fill lease (the right to compute a missing value) at a time, and a fill is rejected
+                if and only if its lease has ended
+    stale       a read that is marked as stale returns a value that was written earlier
+    watch       a watcher receives each change once, or receives a gap event
 
-A time to live is no matter of this judge's clock: the value may go at any time from then on, and not before.
+Expiry has no upper bound here: a value may disappear at any time after its TTL, but not before.
 """
 
 from __future__ import annotations
@@ -27,23 +28,23 @@ from tests.shell.plan import certain_us
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: Steps of the search for one key's order. More than a hundred times what most take.
+#: Step limit of the linearizability search for one key. Most keys need less than a hundredth of it.
 STEPS_MAX = 60_000
 
-#: What is told of numbers, and not of texts.
+#: Prefix of the keys that hold counters. All other keys hold strings.
 COUNTERS = "count"
-#: Of all gaps, this one says that the group has forgotten what it told.
+#: Reason of a gap event which means that the group has lost changes that it already reported.
 FORGOTTEN = "future"
 
 
 def check_caches(run: Run) -> None:
-    """To be called once, in the end."""
+    """Runs all checks. Call it once, at the end of the run."""
     for text in judge(run.caches, run.world.count):
         run.fail(text)
 
 
 def judge(record: Record, count: Callable[[str], None] = lambda name: None) -> Iterator[str]:
-    """What cannot be. `count` is told of keys whose order was not found in time."""
+    """Yields all violations. Calls `count` for each key whose linearizability search reached the step limit."""
     deeds_of: dict[str, list[Deed]] = {}
     leases_of: dict[str, list[Running]] = {}
     for deed in record.deeds:
@@ -71,11 +72,11 @@ def judge(record: Record, count: Callable[[str], None] = lambda name: None) -> I
         yield from check_nothing_missed(watch, record.deeds)
 
 
-# One key
+# Checks of a single key. In these functions, all `deeds` belong to `key`.
 
 
 def check_versions(key: str, deeds: list[Deed]) -> Iterator[str]:
-    """`deeds` are of one key, here and below."""
+    """Checks that versions and values map one to one, and that versions never decrease."""
     value_of: dict[int, str | int | None] = {}
     version_of: dict[str | int | None, int] = {}
     told = [(deed.told_us, deed) for deed in deeds if deed.told_us is not None and deed.version]
@@ -99,7 +100,7 @@ def check_versions(key: str, deeds: list[Deed]) -> Iterator[str]:
 
 
 def check_register(key: str, deeds: list[Deed]) -> Iterator[str]:
-    """Raises: Undecided."""
+    """Checks linearizability. Raises `Undecided` if the search reaches its step limit."""
     value_of = {deed.version: deed.value for deed in deeds if deed.fate == "done" and deed.version}
     operations = [operation for deed in deeds for operation in _operations(deed, value_of)]
     contradiction = contradiction_in(operations, STEPS_MAX)
@@ -109,7 +110,7 @@ def check_register(key: str, deeds: list[Deed]) -> Iterator[str]:
 
 
 def _operations(deed: Deed, value_of: dict[int, str | int | None]) -> Iterator[Operation]:
-    """The deed as reads, writes and swaps of a register."""
+    """Translates a recorded operation into reads, writes and swaps of a register."""
 
     def operation(kind: str, value: object, result: object = None) -> Operation:
         return Operation(deed.client, kind, value, deed.asked_us, deed.told_us, deed.fate != "unknown", result)
@@ -118,7 +119,7 @@ def _operations(deed: Deed, value_of: dict[int, str | int | None]) -> Iterator[O
         if deed.fate == "done":
             yield operation("read", None, deed.value)
     elif deed.fate == "refused":
-        # It was told what is there instead.
+        # The rejection contains the current version, so it counts as a read.
         if deed.version == 0 or deed.version in value_of:
             yield operation("read", None, value_of[deed.version] if deed.version else None)
         elif deed.kind == "swap":
@@ -135,7 +136,7 @@ def _operations(deed: Deed, value_of: dict[int, str | int | None]) -> Iterator[O
 
 
 def check_stale(key: str, deeds: list[Deed]) -> Iterator[str]:
-    """What is out of date was true once."""
+    """Checks that every stale read returned a value that was written earlier."""
     written_us = {deed.value: deed.asked_us for deed in deeds if deed.writes and deed.fate != "refused"}
     for deed in deeds:
         if deed.is_stale and deed.value is not None and not key.startswith(COUNTERS):
@@ -145,8 +146,11 @@ def check_stale(key: str, deeds: list[Deed]) -> Iterator[str]:
 
 
 def check_counter(key: str, deeds: list[Deed]) -> Iterator[str]:
-    """A number that is only ever counted up by one: each sum is told once, and lies between the increments that were
-    told before and those that were asked for by then."""
+    """Checks a counter that is only incremented by one.
+
+    No two increments return the same value. Each result is at least the number of increments that completed before
+    the request, and at most the number that started before the response.
+    """
     increments = [deed for deed in deeds if deed.kind == "incr"]
     by: dict[int, Deed] = {}
     for deed in increments:
@@ -169,7 +173,7 @@ def check_counter(key: str, deeds: list[Deed]) -> Iterator[str]:
 
 
 class Running(NamedTuple):
-    """A lease, and from when until when its time has not run out, whatever anybody's clock says."""
+    """A fill lease and the interval in which it has certainly not expired, despite clock drift."""
 
     lease: Lease
     from_us: int
@@ -177,8 +181,10 @@ class Running(NamedTuple):
 
 
 def runs_from_us(record: Record) -> Callable[[int], int]:
-    """A function that says of an index of the log when its entry was made at the earliest: not before what is told to
-    stand in front of it was asked for."""
+    """Returns a function that maps a log index to the earliest time at which its entry can have been created.
+
+    An entry is created after the requests of all acknowledged writes with a smaller index were sent.
+    """
     written = [deed for deed in record.deeds if deed.fate == "done" and deed.writes and deed.version]
     asked = sorted((deed.version, deed.asked_us) for deed in written)
     versions = [version for version, _ in asked]
@@ -187,13 +193,13 @@ def runs_from_us(record: Record) -> Callable[[int], int]:
 
 
 def check_leases(key: str, deeds: list[Deed], leases: list[Running]) -> Iterator[str]:
-    """What anybody may have done to the key since it was taken ends a lease, and so does its time."""
+    """Checks the fill leases of a key. A lease ends when it expires or when any client changes the key."""
     changes = [deed for deed in deeds if deed.kind != "read"]
     leases = sorted(leases, key=lambda each: each.lease.token)
     for position, each in enumerate(leases):
         for later in leases[position + 1 :]:
             yield from _check_pair(each, later.lease, changes)
-    # One that was told again is as it was told first.
+    # If a client received the same lease twice, use the first response.
     by_token = {each.lease.token: each for each in sorted(leases, key=lambda each: -each.lease.told_us)}
     for fill in changes:
         each = by_token.get(fill.lease)
@@ -211,7 +217,7 @@ def _check_pair(running: Running, later: Lease, changes: list[Deed]) -> Iterator
 
 
 def _check_fill(fill: Deed, running: Running, others: list[Deed]) -> Iterator[str]:
-    """`others` are what else may have ended the lease."""
+    """Checks the result of a fill. `others` are the other operations that may have ended the lease."""
     assert fill.told_us is not None
     if fill.fate == "refused":
         if fill.told_us < running.until_us and not _may_have_ended(running, fill.told_us, others):
@@ -230,7 +236,7 @@ def _may_have_ended(running: Running, by_us: int, changes: list[Deed]) -> bool:
 
 
 def check_watch(watch: Watch) -> Iterator[str]:
-    """What one watcher was told, in its order."""
+    """Checks the order and the versions of the events that one watcher received."""
     last: tuple[int, int] | None = None
     known: dict[str, int] = {}
     for notice in watch.told:
@@ -271,7 +277,7 @@ def _check_change(watch: Watch, notice: Notice, known: dict[str, int]) -> Iterat
 
 
 def check_nothing_missed(watch: Watch, deeds: list[Deed]) -> Iterator[str]:
-    """Each write that any client was told of, and that lies in what this watcher was told, is among it."""
+    """Checks that the watcher received every write that any client saw, in the log ranges that the watch covered."""
     spans, written = _spans(watch)
     for deed in deeds:
         is_told = deed.fate == "done" and deed.version and not deed.is_stale and deed.key.startswith(watch.prefix)
@@ -282,8 +288,11 @@ def check_nothing_missed(watch: Watch, deeds: list[Deed]) -> Iterator[str]:
 
 
 def _spans(watch: Watch) -> tuple[list[tuple[int, int]], set[tuple[str, int]]]:
-    """The stretches of the log, by index, all of whose changes the watcher was told; and the writes among these. A
-    position in the middle of an entry leaves that entry out."""
+    """Returns the index ranges for which the watcher must have received all changes, and the writes that it
+    received.
+
+    A range excludes its last entry, because the watcher may have received only some changes of that entry.
+    """
     spans: list[tuple[int, int]] = []
     written = set()
     after: int | None = None

@@ -1,6 +1,6 @@
-"""What clients of the cache were told: the nouns that `caches` and `watchers` write down and `cache_judge` reads.
+"""History of the cache clients. `caches` and `watchers` record it, and `cache_judge` checks it.
 
-All times are microseconds of true time.
+All times are microseconds of true simulated time, without clock drift.
 """
 
 from __future__ import annotations
@@ -9,50 +9,51 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Literal
 
-#: What a client wanted of one key:
+#: The kind of an operation on one key:
 #:
-#:     read      to know the value
-#:     write     to put its value there whatever is there
-#:     swap      to put its value, or nothing, in the place of what it expects
-#:     fill      to put its value there under a lease
-#:     remove    that nothing is there
-#:     incr      to add one
+#:     read      get the value
+#:     write     set the value unconditionally
+#:     swap      set or delete the value if the key has the expected value
+#:     fill      set the value under a fill lease (the right to compute a missing value)
+#:     remove    delete the value
+#:     incr      add one
 Kind = Literal["read", "write", "swap", "fill", "remove", "incr"]
 
-#: What came of it:
+#: The outcome of an operation:
 #:
-#:     unknown     it may have been done, or may be yet
-#:     done        it was, at one moment between the asking and the answer
-#:     refused     it was looked at, at one such moment, and not done: something else was there
-#:     not done    it never is
+#:     unknown     it may have taken effect, or may take effect later
+#:     done        it took effect at one moment between request and response
+#:     refused     its condition failed at one moment between request and response
+#:     not done    it never takes effect
 Fate = Literal["unknown", "done", "refused", "not done"]
 
-#: After so many uses a key goes by another name, so that each one's history is short.
+#: A key gets a new name after this many uses, which keeps the history of each key short.
 USES_MAX = 40
 
 
 @dataclass(slots=True)
 class Deed:
-    """One thing that a client wanted of one key, and what it was told."""
+    """One operation of a client on one key, with its outcome."""
 
     client: str
     kind: Kind
     key: str
     asked_us: int
-    #: What it writes, or was told that it read; None: nothing is there.
+    #: The value written or read. None means that the key is absent.
     value: str | int | None = None
-    #: Of a swap: what has to be there.
+    #: The value that a swap expects.
     expects: str | int | None = None
-    #: Of a fill.
+    #: The lease token of a fill.
     lease: int = 0
     ttl_s: float | None = None
     fate: Fate = "unknown"
     told_us: int | None = None
-    #: Of what it wrote or read, or of what was there where it was refused. 0: nothing. None: that was not told.
+    #: The version written or read, or the current version if the operation was rejected. 0 means that the key is
+    #: absent. None means that the response had no version.
     version: int | None = 0
-    #: Of a removal: whether something was there; None where that was not told.
+    #: For a removal: True if the key existed, None if the response did not report this.
     found: bool | None = None
-    #: The node said that it may be out of date.
+    #: The node marked the value as possibly stale.
     is_stale: bool = False
 
     @property
@@ -60,37 +61,38 @@ class Deed:
         return self.kind not in ("read", "remove") and not (self.kind == "swap" and self.value is None)
 
     def may_come_before(self, at_us: int) -> bool:
-        """Whether it may have been done, or looked at, by then."""
+        """Returns True if the operation may have been executed at or before `at_us`."""
         return self.fate != "not done" and self.asked_us <= at_us
 
     def may_come_after(self, at_us: int) -> bool:
-        """Whether it may have been done, or looked at, later than that."""
+        """Returns True if the operation may have been executed at or after `at_us`."""
         return self.fate != "not done" and (self.told_us is None or self.told_us >= at_us)
 
 
 @dataclass(slots=True)
 class Lease:
-    """A lease to fill a key that a client was told of."""
+    """A fill lease that a client received."""
 
     key: str
     client: str
     token: int
     asked_us: int
     told_us: int
-    #: For so long it runs, at least, from when it was taken.
+    #: The lease lasts at least this long after it was granted.
     length_s: float
-    #: It was taken by this very request, so not before that was asked; else by any at that node.
+    #: True if this request created the lease, which then began after `asked_us`. Otherwise any request at the same
+    #: node may have created it.
     is_own: bool = True
 
 
 @dataclass(slots=True)
 class Notice:
-    """One event that a watcher was told."""
+    """One event that a watcher received."""
 
-    #: `ready`, `gap`, `end`, the cause of a change, or `lost` where the watcher goes on from nowhere.
+    #: `ready`, `gap`, `end`, the cause of a change, or `lost` if the watcher reconnects without a position.
     name: str
     at_us: int
-    #: Index and number.
+    #: Log index, and number of the change within that entry.
     position: tuple[int, int] = (0, 0)
     key: str = ""
     version: int = 0
@@ -100,34 +102,34 @@ class Notice:
 
 @dataclass(slots=True)
 class Watch:
-    """What one watcher was told, over all its connections."""
+    """The events that one watcher received over all its connections."""
 
     name: str
     prefix: str
     told: list[Notice] = field(default_factory=list)
-    #: By key: the version that it was told last, 0: nothing is there. Since the last gap only.
+    #: The latest version received for each key since the last gap. 0 means that the key is absent.
     last: dict[str, int] = field(default_factory=dict)
-    #: It is connected, and the node has said so.
+    #: True while the watcher is connected and the node has confirmed the watch.
     is_current: bool = False
 
 
 class Record:
-    """Of one run."""
+    """The cache history of one run."""
 
     def __init__(self) -> None:
         self.deeds: list[Deed] = []
         self.leases: list[Lease] = []
         self.watches: list[Watch] = []
-        #: How often each was used, without its generation.
+        #: Number of uses by base name (the key without its generation suffix).
         self._uses: Counter[str] = Counter()
 
     def key(self, name: str) -> str:
-        """What a key is called at present; this is one use of it."""
+        """Returns the current key for a base name, and counts one use."""
         self._uses[name] += 1
         return f"{name}.{self._uses[name] // USES_MAX}"
 
     def keys(self, prefix: str) -> list[str]:
-        """All names that keys which begin so have had."""
+        """Returns the keys of all generations of the base names that start with `prefix`."""
         return [
             f"{name}.{generation}"
             for name, uses in self._uses.items()

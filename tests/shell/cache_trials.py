@@ -1,11 +1,11 @@
-"""The cache once all is healed: what is tried out then, before the probe looks at everything.
+"""Targeted cache scenarios that run after all faults are healed and before the final probe.
 
-    a line that is replaced     every node holds it, one of them is cut off or stands still, and the line is changed
-    a lease that goes on        a node that is cut off serves by it, and another leads, or a write is asked for twice
-    a lease to nobody           clients ask for a lease to fill a key, and leave before they are told
-    a value that is waited for  a reader waits at each node, and somebody fills
+    invalidation       all nodes cache a line, one node is partitioned or frozen, and the line is changed
+    old read lease     a partitioned node serves under its read lease during a leader change or a retried write
+    abandoned lease    clients request a fill lease (the right to compute a value) and disconnect early
+    waiting readers    a reader waits at each node while another client fills the key
 
-Each trial gives False where something came in between and it has to be tried again.
+A trial returns False if it was disturbed, for example by a leader change, and must be repeated.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from tests.shell.replacing import LATE_US, Outliving, Replacing
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: How long a client waits until others have asked.
+#: Time that a client gives the other clients to send their requests.
 LOOK_S = 0.1
-#: A lease that reached nobody is given to the next within so long, which is far less than it runs. Who waits for a
-#: value hears of it within so long.
+#: An undelivered fill lease must pass to the next caller within `GIVEN_BACK_S`, long before it expires. A waiting
+#: reader must receive the filled value within `TOLD_S`.
 LEAVERS, LEASE_S, GIVEN_BACK_S, TOLD_S, WAIT_S = 4, 20.0, 2.5, 2.5, 5.0
 
 
@@ -38,7 +38,7 @@ async def leases_go_on(run: Run, probe: CacheProbe) -> bool:
 
 
 async def _replace(kind: type[Replacing], run: Run, probe: CacheProbe) -> bool:
-    """What all are told of the line is judged in the end."""
+    """Runs a scenario that changes a cached line. The responses are checked at the end of the run."""
     leader = run.world.leader("cache")
     if leader is None:
         return False
@@ -48,7 +48,8 @@ async def _replace(kind: type[Replacing], run: Run, probe: CacheProbe) -> bool:
 
 
 async def nobody_keeps_leases(run: Run, probe: CacheProbe) -> bool:
-    """Clients ask for a lease to fill and leave. If none of them can have it, the next who asks has it soon."""
+    """Clients request a fill lease and disconnect. If the lease reached no client, the next caller must get it
+    soon."""
     random, key, before = probe.random, f"left {probe.new_key()}", leadership(run, "cache")
     names = tuple(run.world.nodes)
     body = {"key": key, "lease_ttl": LEASE_S, "wait": random.choice((0.0, WAIT_S))}
@@ -75,8 +76,11 @@ async def nobody_keeps_leases(run: Run, probe: CacheProbe) -> bool:
 
 
 async def a_retry_keeps_its_lease(run: Run, probe: CacheProbe) -> bool:
-    """A client asks one node and leaves, asks another with its key, and is told the lease. Then the question of the
-    first is decided: nobody is there to hear it, and the lease stays all the same."""
+    """Checks that a lease delivered to a retry stays valid when the abandoned first request is applied later.
+
+    The client sends a request to a slow node and disconnects. It receives the lease from the leader, to which it
+    sends the same idempotency key.
+    """
     leader, before, random = run.world.leader("cache"), leadership(run, "cache"), probe.random
     others = [name for name in run.world.nodes if leader is not None and name != leader.name]
     if leader is None or len(run.world.nodes) < 3:
@@ -109,7 +113,7 @@ async def a_retry_keeps_its_lease(run: Run, probe: CacheProbe) -> bool:
 
 
 async def waiting_readers_are_told(run: Run, probe: CacheProbe) -> bool:
-    """One reader waits at each node, and all are told soon of what is filled."""
+    """Checks that readers waiting at every node receive a filled value promptly."""
     key, before = f"awaited {probe.new_key()}", leadership(run, "cache")
     body = {"key": key, "lease_ttl": LEASE_S, "wait": WAIT_S}
     try:
@@ -132,7 +136,7 @@ async def waiting_readers_are_told(run: Run, probe: CacheProbe) -> bool:
 
 
 async def _read(reader: Leaver, body: dict[str, object]) -> int:
-    """When it was told, whatever that was; -1: never."""
+    """Returns the time at which the reader received any response, or -1 if it received none."""
     try:
         await reader.ask("/cache/get", body, wait_s=WAIT_S)
     except (NotDone, Unknown):

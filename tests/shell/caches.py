@@ -1,13 +1,13 @@
-"""Clients of the cache, and what must be once all is healed.
+"""Simulated cache clients, and the probe that checks the cache after all faults are healed.
 
-A client uses keys of four kinds:
+A client uses four kinds of keys:
 
-    key       plain ones: written, swapped, removed, filled under leases, and read most of the time
-    tagged    the same, and removed by one of two tags: all values of one carry both
-    count     counted up by one, and never removed
-    ttl       written with a time to live
+    key       mostly read; also written, swapped, removed, and filled under a lease
+    tagged    like `key`, but every value has two tags and can be invalidated by either tag
+    count     incremented by one and never removed
+    ttl       written with a TTL
 
-What it is told goes into `run.caches` and is judged in the end (`tests.shell.cache_judge`).
+The clients record their operations in `run.caches`. `tests.shell.cache_judge` checks them at the end of the run.
 """
 
 from __future__ import annotations
@@ -26,33 +26,34 @@ if TYPE_CHECKING:
 LEASE_TTLS_S = (0.3, 0.8, 2.0)
 WAITS_S = (0.0, 0.3, 1.0, 3.0)
 TTLS_S = (0.2, 0.5, 1.5)
-#: How often which of it is done.
+#: Relative frequency of each action.
 ACTS = {"read": 10, "read_on": 15, "around": 12, "write": 14, "swap": 8, "remove": 6, "guard": 14, "count": 6,
         "many": 6, "commit": 6, "expiring": 5, "invalidate": 3}  # fmt: skip
-#: Of the keys that are used as plain ones, which kind.
+#: Key kinds for ordinary operations. Repetition sets the weight.
 PLAIN = ("key", "key", "tagged")
-#: How often a request that changes something may be sent again.
+#: Probability that a write has an idempotency key and can therefore be retried.
 KEYED = 0.7
-#: Of a run, the first client brings so many watchers.
+#: Choices for the number of watchers in a run. The first client starts them.
 WATCHERS = (1, 1, 2)
-#: The names that only the probe uses; it holds leases for so long, and reads so many keys at once.
+#: For the probe: suffix of its private keys, TTL of its fill leases, and batch size of its reads.
 LAST, LEASE_S, KEYS_AT_ONCE = "last", 2.0, 100
-#: Reads in a row, and the pause between two, at most.
+#: Range for the number of consecutive reads of a key, and the longest pause between two reads.
 ON, ON_PAUSE_S = (2, 8), 0.03
-#: While it changes something a client looks around so often at most, and waits so long for each node.
+#: Maximum number of read rounds over all nodes during a change, and the timeout of each read.
 LOOKS_MAX, LOOK_S = 20, 0.2
-#: Before each thing that is done, at most: one is many requests.
+#: Longest extra pause before an action. One action can send many requests.
 PAUSE_S = 0.3
-#: How often a client asks the node that it is at home at: that holds lines, and may be cut off with them.
+#: Probability that a client uses its home node. That node then caches lines, and may be partitioned while it has
+#: them.
 AT_HOME = 0.6
 
 
 class CacheClient(Client):
-    """One client. It does one thing at a time, and believes what it read last of each key."""
+    """A cache client that performs one action at a time and remembers the last value that it saw for each key."""
 
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(run, name)
-        #: By key: version and value that it was told last.
+        #: The last version and value seen, by key.
         self._seen: dict[str, tuple[int, str | int | None]] = {}
         self._values = 0
         self._home = super().any_node()
@@ -81,7 +82,7 @@ class CacheClient(Client):
         self._values += 1
         return f"{self.name}-{self._values}"
 
-    # What is written down
+    # Recording
 
     def _begin(self, kind: Kind, key: str, value: str | int | None = None, **more: Any) -> Deed:
         deed = Deed(self.name, kind, key, self.now_us, value, **more)
@@ -89,10 +90,9 @@ class CacheClient(Client):
         return deed
 
     async def change(self, path: str, body: dict[str, Any], *deeds: Deed, claim: str = "") -> dict[str, Any]:
-        """Ask for a change, which is these deeds. `claim`: with this key.
+        """Sends a write request and records its outcome in `deeds`. `claim` is an explicit idempotency key.
 
-        Raises:
-            NotDone, Unknown.
+        Raises `NotDone` or `Unknown` if the request has no result.
         """
         key = claim or (self.new_key() if self.random.random() < KEYED else None)
         try:
@@ -116,7 +116,7 @@ class CacheClient(Client):
         return told
 
     def _on_read(self, key: str, asked_us: int, told: dict[str, Any]) -> None:
-        """A read's answer, in either vocabulary, or one of many."""
+        """Records the response of `/cache/get` or `/cache/read`, or one item of `/cache/mget`."""
         found = told.get("value", told)
         is_hit = "version" in found
         value = (found["val"] if "val" in found else found["value"]) if is_hit else None
@@ -136,14 +136,14 @@ class CacheClient(Client):
         await self.read_key(self.random.choice((self._plain_key, self._plain_key, lambda: self._key("count")))())
 
     async def _read_on(self) -> None:
-        """One key several times, so that the line is held in many places."""
+        """Reads one key several times, so that many nodes cache the line."""
         key = self._plain_key()
         for _ in range(self.random.randint(*ON)):
             await self.read_key(key)
             await asyncio.sleep(self.random.random() * ON_PAUSE_S)
 
     async def _around(self) -> None:
-        """Change what every node holds, and look all the while whether one still does."""
+        """Changes a line that every node caches, and reads from all nodes during the change to detect stale hits."""
         key = self._plain_key()
         await self._look_around(key)
         changes = (self._write, self._remove, self._swap, self._invalidate, self._commit)
@@ -157,7 +157,7 @@ class CacheClient(Client):
         await self._look_around(key)
 
     async def _look_around(self, key: str) -> None:
-        """Read it at each node that answers soon."""
+        """Reads the key from every node, and skips nodes that respond slowly."""
         nodes = list(self.world.nodes)
         self.random.shuffle(nodes)
         for node in nodes:
@@ -181,13 +181,12 @@ class CacheClient(Client):
             told = await self.ask("/cache/get", body)
         self._on_read(key, asked_us, told)
 
-    # Changing
+    # Writing
 
     async def change_line(self, kind: str, key: str, ttl_s: float | None = None) -> None:
-        """Change this key in one of these ways: write, swap, remove, invalidate.
+        """Changes the key. `kind` is "write", "swap", "remove" or "invalidate".
 
-        Raises:
-            NotDone, Unknown.
+        Raises `NotDone` or `Unknown` if the request has no result.
         """
         if ttl_s is None:
             await getattr(self, f"_{kind}")(key)
@@ -200,13 +199,13 @@ class CacheClient(Client):
         await self.change(self.random.choice(("/cache/put", "/cache/write")), body, self._begin("write", key, value))
 
     async def _write_for(self, key: str, ttl_s: float) -> None:
-        """Write what goes by itself."""
+        """Writes a value with a TTL."""
         value = self.new_value()
         deed = self._begin("write", key, value, ttl_s=ttl_s)
         await self.change("/cache/put", {"key": key, "val": value, "ttl": ttl_s}, deed)
 
     async def _swap(self, key: str = "") -> None:
-        """Put a value over the version that was seen last, or where nothing was; or remove just that version."""
+        """Writes or deletes the key on condition that it still has the version that the client saw last."""
         key = key or self._plain_key()
         version, expects = self._seen.get(key, (0, None))
         if version and self.random.random() < 0.2:
@@ -222,10 +221,10 @@ class CacheClient(Client):
         await self.change("/cache/delete", {"key": key}, self._begin("remove", key))
 
     async def _invalidate(self, key: str = "") -> None:
-        """Remove what carries one of the tags: one key, or all of that generation."""
+        """Invalidates a tag, which covers either one key or all tagged keys of a generation."""
         key = key if key.startswith("tagged") else self._key("tagged")
         tag, generation = self.random.choice(tags_of(key)), key.rpartition(".")[2]
-        # Also those that nobody uses yet: somebody may by the time that it is done.
+        # Include keys that are not in use yet. Another client may write them before the invalidation is applied.
         keys = [f"tagged{number}.{generation}" for number in range(self.run.plan.key_count)]
         keys = [each for each in keys if tag in tags_of(each)]
         await self.change("/cache/invalidate", {"tag": tag}, *(self._begin("remove", each) for each in keys))
@@ -256,7 +255,8 @@ class CacheClient(Client):
         await self.change("/cache/mput", {"items": items}, *deeds)
 
     async def _commit(self, key: str = "") -> None:
-        """Change this key and another, if some, and a third, are as they were seen last."""
+        """Changes up to two keys atomically, on condition that another key and some changed keys are at their last
+        seen versions."""
         *changed, compared = dict.fromkeys((key or self._plain_key(), self._plain_key(), self._plain_key()))
         version, value = self._seen.get(compared, (0, None))
         versions, items, removed = {compared: version}, [], []
@@ -277,7 +277,8 @@ class CacheClient(Client):
         self.world.count(f"cache: commit {'done' if told['ok'] else 'refused'}")
         for deed in deeds:
             if not told["ok"]:
-                # Only of one key it was told what is there instead. Who compares would have swapped.
+                # The response reports the current version of only one key. Record a failed comparison as a failed
+                # swap.
                 deed.fate = "refused" if deed.key == told["key"] else "not done"
                 deed.kind = "swap"
             elif deed.value is None or deed.kind == "read":
@@ -287,7 +288,7 @@ class CacheClient(Client):
     # Leases
 
     async def _guard(self) -> None:
-        """A read that takes the lease to fill what is absent, or waits for whoever has it. Many want the same."""
+        """Reads a contended key. On a miss, takes the fill lease or waits for the client that has it."""
         random = self.random
         key = self.run.caches.key(random.choice(("key0", "tagged0")))
         if random.random() < 0.4:
@@ -309,7 +310,8 @@ class CacheClient(Client):
     def _on_lease(
         self, key: str, asked_us: int, ttl_s: float, told: dict[str, Any], claim: str | None
     ) -> Lease:
-        """Without a claim it may be one that another caller of that node has asked for, and left."""
+        """Records a lease. Without an idempotency key (`claim`), it may be a lease that another caller of the node
+        abandoned."""
         left_s = told["lease_expires_in_s"]
         if left_s < 0 or (claim and left_s > ttl_s):
             self.run.fail(f"a lease of {ttl_s} s on {key} ends in {left_s} s")
@@ -333,7 +335,7 @@ class CacheClient(Client):
         body = {"key": key, "val": value, "lease": lease.token, "tags": tags_of(key)}
         await self.change("/cache/put", body, self._begin("fill", key, value, lease=lease.token))
 
-    # Asking again
+    # Retries
 
     def check_repeated(self, path: str, body: dict[str, Any], key: str, answer: dict[str, Any]) -> None:
         if path == "/cache/get":
@@ -342,7 +344,10 @@ class CacheClient(Client):
             super().check_repeated(path, body, key, answer)
 
     async def _guard_again(self, body: dict[str, Any], claim: str, answer: dict[str, Any]) -> None:
-        """The same lease, as long as that runs. Where its telling is lost, the lease stays with who had it before."""
+        """Repeats a lease request, which returns the same lease while that lease is valid.
+
+        If this response is lost, the client must keep the lease that it received earlier.
+        """
         asked_us = self.now_us
         try:
             told = await self.ask("/cache/get", body, wait_s=body.get("wait", 0.0), key=claim)
@@ -350,7 +355,7 @@ class CacheClient(Client):
             return
         self._on_read(body["key"], asked_us, told)
         if "lease" in told:
-            # It was taken by the first request, which was asked before.
+            # The earlier request created this lease, so it may have begun before `asked_us`.
             self._on_lease(body["key"], asked_us, body["lease_ttl"], told, None)
             self.world.count("cache: lease told again" if told["lease"] == answer.get("lease") else "cache: lease")
 
@@ -360,26 +365,27 @@ class CacheClient(Client):
 
 
 def tags_of(key: str) -> list[str]:
-    """One of its own, and one that all have in common that have gone through as many names."""
+    """Returns the tags of a key: one tag of its own, and one that all keys of its generation share."""
     if not key.startswith("tagged"):
         return []
     return [f"own-{key}", f"all-{key.rpartition('.')[2]}"]
 
 
 def ttl_of(key: str) -> float | None:
-    """Where nobody says otherwise."""
+    """Returns the default TTL for a key."""
     return min(TTLS_S) if key.startswith("ttl") else None
 
 
 class CacheProbe(CacheClient):
-    """Asks one node after the other, once all is healed."""
+    """Checks each node in turn after all faults are healed."""
 
     def __init__(self, run: Run) -> None:
         super().__init__(run, "probe")
         self._left = list(self.world.nodes)
 
     async def is_clear(self) -> bool:
-        """Whether every node answers for every key, what was to go has gone, and all watchers know of all."""
+        """Returns True if every node serves every key, all keys with a TTL have expired, and all watchers are up to
+        date."""
         try:
             while self._left:
                 self.node = self._left[-1]
@@ -391,7 +397,7 @@ class CacheProbe(CacheClient):
             return False
 
     async def _use_all(self) -> None:
-        """Read everything, and write, remove and fill some of it."""
+        """Reads all keys, then removes and fills the probe's own keys."""
         keys = self.run.caches.keys("")
         asked_us = self.now_us
         for start in range(0, len(keys), KEYS_AT_ONCE):
@@ -409,7 +415,7 @@ class CacheProbe(CacheClient):
             await self._fill(self._on_lease(key, asked_us, LEASE_S, told, None), LEASE_S)
 
     async def _all_know(self) -> bool:
-        """Whether all watchers are told of what there is."""
+        """Returns True if all watchers are connected and have received the current versions."""
         for watch in self.run.caches.watches:
             lines = await self._lines(watch.prefix)
             if not watch.is_current or any(lines.get(key, 0) != version for key, version in watch.last.items()):
@@ -417,7 +423,7 @@ class CacheProbe(CacheClient):
         return True
 
     async def _lines(self, prefix: str) -> dict[str, int]:
-        """Versions by key."""
+        """Returns the current version of each key that starts with `prefix`."""
         told = await self.ask_get(f"/cache/lines?prefix={prefix}&limit=1000")
         assert told["next"] is None
         return {row["key"]: row["version"] for row in told["lines"]}

@@ -1,10 +1,12 @@
-"""A client as clients are: it asks any node, believes what it is told, and may leave at any moment.
+"""Base class of the simulated clients. A client sends requests to random nodes and may disconnect at any moment.
 
-    told       an answer came: 200, or a refusal that says what it means
-    NotDone    certainly not done: refused, or nobody listened
-    Unknown    the connection ended, the time was over, or the node said that it does not know
+A request ends in one of three ways:
 
-How a client behaves at a request (`tests.shell.plan.MANNERS`) is drawn anew each time.
+    a result   status 200, 409 or 422; the client trusts the response
+    NotDone    certainly not executed: the node rejected the request, or the connection could not be opened
+    Unknown    the connection closed, the request timed out, or the node responded with 504
+
+For each request, the client draws its behaviours (`tests.shell.plan.MANNERS`) at random.
 """
 
 from __future__ import annotations
@@ -25,47 +27,48 @@ from tests.shell.wire import Answer, Hung, Wire, message
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: A patient client waits so much longer than it allows the request to take. No node may need longer to say at least
-#: that it does not know: what a request may take, a wait for a leader, the grace of a wait, and dawdling clients.
+#: A patient client waits this much longer than the `wait` of its request. Every node must respond within this time,
+#: at least with 504. It covers the request timeout, the wait for a leader, the grace period of a wait, and slow
+#: clients.
 PATIENCE_S = 7.0
-#: Pause before a request is sent again.
+#: Range of the pause before a retry.
 RETRY_S = (0.02, 0.3)
 
-#: Commands that change nothing, by group: operation and body.
+#: A no-op command (operation and body) for each group.
 NOTHING = {
     "lock": ("lock.release", {"key": "nothing", "client_id": "nobody"}),
     "queue": ("queue.purge", {"queue": "nothing"}),
     "cache": ("cache.delete", {"key": "nothing"}),
 }
 
-#: Refusals after which the same may be sent again; 504 says that the outcome is unknown.
+#: Statuses which guarantee that the request was not executed, so a retry is safe.
 NOT_DONE = (408, 429, 503)
 
 
 class NotDone(Exception):
-    """It has certainly not been done."""
+    """The request was certainly not executed."""
 
 
 class Unknown(Exception):
-    """It may have been done, or may be yet."""
+    """The request may have been executed, or may be executed later."""
 
 
 class Vanished(Unknown):
-    """The client left in the middle and does not ask again."""
+    """The client disconnected during the request and does not retry."""
 
 
 @dataclass(slots=True)
 class Try:
-    """One time that a request was sent."""
+    """One attempt of a request."""
 
     node: str
     asked_us: int
-    #: What the node wrote on the connection since, read by the client or not.
+    #: The bytes that the node wrote in response, even if the client never read them.
     written: bytearray
 
 
 class Client:
-    """One application: a process with connections of its own. `loop_body` is what it does for ever."""
+    """A simulated application process with its own connections. It calls `act` repeatedly until the run ends."""
 
     def __init__(self, run: Run, name: str) -> None:
         self.run = run
@@ -74,12 +77,12 @@ class Client:
         self.random = Random(f"{run.plan.seed} {name}")
         self.process = run.world.new_client(name)
         self.is_done = False
-        #: The one node that it asks; empty: any.
+        #: The node that receives all requests. If empty, each request goes to a random node.
         self.node = ""
         self._idle: dict[str, Wire] = {}
         self._streams: dict[str, StreamWire] = {}
         self._keys = 0
-        #: Of the request that is under way.
+        #: The attempts of the current request.
         self.tries: list[Try] = []
 
     def start(self) -> None:
@@ -91,7 +94,7 @@ class Client:
         return self.world.loop.now_us
 
     def has(self, manner: str) -> bool:
-        """Whether it behaves so this time."""
+        """Decides at random if the client shows this behaviour now. Always False after the faults are healed."""
         permille = self.run.plan.manners.get(manner, 0)
         if self.run.healed_us is not None or not permille or self.random.random() * 1000 >= permille:
             return False
@@ -119,25 +122,24 @@ class Client:
             self.run.client_failed(self, work.exception())
 
     async def act(self) -> None:
-        """One thing that it does: each kind of client has its own, and a probe, which is asked, has none."""
+        """Performs one action. Subclasses implement it, except for probes, which the run calls directly."""
         raise NotImplementedError
 
     def leave(self) -> None:
-        """It does nothing more."""
+        """Hook that is called after the last action."""
 
     def any_node(self) -> str:
         return self.node or self.random.choice(tuple(self.world.nodes))
 
-    # Asking
+    # Requests
 
     async def settle(
         self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, key: str | None = None
     ) -> dict[str, Any]:
-        """The answer to a POST, sent again, to another node where that helps, until there is one. A request without a
-        key is not sent again once it may have been done.
+        """Sends a POST, retries it at random nodes, and returns the response body.
 
-        Raises:
-            NotDone, Unknown.
+        A request without an idempotency key is not retried if it may have been executed. Raises `NotDone` or
+        `Unknown` when the client gives up.
         """
         until_us = self.now_us + round((wait_s + 2 * PATIENCE_S) * 1_000_000)
         is_unknown = False
@@ -161,7 +163,7 @@ class Client:
             await asyncio.sleep(self.random.uniform(*RETRY_S))
 
     def check_repeated(self, path: str, body: dict[str, Any], key: str, answer: dict[str, Any]) -> None:
-        """Send what was answered once more, beside all else: the answer must be the same."""
+        """Repeats a completed request in the background. The node must return the same response."""
         self.process.start(self._ask_again(path, body, key, answer), f"{self.name} again")
 
     async def _ask_again(self, path: str, body: dict[str, Any], key: str, answer: dict[str, Any]) -> None:
@@ -172,16 +174,15 @@ class Client:
         self.on_repeated(path, answer, again)
 
     def on_repeated(self, path: str, answer: dict[str, Any], again: dict[str, Any]) -> None:
-        """What a repeated request was told beside what it was told at first."""
+        """Hook that compares the response of a repeated request with the first response."""
 
     async def ask(
         self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, key: str | None = None,
         leaves_s: float | None = None,
     ) -> dict[str, Any]:  # fmt: skip
-        """One try at any node. The client leaves after `leaves_s`, where that is given.
+        """Sends one attempt of a POST. If `leaves_s` is given, the client disconnects after that time.
 
-        Raises:
-            NotDone, Unknown.
+        Raises `NotDone` or `Unknown` if the request has no result.
         """
         headers = {} if key is None else {"Idempotency-Key": key}
         if leaves_s is None and (self.has("vanishes") or (key is not None and self.has("impatient"))):
@@ -204,7 +205,7 @@ class Client:
             if leaves_s is None:
                 self.run.on_slow(self, node, path, asked_us)
                 raise Unknown from None
-            # With a key it comes again; without, nobody is there any more.
+            # Only a client with an idempotency key retries.
             raise (Vanished if key is None else Unknown) from None
         if too_much:
             if answer.status in (200, 504):
@@ -214,11 +215,10 @@ class Client:
         return self.read(path, answer)
 
     async def post_within(self, seconds: float, path: str, body: dict[str, Any], key: str = "") -> None:
-        """Send one request, over HTTP or a stream, and leave after so long, whatever manners the client has. Its
-        answer is not read.
+        """Sends one request over HTTP or a stream, ignores the response, and disconnects after `seconds` at the
+        latest.
 
-        Raises:
-            NotDone, Unknown, TimeoutError.
+        Raises `NotDone`, `Unknown` or `TimeoutError` if no response arrives.
         """
         head, data = message("POST", path, json.dumps(body).encode(), {"Idempotency-Key": key} if key else {})
         node = self.any_node()
@@ -230,7 +230,7 @@ class Client:
                 await self._ask_stream(wire, node, path, body, key)
 
     async def ask_get(self, path: str, node: str = "") -> dict[str, Any]:
-        """One question. Raises: NotDone, Unknown."""
+        """Sends one GET. Raises `NotDone` or `Unknown` if the request has no result."""
         head, _ = message("GET", path)
         try:
             async with asyncio.timeout(PATIENCE_S):
@@ -240,7 +240,7 @@ class Client:
         return self.read(path, answer)
 
     def read(self, path: str, answer: Answer) -> dict[str, Any]:
-        """What an answer says. Raises: NotDone, Unknown."""
+        """Returns the body of a response. Raises `NotDone` or `Unknown` for an error response."""
         told: dict[str, Any] = answer.json()
         if answer.status == 200 or answer.status in (409, 422):
             return told
@@ -285,7 +285,7 @@ class Client:
                 wire.close()
 
     async def stream_to(self, node: str) -> StreamWire:
-        """The stream that this client keeps to that node. Raises: NotDone."""
+        """Returns the client's stream to the node, and opens it if necessary. Raises `NotDone` if that fails."""
         wire = self._streams.get(node)
         if wire is None or wire.is_over:
             address = self.world.nodes[node].host.address
@@ -296,10 +296,10 @@ class Client:
         return wire
 
     async def _ask_stream(self, wire: StreamWire, node: str, path: str, body: dict[str, Any], key: str) -> Answer:
-        """As `_exchange`. Who leaves withdraws its request, or closes all."""
+        """Like `_exchange`, but over a stream. On cancellation, cancels the request or aborts the whole stream."""
         operation = OPERATIONS.by_path[POST, path]
         if operation.group in NOTHING and self.has("asks_much"):
-            # In the same line, before what it wants.
+            # Queue some no-op commands for the same group ahead of the real request.
             for _ in range(self.random.randint(1, 10)):
                 wire.ask(*NOTHING[operation.group], {})[1].add_done_callback(lambda answer: answer.exception())
         number, answer = wire.ask(operation.name, body, {"idempotency_key": key} if key else {})
@@ -325,7 +325,7 @@ class Client:
             transport.pause_reading()
             asyncio.get_running_loop().call_later(self.random.random(), transport.resume_reading)
         if self.has("pipelines"):
-            # Something harmless before, whose answer comes first.
+            # Pipeline a harmless request in front of the real request.
             wire.request("GET", "/healthz").add_done_callback(lambda answer: answer.exception())
         if not self.has("dawdles_writing"):
             return await wire.expect(head + data)

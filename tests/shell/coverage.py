@@ -1,5 +1,7 @@
-"""What must occur in a campaign: every fault, every manner of a client, and rare situations, by the names under which
-they are counted. A campaign that is long enough fails where one of them never did."""
+"""Names of the coverage counters for faults, client behaviours and rare situations.
+
+A sufficiently long campaign fails if one of these counters stays at zero.
+"""
 
 from tests.shell.plan import FAULT_WEIGHTS, MANNERS, SPEED_FAULTS
 

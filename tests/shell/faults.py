@@ -1,7 +1,7 @@
-"""The faults of a seed, and whom they meet.
+"""The faults that the simulation can inject. `tests.shell.nemesis` decides when they start and end.
 
-The rule of the file: a fault is a method that does something to the world and returns what undoes it, or None where
-it cannot be. Which nodes it meets is drawn when it begins, and noted in `_chosen`. `tests.shell.nemesis` says when.
+Each fault is a method that changes the simulated world and returns an undo function, or None if the fault is not
+possible now. A fault chooses its target nodes when it starts and records them in `_chosen`.
 """
 
 from __future__ import annotations
@@ -20,35 +20,33 @@ if TYPE_CHECKING:
 
 Undo = Callable[[], None]
 
-#: How long each sync takes on a slow disk.
+#: Range of the duration of one sync on a slow disk.
 SLOW_DISK_S = (0.02, 0.3)
-#: What a thin line and a worn disk carry in a second: less than busy clients write.
+#: Throughput of a low-bandwidth link and of a worn disk. Busy clients write more than this.
 THIN_BYTES_PER_S = 20_000
 WORN_BYTES_PER_S = 20_000
-#: Open sockets that a node is left with where descriptors are few.
+#: Limit of open sockets for a node during the `few_descriptors` fault.
 DESCRIPTORS_FEW = 20
 
 
 def waits_at(node: Node) -> int:
-    """How many requests wait for locks at a node."""
+    """Returns the number of requests that wait for locks at the node."""
     waits = node.here.parts.get(LockWaits) if node.here is not None else None
     return len(waits._waits) if waits is not None else 0
 
 
 class Faults:
-    """See the module."""
-
     def __init__(self, run: Run, plan: Plan) -> None:
         self._run = run
         self._world = run.world
         self._plan = plan
-        #: Of the fault that begins.
+        #: Random number generator of the fault that is starting.
         self._random = Random(f"nemesis {plan.seed}")
-        #: Whom it meets; nobody: all.
+        #: Target nodes of that fault. An empty list means all nodes.
         self._chosen: list[Node] = []
-        #: No new fault begins.
+        #: If True, no new fault starts.
         self._stopped = False
-        #: By node and life: when it was told to stop.
+        #: Time of the stop signal, by node name and boot number.
         self._told_us: dict[tuple[str, int], int] = {}
 
     def _after(self, seconds: float, call: Callable[[], None]) -> None:
@@ -58,7 +56,7 @@ class Faults:
         self._world.tell(text)
 
     def _change(self, text: str, things: Sequence[object], name: str, value: object, normal: object) -> Undo:
-        """Something of these things is not as it normally is."""
+        """Sets the attribute `name` of all `things` to `value`, and returns a function that restores `normal`."""
         self._tell(text)
 
         def give(value: object) -> None:
@@ -73,14 +71,14 @@ class Faults:
 
         return undo
 
-    # Whom it meets
+    # Choice of targets
 
     def _any(self) -> Node:
         self._chosen.append(self._random.choice(tuple(self._world.nodes.values())))
         return self._chosen[-1]
 
     def _with_waits(self) -> Node:
-        """One of those at which most requests wait for locks."""
+        """Chooses a node with the largest number of waiting lock requests."""
         nodes = list(self._world.nodes.values())
         self._random.shuffle(nodes)
         self._chosen.append(max(nodes, key=waits_at))
@@ -147,14 +145,14 @@ class Faults:
         return self._freeze(self._leader())
 
     def _suspend(self) -> Undo:
-        """The node sleeps: one of its clocks stands still meanwhile, the other counts."""
+        """Suspends a host. Its monotonic clock stops, while its boot-time clock keeps running."""
         node = self._any()
         self._tell(f"{node.name} is suspended")
         node.suspend()
         return node.resume
 
     def _busy(self) -> Undo | None:
-        """Another process takes the processor for a while."""
+        """Takes the CPU away from a node for a moment."""
         node = self._any()
         if node.process is None:
             return None
@@ -179,7 +177,7 @@ class Faults:
         return undo
 
     def _others(self, node: Node) -> list[Host]:
-        """The computers of all other nodes."""
+        """Returns the hosts of all other nodes."""
         return [each.host for each in self._world.nodes.values() if each is not node]
 
     def _cut_node(self, node: Node | None = None) -> Undo:
@@ -206,7 +204,7 @@ class Faults:
         return self._cut([(one.host, other.host), (other.host, one.host)], f"{one.name} and {other.name} are cut")
 
     def _cut_clients(self) -> Undo:
-        """A node and all clients: they know nothing of each other, and the node goes on with the others."""
+        """Partitions a node from all clients. The node stays connected to its peers."""
         node = self._any()
         clients = self._world.hosts("clients")
         pairs = [pair for client in clients for pair in ((node.host, client), (client, node.host))]
@@ -230,7 +228,7 @@ class Faults:
         return self._change(f"the way to {node.name} is long", self._ways_to(node), "delay_us", slow_us, normal_us)
 
     def _thin_lines(self) -> Undo:
-        """The lines to one node carry little, so that what leaders send there piles up."""
+        """Limits the bandwidth of the links to one node, so that the messages of the leaders pile up."""
         node = self._any()
         text = f"the lines to {node.name} carry {THIN_BYTES_PER_S} bytes a second"
         return self._change(text, self._ways_to(node), "bytes_per_s", THIN_BYTES_PER_S, 0)
@@ -279,7 +277,7 @@ class Faults:
         return lambda: node.clock_runs_at(1000)
 
     def _clock_stops(self) -> Undo:
-        """For less than matters to leases: a clock that stands still is one that drifts without bound."""
+        """Stops the clocks of a node for 5 ms, too short to affect leases. A longer stop would be unbounded drift."""
         node = self._any()
         self._tell(f"the clocks of {node.name} stand still")
         node.clock_runs_at(0)
@@ -295,7 +293,7 @@ class Faults:
     # Members
 
     def _may_change_members(self) -> bool:
-        """Two of three must answer whoever goes, and one is away at a time."""
+        """Allows one membership change at a time, and only if a majority remains without the affected node."""
         return self._plan.node_count >= 3 and not self._run.operator.is_busy
 
     def _lost_disk(self) -> Undo | None:
@@ -306,7 +304,8 @@ class Faults:
         if node is leader or self._random.random() < 0.3:
             self._lose_disk(node)
             return _nothing
-        # At the worst moment: what was acknowledged last was on that disk and on the leader's alone.
+        # Worst case: first make sure that only this disk and the leader's disk have the latest acknowledged
+        # entries.
         behind = [self._cut_node(other) for other in others]
 
         def strike() -> None:
@@ -332,7 +331,7 @@ class Faults:
         if not self._may_change_members():
             return None
         node, operator = self._random.choice((self._any(), self._leader())), self._run.operator
-        # Where it is cut off, it does not know of it.
+        # A partitioned node does not learn that it was removed.
         undo = self._cut_node(node) if self._random.random() < 0.5 else _nothing
         operator.begin(operator.move_out_and_in(node, self._random.choice((0.0, 0.1, 1.0))))
         return undo
@@ -349,7 +348,7 @@ class Faults:
         return _nothing
 
     def _other_lease(self) -> Undo:
-        """A node is started anew with another length of read leases."""
+        """Restarts a node with a different read lease duration."""
         node = self._any()
         node.variables["MUFAKAT_CACHE_LEASE_MS"] = length = str(self._random.choice(LEASES_MS))
         self._tell(f"{node.name} is started anew with leases of {length} ms")
@@ -366,4 +365,4 @@ class Faults:
 
 
 def _nothing() -> None:
-    """There is nothing to undo, or it ends by itself."""
+    """Undo function for faults that need no undo."""

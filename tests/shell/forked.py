@@ -1,4 +1,4 @@
-"""A call in a process of its own, forked for it: so what it leaves behind is nobody's."""
+"""Runs a function in a forked process, so that it leaves no state behind in the caller."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from typing import TypeVar
 
 Result = TypeVar("Result")
 
-#: Processor time that a call may take: one that never ends must not hold up everything.
+#: CPU time limit of the child. It stops a function that never returns.
 SECONDS_MAX = 600
 
 
 def forked(call: Callable[[], Result]) -> Result:
-    """What `call` returns, which must be picklable. Raises RuntimeError where its process ends without."""
+    """Returns the result of `call`, which must be picklable. Raises RuntimeError if the child exits without a
+    result."""
     reading, writing = os.pipe()
     child = os.fork()
     if not child:
@@ -27,7 +28,7 @@ def forked(call: Callable[[], Result]) -> Result:
                 pickle.dump(call(), pipe)
             status = 0
         finally:
-            # Without the way out of a process: nothing of this one is to be cleaned up.
+            # Skip the exit handlers, which belong to the parent.
             os._exit(status)
     os.close(writing)
     with os.fdopen(reading, "rb") as pipe:

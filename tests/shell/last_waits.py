@@ -1,5 +1,7 @@
-"""Requests that wait at nodes when these are told to stop. Each is answered, whatever it is told: a client that finds
-its connection broken instead knows nothing."""
+"""Checks that a stopping node responds to all waiting requests.
+
+Any response is acceptable. A broken connection is not, because it leaves the client with an unknown outcome.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +12,12 @@ from tests.shell.client import Client, NotDone, Unknown
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: Longer than all that comes after.
+#: Longer than the rest of the run.
 WAIT_S = 30.0
-#: After this all requests wait.
+#: Time after which all requests have reached their nodes and are waiting.
 BEGUN_S = 0.1
 QUEUE, KEY = "last", "last wait"
-#: By group, what is asked and would be waited for.
+#: A blocking request (path and body) for each group.
 WAITS: dict[str, tuple[str, dict[str, Any]]] = {
     "queue": ("/queue/deq", {"queue": QUEUE, "wait": WAIT_S}),
     "cache": ("/cache/get", {"key": KEY, "lease_ttl": 2 * WAIT_S, "wait": WAIT_S}),
@@ -23,12 +25,12 @@ WAITS: dict[str, tuple[str, dict[str, Any]]] = {
 
 
 class LastWait(Client):
-    """One request at one node."""
+    """One waiting request at one node."""
 
     def __init__(self, run: Run, group: str, node: str) -> None:
         super().__init__(run, f"{group} waits at {node}")
         self.group, self.node = group, node
-        #: It waits, or was answered: nothing keeps it from that.
+        #: Becomes False if the request ends without a response.
         self.is_fine = True
 
     async def wait(self) -> None:
@@ -36,14 +38,15 @@ class LastWait(Client):
             await self.post_within(WAIT_S, *WAITS[self.group])
             self.world.count(f"a wait for {self.group} was answered")
         except NotDone:
-            # It has no descriptor left for this client.
+            # The node has no file descriptor left for this client.
             pass
         except (Unknown, TimeoutError):
             self.is_fine = False
 
 
 def begin_waits(run: Run) -> list[LastWait]:
-    """One of each kind at each node. Of those for the cache, the first has the lease that the others wait for."""
+    """Starts a waiting request per group at each node. The first cache request takes the fill lease and blocks the
+    rest."""
     waits = [LastWait(run, group, node) for group in WAITS if group in run.plan.groups for node in run.world.nodes]
     for each in waits:
         each.process.start(each.wait(), each.name)
@@ -51,7 +54,7 @@ def begin_waits(run: Run) -> list[LastWait]:
 
 
 def check_waits(run: Run, waits: list[LastWait]) -> None:
-    """To be called once all nodes have stopped."""
+    """Fails the run if a request received no response. Call it after all nodes have stopped."""
     for each in waits:
         if not each.is_fine:
             run.fail(f"{each.name}, and was not answered when that stopped")

@@ -1,7 +1,7 @@
-"""Clients that ask once all is healed, and leave before they are told.
+"""Clients that send a request after all faults are healed, and disconnect before the response arrives.
 
-The rule of the file: what a node has written on a client's connection may have reached the client, as far as that
-node can know, and nothing else has. So it is known exactly which clients may have an answer.
+A node must assume that the client received every byte that the node wrote to the connection, and nothing else. The
+simulation records these bytes, so it knows exactly which clients may have a response.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from tests.shell.client import Client, NotDone, Unknown
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: What a request takes then, or somewhat more.
+#: Slightly more than the duration of a request when there are no faults.
 REQUEST_S = 0.006
-#: A node that stands still for less than an election takes meets all at once that came meanwhile.
+#: Range of a freeze that is too short for an election. Afterwards, the node sees all pending input at once.
 STILL_S = (0.005, 0.03)
 
 
 class Leaver(Client):
-    """It asks one node for one thing."""
+    """A client that sends its requests to one fixed node."""
 
     def __init__(self, run: Run, name: str, node: str) -> None:
         super().__init__(run, name)
@@ -31,7 +31,7 @@ class Leaver(Client):
 
     @property
     def may_know(self) -> bool:
-        """Whether its node has written an answer by now."""
+        """True if the node has written a response to this client."""
         return any(each.written for each in self.tries)
 
     async def ask_and_leave(self, path: str, body: dict[str, Any], leaves_s: float, key: str = "") -> None:
@@ -40,7 +40,7 @@ class Leaver(Client):
 
 
 async def stand_still(run: Run, names: Iterable[str], client: Client, after_s: float = 0.0) -> None:
-    """One of these nodes does nothing for a moment, somewhat later than that."""
+    """Freezes one of these nodes briefly, starting shortly after `after_s`."""
     node = run.world.nodes[client.random.choice(tuple(names))]
     await asyncio.sleep(after_s + client.random.random() * REQUEST_S)
     node.freeze()
@@ -49,7 +49,7 @@ async def stand_still(run: Run, names: Iterable[str], client: Client, after_s: f
 
 
 def leadership(run: Run, group: str) -> tuple[str, int]:
-    """Who leads the group, and in which term."""
+    """Returns the name and the term of the group's leader, or ("", 0) if there is no leader."""
     leader = run.world.leader(group)
     if leader is None or leader.here is None:
         return "", 0

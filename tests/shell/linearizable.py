@@ -1,12 +1,12 @@
-"""Whether the reads, writes and swaps of one register have an order in which all that was told is true.
+"""Linearizability checker for the reads, writes and compare-and-swaps of one register.
 
-    read     gives the value; nothing (None) until something is written
-    write    puts its value
-    swap     has `(expected, new)`: gives True if it found `expected` and put `new`, else False, without effect
+    read     returns the value, or None before the first write
+    write    sets the value
+    swap     takes `(expected, new)`; sets `new` and returns True if the value is `expected`, else returns False
 
-An operation came before another when it was told *earlier* than the other was asked; equal times count as
-overlapping. What is `known` took effect at one moment between the two and gave `result`. What is not may take effect
-once, at any moment after it was asked, or never.
+Operation A precedes operation B if A returned strictly before B was called. Equal times count as overlapping. A
+`known` operation took effect at one moment between call and return, and returned `result`. Any other operation
+takes effect once at any time after its call, or never.
 """
 
 from __future__ import annotations
@@ -18,29 +18,28 @@ from typing import Any
 from tests.shell.order_search import Effort, Undecided, has_order
 from tests.shell.register import Register
 
-#: Steps for one attempt to say it with fewer operations.
+#: Step limit for one attempt to shrink a counterexample.
 ATTEMPT_STEPS_MAX = 20_000
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """What one client asked, and what came of it."""
+    """One operation of a client. `asked` and `told` are the times of its call and its return."""
 
     client: str
     kind: str
     value: Any
     asked: float
-    #: None: the client was not told.
+    #: None if the client received no response.
     told: float | None
     known: bool
     result: Any = None
 
 
 def contradiction_in(operations: Sequence[Operation], steps_max: int) -> list[Operation]:
-    """A few known operations that cannot all be true, whatever became of the others; none where all can.
+    """Returns a small set of known operations that contradict each other, or [] if the history is linearizable.
 
-    Raises:
-        Undecided: it was not found out within so many steps.
+    Raises `Undecided` if the search needs more than `steps_max` steps.
     """
     if has_order(Register(operations), Effort(steps_max)):
         return []
@@ -48,10 +47,10 @@ def contradiction_in(operations: Sequence[Operation], steps_max: int) -> list[Op
 
 
 def _thinned(operations: Sequence[Operation]) -> list[int]:
-    """Leave out halves, quarters and so on, down to single operations, wherever the rest still contradicts itself.
+    """Shrinks a counterexample by leaving out halves, quarters and so on, as long as a contradiction remains.
 
-    An operation is left out by making it optional: it happened as it says, or not at all. To drop it would blame each
-    read whose write is gone.
+    An operation is left out by making it optional: it either happened as recorded or did not happen. Deleting a
+    write would create a false contradiction for every read of its value.
     """
     kept = [position for position, operation in enumerate(operations) if operation.known]
     size = len(kept)

@@ -1,4 +1,4 @@
-"""The simple twin of `linearizable`: it tries every order of a few operations."""
+"""Brute-force reference implementation of `linearizable`. It tries every order of a few operations."""
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
@@ -7,10 +7,10 @@ from tests.shell.linearizable import Operation
 
 
 def has_order(left: Sequence[Operation], optional: Collection[Operation] = (), value: Any = None) -> bool:
-    """Takes time exponential in their number.
+    """Returns True if the operations in `left` are linearizable. The running time is exponential.
 
     Args:
-        optional: the very objects that happened as they say, or not at all.
+        optional: operations (compared by identity) that either happened as recorded or did not happen.
     """
     certain = [each for each in left if each.known and not any(each is other for other in optional)]
     if not certain:
@@ -28,7 +28,7 @@ def has_order(left: Sequence[Operation], optional: Collection[Operation] = (), v
 
 
 def _after(operation: Operation, value: Any) -> Iterator[Any]:
-    """What the register may hold after it, if it can have given its result."""
+    """Yields the value of the register after the operation, or nothing if the recorded result is impossible."""
     if operation.kind == "read":
         if not operation.known or operation.result == value:
             yield value

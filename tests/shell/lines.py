@@ -1,10 +1,10 @@
-"""What must hold of the lines of the locks at any moment, whatever goes wrong; looked at every 20 ms.
+"""Invariants of the wait lists of locks. They hold under all faults and are checked every 20 ms.
 
-    cycles    no owner waits for itself, by way of however many others: a search through all holders and places
-    parts     who waits for several locks has none of them
-    the dead  where a node has gone, the leader ends what waited there
-    the told  a request that its node knows to be decided has been told
-    time      under one leader, cluster time goes on as its clock does
+    cycles       the wait-for graph of all holders and waiters has no cycle
+    parts        an owner that waits for several locks holds none of them
+    dead nodes   the leader removes the waiters of a node that has died
+    responses    a request gets its response once its node has applied the decision
+    time         under one leader, cluster time advances at least as fast as the leader's clock
 """
 
 from __future__ import annotations
@@ -22,28 +22,29 @@ from services.testing.node import Node
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: A leader may notice so much later that a node is silent: its last words were on their way, or the leader was busy.
+#: Extra time for a leader to notice a silent node. Messages may still be in flight, or the leader may be busy.
 NOTICE_US = 700_000
-#: A decision may be known for so long before it is told: a machine is restored a moment before its node says so.
+#: Allowed delay between a decision and its response. A node announces a restored state machine a moment late.
 UNTOLD_US = 500_000
-#: With fewer proposals under way at a time, those that end waits may find no place for long.
+#: If `MUFAKAT_PROPOSALS_MAX` is below this value, the proposals that remove waiters may be delayed for a long time.
 PROPOSALS_FEW = 10
-#: Once all serve again, a node that was started anew has ended what waited at it before, after so long.
+#: Time after healing by which a restarted node must have removed the waiters of its earlier boots.
 CLEARED_US = 3_500_000
 
 #: How often cluster time is compared with the leader's clock.
 TIME_LOOK_MS = 500
 
-#: Name of a node, and one boot of it.
+#: Node name and boot id.
 Boot = tuple[str, str]
 
 
 @dataclass(slots=True)
 class Gone:
-    """A boot of a node that has ended, while one leader leads."""
+    """Tracks an ended boot of a node during the term of one leader."""
 
     since_us: int
-    #: What waited there when the leader had to know, and from which index on that must have ended; 0: not yet.
+    #: `waiters` still existed at `marked_us`, when the leader must have noticed the failure. They must be removed
+    #: once the index `ended_by` is applied. 0 means not set yet.
     waiters: frozenset[str] = frozenset()
     marked_us: int = 0
     ended_by: int = 0
@@ -51,7 +52,7 @@ class Gone:
 
 @dataclass(slots=True)
 class Undecided:
-    """A request that stood in line, and does so no more."""
+    """A request that has left the wait list but has no response yet."""
 
     since_us: int
     rounds: int
@@ -59,17 +60,17 @@ class Undecided:
 
 @dataclass(slots=True)
 class Lines:
-    """Looks at all nodes of a run that has locks."""
+    """Checks the invariants on all nodes of a run that uses locks."""
 
     run: Run
-    #: The leader and its term, since when they are looked at.
+    #: Name, boot id and term of the observed leader.
     _leading: tuple[str, str, int] = ("", "", 0)
-    #: Its clock and cluster time when they were compared last, in milliseconds.
+    #: The leader's clock and the cluster time at the last comparison, in milliseconds.
     _time_from: tuple[int, int] = (0, 0)
     _gone: dict[Boot, Gone] = field(default_factory=dict)
-    #: By node: what its lines were looked at last.
+    #: Boot id and applied index at the last check, by node.
     _looked: dict[str, tuple[str, int]] = field(default_factory=dict)
-    #: Requests that were seen in line, by the future that their node waits for; and those that left it untold.
+    #: Requests, identified by their futures, that were seen in a wait list, and that left it without a response.
     _in_line: set[Any] = field(default_factory=set)
     _undecided: dict[Any, Undecided] = field(default_factory=dict)
 
@@ -104,7 +105,7 @@ class Lines:
             if place.also and any(tables.locks[key].hold_of(place.owner) for key in place.keys):
                 self.run.fail(f"{node.name}: {place.owner} waits for {place.keys}, and has a part of them")
 
-    # The told
+    # Responses
 
     def _check_told(self, node: Node, waits: LockWaits) -> None:
         now_us, machine = self.run.world.loop.now_us, waits.machine
@@ -120,7 +121,7 @@ class Lines:
                 if now_us - since.since_us > UNTOLD_US and since.rounds > 10:
                     self.run.fail(f"{node.name}: {command.owner} waits for {command.key}, and is in line no more")
 
-    # The dead
+    # Dead nodes
 
     def _look_at_the_dead(self) -> None:
         run, world = self.run, self.run.world
@@ -164,7 +165,7 @@ class Lines:
         if healed_us is not None and now_us > healed_us + CLEARED_US:
             self.run.fail(f"requests wait at {boot[0]} in a boot of it that has ended")
         if node.process is not None and not is_silent:
-            # It ends them itself, once it is heard.
+            # The restarted node removes its old waiters itself once it reaches the leader.
             self._gone.pop(boot, None)
             return
         gone = self._gone.setdefault(boot, Gone(now_us))
@@ -179,7 +180,7 @@ class Lines:
                 gone.marked_us, gone.waiters = now_us, here
             return
         if not gone.ended_by:
-            # By now the leader has looked again, and has said so in its log.
+            # By now the leader has run its periodic check and has appended the removal to its log.
             if now_us - gone.marked_us > 2 * look_us:
                 gone.ended_by = replica.core.log.last_index
         elif replica.applier.applied_index >= gone.ended_by and gone.waiters & here:
@@ -187,7 +188,7 @@ class Lines:
 
 
 def waits_in(machine: LockMachine) -> dict[str, set[str]]:
-    """For which owners each owner waits: a holder, or one before it in line, that it conflicts with."""
+    """Builds the wait-for graph. An owner waits for conflicting holders and for conflicting waiters ahead of it."""
     tables, waits = machine._tables, {}
     for lock in (lock for part in tables.locks.parts for lock in part.values()):
         before: list[tuple[str, bool]] = [
@@ -199,13 +200,13 @@ def waits_in(machine: LockMachine) -> dict[str, set[str]]:
                 continue
             behind = {owner for owner, exclusive in before if exclusive or place.exclusive}
             waits.setdefault(place.owner, set()).update(behind)
-            # A request for several locks blocks all places behind it, whatever their mode.
+            # A request for several locks blocks all waiters behind it, regardless of their mode.
             before.append((place.owner, place.exclusive or bool(place.also)))
     return waits
 
 
 def cycle_in(waits: dict[str, set[str]]) -> list[str]:
-    """Owners along a cycle; empty where there is none."""
+    """Returns the owners along a cycle, or an empty list if there is no cycle."""
     for owner in waits:
         path = next(_paths(waits, owner), None)
         if path is not None:
@@ -214,7 +215,7 @@ def cycle_in(waits: dict[str, set[str]]) -> list[str]:
 
 
 def _paths(waits: dict[str, set[str]], owner: str) -> Iterator[list[str]]:
-    """Ways from an owner back to itself."""
+    """Yields paths that lead from the owner back to itself."""
     pending, seen = [[owner]], set()
     while pending:
         path = pending.pop()

@@ -1,9 +1,11 @@
-"""Clients that take locks, and what they were told held against the others.
+"""Simulated lock clients, and the check of mutual exclusion.
 
-The rule of the check: a client that was told `ok` holds the lock from that moment until it began to give it back, or
-until its ttl after it *asked*: the hold cannot have begun earlier. Two such times of two owners never overlap, and
-tokens rise. What is to be done once in a period is done by one hold. Of a lock with slots, so many are held at one
-time.
+A client certainly holds a lock from the `ok` response until it starts the release or the TTL ends. The TTL is
+counted from the time of the request, because the hold cannot have begun earlier. The check requires:
+
+- These intervals never overlap for conflicting owners, and fencing tokens increase.
+- At most one hold completes the work of a once-per-period lock.
+- The holders of a lock with slots (a semaphore) never have more slots than exist.
 """
 
 from __future__ import annotations
@@ -22,37 +24,37 @@ if TYPE_CHECKING:
 FOR_EVER_US = 10**15
 TTLS_S: tuple[float | None, ...] = (0.3, 0.8, 2.0, 5.0)
 WAITS_S = (0.0, 0.3, 1.0, 3.0)
-#: So often there is something new that is to be done once.
+#: Interval at which a new once-per-period job becomes due.
 ONCE_US = 1_000_000
-#: Of each lock that several share.
+#: Number of slots of each semaphore.
 SLOTS = 3
-#: How long a request waits whose client may leave meanwhile.
+#: Wait times for requests whose client may disconnect during the wait.
 LONG_WAITS_S = (1.0, 3.0, 8.0)
 
 
 @dataclass(slots=True)
 class LockRecord:
-    """What all clients of a run were told, and what they lost."""
+    """The lock history of all clients in a run."""
 
     holds: list[Hold] = field(default_factory=list)
-    #: Holds that nobody will give back, by key and owner. None: the client knew of it. Else it asked so, and does not
-    #: know whether it was granted.
+    #: Holds that their client will never release, by key and owner. None means that the client knew of the hold. A
+    #: list has the attempts of a request whose outcome is unknown.
     lost: dict[tuple[str, str], list[Try] | None] = field(default_factory=dict)
-    #: By key and owner, requests that were not granted as far as the owner was told.
+    #: Attempts after which the owner did not receive the lock, by key and owner.
     refused: dict[tuple[str, str], list[Try]] = field(default_factory=dict)
-    #: Keys and owners that do not ask again, as they were told that nothing was done. They would not have waited.
+    #: Keys and owners of non-waiting requests that were reported as not executed and were never retried.
     never: set[tuple[str, str]] = field(default_factory=set)
-    #: Owners that take all their locks in one request. They hold nothing while they wait, so no deadlock has them.
+    #: Owners that take all their locks in one request. They hold nothing while they wait, so they cannot deadlock.
     together: set[str] = field(default_factory=set)
-    #: Of what is to be done once, the tokens of those who were told that they have done it.
+    #: For each once-per-period key, the tokens of the holds that successfully marked the work as done.
     done: dict[str, set[int]] = field(default_factory=dict)
-    #: Of locks with slots, by key: from when until when somebody knew that it had so many, in microseconds.
+    #: For each semaphore, the known holds as (start in microseconds, end in microseconds, number of slots).
     shares: dict[str, list[tuple[int, int, int]]] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class Hold:
-    """What a client was told, in microseconds of true time."""
+    """A hold as its client sees it. Times are microseconds of true simulated time."""
 
     key: str
     owner: str
@@ -60,7 +62,7 @@ class Hold:
     exclusive: bool
     asked_us: int
     told_us: int
-    #: Until then it believes that it holds the lock, whatever it hears.
+    #: The client relies on holding the lock until this time.
     until_us: int
     ttl_s: float | None
 
@@ -69,13 +71,13 @@ class Hold:
 
 
 class LockClient(Client):
-    """One owner. It asks for one lock at a time, and holds up to a few."""
+    """A lock owner that requests one lock at a time and can hold several locks."""
 
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(run, name)
         self.held: dict[str, Hold] = {}
         self._lives = 0
-        #: Key and owner of each request that ended without the machine's answer.
+        #: Key and owner of each request that ended without a result from the state machine.
         self._interrupted: set[tuple[str, str]] = set()
 
     async def ask(self, path: str, body: dict[str, Any], **options: Any) -> dict[str, Any]:
@@ -87,7 +89,8 @@ class LockClient(Client):
 
     @property
     def owner(self) -> str:
-        """A client that gave up without knowing what became of its request goes on as somebody else."""
+        """The current owner name. It changes when the client abandons its holds or a request with an unknown
+        outcome."""
         return f"{self.name}.{self._lives}"
 
     async def act(self) -> None:
@@ -105,7 +108,7 @@ class LockClient(Client):
         try:
             await self._act_on(key)
         except (Unknown, Vanished):
-            # It may hold the lock now, and nobody will give it back.
+            # The owner may hold the lock now, and will never release it.
             self.run.locks.lost[key, self.owner] = None if was_held else self.tries
             self._forget()
             raise
@@ -130,7 +133,8 @@ class LockClient(Client):
             await self._release(hold)
 
     async def _do_once(self) -> None:
-        """Get the lock for what is due now, unless that is done, and do it."""
+        """Acquires the lock of the current once-per-period job, unless the job is done, and usually marks it as
+        done."""
         random, owner = self.random, self.new_key()
         key, wait_s = f"once{self.now_us // ONCE_US}", random.choice(WAITS_S)
         body = {"key": key, "client_id": owner, "ttl": random.choice((0.3, 0.8, 2.0)), "wait": wait_s, "period": "p"}
@@ -146,7 +150,7 @@ class LockClient(Client):
             self.run.locks.done.setdefault(key, set()).add(token)
 
     async def _share(self) -> None:
-        """Have some slots of a lock for a while."""
+        """Holds some slots of a semaphore for a short time."""
         random, owner = self.random, self.new_key()
         key, take, ttl_s = f"shared{random.randrange(2)}", random.randint(1, SLOTS), random.choice((0.3, 0.8, 2.0))
         wait_s, asked_us = random.choice(WAITS_S), self.now_us
@@ -162,7 +166,7 @@ class LockClient(Client):
         await self.settle("/lock/release", {"key": key, "client_id": owner, "token": told["token"]})
 
     async def _take_all(self) -> None:
-        """Have several of the locks that others take one by one, for a while."""
+        """Acquires two locks in one request and holds them briefly. Other clients take the same locks one by one."""
         random, owner = self.random, self.new_key()
         keys = random.sample([f"lock{number}" for number in range(self.run.plan.key_count)], 2)
         ttl_s, wait_s, asked_us = random.choice((0.3, 0.8, 2.0)), random.choice(WAITS_S), self.now_us
@@ -195,7 +199,7 @@ class LockClient(Client):
         self._forget()
 
     def _forget(self) -> None:
-        """It goes on as somebody else."""
+        """Abandons all holds and continues under a new owner name."""
         for held in self.held:
             self.run.locks.lost[held, self.owner] = None
         self.held.clear()
@@ -211,7 +215,7 @@ class LockClient(Client):
             return
         ttl_s, wait_s = random.choice(TTLS_S), random.choice(WAITS_S)
         if wait_s and random.random() < 0.3:
-            # Until it is released: where the client goes, the node has to see to it.
+            # No TTL: if the client disconnects during the wait, the node must undo the grant.
             ttl_s = None
         exclusive = random.random() < 0.8
         body = {"key": key, "client_id": self.owner, "mode": "X" if exclusive else "S"}
@@ -233,7 +237,8 @@ class LockClient(Client):
             await self._on_refused(key, told)
 
     async def _ask_once(self, body: dict[str, Any], wait_s: float, idempotent: str | None) -> dict[str, Any]:
-        """Ask no second time. Where it was not done, the owner goes on as somebody else: nothing may come of it."""
+        """Sends one attempt without retry. If it was not executed, changes the owner name, so a late grant is
+        noticed."""
         self.tries = []
         try:
             return await self.ask("/lock/acquire", body, wait_s=wait_s, key=idempotent)
@@ -244,7 +249,8 @@ class LockClient(Client):
             raise
 
     async def _wait_and_leave(self, key: str) -> None:
-        """Wait for a lock until it is released, and leave after a while. What was granted meanwhile has to go."""
+        """Waits for a lock without a TTL and disconnects at a random time. The node must release an undelivered
+        grant."""
         random, self.tries = self.random, []
         wait_s, asked_us = random.choice(LONG_WAITS_S), self.now_us
         body = {"key": key, "client_id": self.owner, "wait": wait_s}
@@ -255,7 +261,7 @@ class LockClient(Client):
             self._on_granted(key, True, asked_us, None, told)
 
     async def _acquire_twice(self, key: str) -> None:
-        """Ask in two requests at once, and leave one of the two in the middle. The other's answer stands."""
+        """Sends two concurrent requests and abandons one of them. A grant to the other request must stay valid."""
         random, self.tries = self.random, []
         wait_s, asked_us = random.choice(LONG_WAITS_S), self.now_us
         body = {"key": key, "client_id": self.owner, "wait": wait_s}
@@ -269,7 +275,7 @@ class LockClient(Client):
         told = await asyncio.gather(*asking, return_exceptions=True)
         granted = [each for each in told if isinstance(each, dict) and each["ok"]]
         if granted:
-            # One may have been granted, released where its client had gone, and granted again to the other.
+            # The lock may have been granted, released for the abandoned request, and granted again to the other.
             self._on_granted(key, True, asked_us, None, max(granted, key=lambda each: each["token"]))
             return
         for each in told:
@@ -277,7 +283,7 @@ class LockClient(Client):
                 raise each
 
     async def _reuse(self, idempotent: str, body: dict[str, Any]) -> None:
-        """Ask for something else under a key that was answered: it must be refused."""
+        """Reuses an idempotency key for a different request, which the node must reject."""
         other = {"key": body["key"], "client_id": f"{self.name}.other", "ttl": 0.1}
         try:
             told = await self.ask("/lock/acquire", other, key=idempotent)
@@ -287,11 +293,11 @@ class LockClient(Client):
             self.run.fail(f"{idempotent} was used for another request, and answered {told}")
 
     async def _on_refused(self, key: str, told: dict[str, Any]) -> None:
-        """Another one holds the lock. Where that one forgot it, and it never ends, an operator gives it back."""
+        """Checks a rejected acquire. Like an operator, force-releases any abandoned hold that has no TTL."""
         if told["reason"] == "deadlock":
             self.world.count("deadlock told")
             self._check_cycle(told)
-            # A node that is cut off cannot withdraw a wait that was granted. That hold can be part of a real cycle.
+            # A partitioned node cannot cancel a wait that was granted. That hold can be part of a real cycle.
             cycle = told["cycle"]
             may_hold = len(cycle) > 1 and (cycle[-1]["waits_for_key"], self.owner) in self._interrupted
             if not self.held and not may_hold:
@@ -320,7 +326,7 @@ class LockClient(Client):
 
     async def _renew(self, hold: Hold) -> None:
         ttl_s, asked_us = self.random.choice(TTLS_S), self.now_us
-        # The new end may be earlier: until it is known, only the earlier of the two is certain.
+        # A renewal can shorten the hold. Until the response arrives, only the earlier end is certain.
         until_us, hold.until_us = hold.until_us, min(hold.until_us, asked_us + certain_us(ttl_s))
         body = {"key": hold.key, "client_id": hold.owner, "token": hold.token, "ttl": ttl_s}
         told = await self.settle("/lock/renew", body, key=self.new_key())
@@ -344,7 +350,7 @@ class LockClient(Client):
             self._lost(hold, until_us, was_given_back=True)
 
     def _lost(self, hold: Hold, until_us: int, *, was_given_back: bool = False) -> None:
-        """It was told that it does not hold the lock."""
+        """Handles a response which reports that the hold has ended. Fails the run if the hold ended too early."""
         if self.now_us < until_us:
             self.run.fail(
                 f"{hold.owner} was told at {self.now_us} that it does not hold {hold.key} (token {hold.token}), and "
@@ -360,7 +366,7 @@ class LockClient(Client):
 
 
 def check_locks(run: Run) -> None:
-    """Whether what all clients were told can be true at once."""
+    """Checks that the responses which the lock clients received are consistent with each other."""
     for key, tokens in run.locks.done.items():
         if len(tokens) > 1:
             run.fail(f"{key} was done {len(tokens)} times, with the tokens {sorted(tokens)}")
@@ -389,13 +395,13 @@ def _check_pair(run: Run, hold: Hold, later: Hold) -> None:
 
 
 class LockProbe(Client):
-    """Asks each node in turn."""
+    """Checks each node in turn after all faults are healed."""
 
     def __init__(self, run: Run) -> None:
         super().__init__(run, "locks")
 
     async def all_take_locks(self) -> bool:
-        """Whether every node takes a lock for its client."""
+        """Returns True if a lock can be acquired through every node."""
         for node in self.world.nodes:
             self.node = node
             try:
@@ -409,7 +415,7 @@ class LockProbe(Client):
 
 
 async def locks_are_free(run: Run, client: Client) -> bool:
-    """Nobody waits for a lock, and nobody holds one that is not lost by the client's own doing; those go now."""
+    """Returns True if no lock has a holder or a waiter. Force-releases the holds that `may_be_lost` allows."""
     for number in range(run.plan.key_count):
         key = f"lock{number}"
         try:
@@ -426,8 +432,11 @@ async def locks_are_free(run: Run, client: Client) -> bool:
 
 
 def may_be_lost(run: Run, key: str, owner: str) -> bool:
-    """Whether a hold of this owner may stay for ever: its client forgot it, or a node wrote the answer that grants it
-    and the client had gone, or a node died between the two."""
+    """Returns True if it is legitimate that a hold of this owner is never released.
+
+    That is the case if the client abandoned the hold, if a node wrote the grant to a client that had disconnected,
+    or if a node died after it received the request.
+    """
     if (key, owner) in run.locks.never:
         return False
     lost = run.locks.lost.get((key, owner), [])

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 QUEUES = ("here", "there")
 PAUSE_S = 0.5
-#: How often a message is put in, and not a move begun.
+#: Probability that an action enqueues a message. Otherwise it starts a move.
 PUT = 0.8
-#: So many a second, or all at once.
+#: Move rates in messages per second. None means unlimited.
 RATES = (None, 5, 50)
 
 
@@ -27,14 +27,14 @@ class MoveClient(Client):
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(run, name)
         self.sent = 0
-        #: By id: the queue from which it goes.
+        #: Source queue by move id.
         self._begun: dict[str, str] = {}
 
     async def act(self) -> None:
         random = self.random
         await asyncio.sleep(random.random() * PAUSE_S)
         if random.random() < PUT:
-            # With one key until it is told, it is one message.
+            # All retries use the same idempotency key, so the message is enqueued once.
             body = {"queue": QUEUES[self.sent % 2], "payload": self.sent}
             await self.settle("/queue/push", body, key=f"{self.name} {self.sent}")
             self.sent += 1
@@ -47,7 +47,8 @@ class MoveClient(Client):
             self._begun[told["move_id"]] = queue
 
     async def are_over(self) -> bool:
-        """Whether each move has come to its end; then nothing is lost, and nothing is there twice."""
+        """Returns True if all moves have finished. In that case, also checks that no message is lost or duplicated.
+        """
         try:
             moves = await self._moves()
             found = [payload for queue in QUEUES for payload in await self._payloads(queue)]
@@ -61,7 +62,7 @@ class MoveClient(Client):
             if not known.issuperset(newest):
                 self.run.fail(f"the move {newest} from `{queue}` is not known: {moves}")
         counts = Counter(found)
-        # The last one may be there without its client having been told.
+        # The last message may have been enqueued although its response was lost.
         counts.pop(self.sent, None)
         if counts != Counter(range(self.sent)):
             wrong = {each: counts[each] for each in {*range(self.sent), *counts} if counts[each] != 1}
@@ -71,7 +72,7 @@ class MoveClient(Client):
         return True
 
     async def _moves(self) -> list[dict[str, Any]]:
-        """The last ones from both queues."""
+        """Returns the recent moves of both queues."""
         return [each for queue in QUEUES for each in (await self.ask_get(f"/queue/moves?queue={queue}"))["moves"]]
 
     async def _payloads(self, queue: str) -> list[int]:

@@ -1,6 +1,6 @@
-"""What goes wrong in a seed: one fault after another begins, lasts a while and ends.
+"""Schedules the faults of a seed, and checks that nodes stop in time.
 
-`tests.shell.faults` has the faults; here is when they begin, and what a node must do all the same.
+The faults themselves are in `tests.shell.faults`.
 """
 
 from __future__ import annotations
@@ -16,41 +16,39 @@ from tests.shell.plan import Plan
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: A node that ended by itself is started again after so long, as a supervisor does.
+#: Range of the delay after which the simulated supervisor restarts a node that has exited.
 RESTART_S = (0.1, 0.8)
-#: Faults after which a node may not answer its clients in time, and for how long after they end: what was lost
-#: on the way is sent again.
+#: Faults that excuse a late response. The excuse lasts until `AFTER_US` after the fault, to allow for
+#: retransmission.
 HINDERING = frozenset({
     "kill", "kill_leader", "stop", "stop_leader", "power_off", "power_off_all", "freeze", "freeze_leader", "suspend",
     "cut_clients", "reset_connections", "lossy", "clock_drifts", "clock_stops", "clock_jumps", "busy",
     "few_descriptors", "lost_disk", "other_lease",
 })  # fmt: skip
 AFTER_US = 3_000_000
-#: Faults during which a node may take longer to stop.
+#: Faults that excuse a slow shutdown.
 DELAYING = frozenset({
     "freeze", "freeze_leader", "suspend", "busy", "slow_disk", "worn_disk", "hang_disk", "thin_lines", "clock_stops",
     "clock_jumps",
 })  # fmt: skip
-#: A node that is told to stop has ended by then: what is left to be said, a handover, and requests whose bodies are
-#: still on their way.
+#: Longest allowed shutdown. It covers the final proposals, a leadership transfer, and incomplete request bodies.
 STOP_US_MAX = 5_500_000
-#: A node that stops says what its clients that wait must have said, and gives up after
-#: `raft.node.PARTING_SECONDS_MAX`; the clocks of computers differ a little.
+#: A stopping node cancels the requests of its waiting clients, and gives up after `raft.node.PARTING_SECONDS_MAX`.
+#: This value is slightly lower, to allow for clock drift.
 PARTING_US = 900_000
 
 
 class Nemesis(Faults):
-    """See the module."""
-
     def __init__(self, run: Run, plan: Plan) -> None:
         super().__init__(run, plan)
-        #: Faults that there were, the ones that were left out included.
+        #: Number of faults drawn so far, including the skipped ones.
         self.count = 0
-        #: By node: from when to when, in microseconds, it may not answer its clients in time; None: still.
+        #: For each node, the [start, end] intervals in microseconds in which it may respond late. An end of None is
+        #: open.
         self._met: defaultdict[str, list[list[int | None]]] = defaultdict(list)
-        #: The node that is cut off until all is healed.
+        #: The node that stays partitioned until all faults are healed.
         self.silent = ""
-        #: By node: since when nothing has kept it from stopping.
+        #: For each node, the time until which faults may delay its shutdown.
         self._delayed_us: defaultdict[str, int] = defaultdict(int)
 
     def begin(self) -> None:
@@ -58,20 +56,21 @@ class Nemesis(Faults):
             self._after(self._plan.fault_gap_s * self._random.random(), self._next)
 
     def stop(self) -> None:
-        """No new fault begins; those under way are ended by `World.heal`."""
+        """Stops injecting faults. `World.heal` ends the active ones."""
         self._stopped = True
         for spans in self._met.values():
             for span in spans:
                 span[1] = span[1] or self._world.loop.now_us
 
     def stop_all(self) -> None:
-        """All are told to stop, and nothing keeps them from it."""
+        """Sends the stop signal to all nodes, while no fault is active."""
         for node in self._world.nodes.values():
             self._told_us[node.name, node.lives] = self._world.loop.now_us
             node.stop()
 
     def cut_for_good(self) -> None:
-        """A leader is cut off until all is healed: what it sent on its streams meanwhile is as good as lost."""
+        """Partitions a leader until all faults are healed, so the messages on its peer streams are effectively
+        lost."""
         random = self._random = Random(f"nemesis {self._plan.seed} silence")
         self._chosen = []
         self._cut_leader()
@@ -81,7 +80,7 @@ class Nemesis(Faults):
             self._after(random.uniform(0.2, 2.0), lambda: self._stop_at_last(node))
 
     def end(self, kind: str) -> float:
-        """What goes wrong right before all is healed; returns for how long, in seconds."""
+        """Injects the last fault before healing, and returns its duration in seconds."""
         random = self._random = Random(f"nemesis {self._plan.seed} ending")
         self._chosen = []
         node = self._with_waits()
@@ -93,7 +92,7 @@ class Nemesis(Faults):
             node.disk.is_full = True
             return random.uniform(0.5, 2.0)
         if kind == "stop":
-            # With slow disks, much is under way when it is told to.
+            # With slow disks, many requests are pending when the stop signal arrives.
             for each in self._world.nodes.values():
                 each.disk.delay_s = SLOW_DISK_S
             self._chosen = list(self._world.nodes.values())
@@ -116,19 +115,19 @@ class Nemesis(Faults):
             span[1] = self._world.loop.now_us
 
     def on_exit(self, node: Node) -> None:
-        """A node ended by itself, or because it was told to."""
+        """Schedules the restart of a node that exited, by itself or after a stop signal."""
         self._after(self._random.uniform(*RESTART_S), node.start)
 
     def check_stop(self, node: Node) -> None:
-        """It has ended as it was told."""
+        """Checks a node that has exited after a stop signal."""
         now_us, told_us = self._world.loop.now_us, self._told_us.get((node.name, node.lives))
         if told_us is None or now_us - told_us >= PARTING_US:
-            # It may have had no time to say everything: as if it had died.
+            # The node may have run out of time for its cancellations. Treat this like a crash.
             node.deaths_us.append(now_us)
         self._check_stop_time(node)
 
     def check_stops(self) -> None:
-        """No node that was told to stop runs for longer than it may."""
+        """Checks that no node is still running too long after its stop signal."""
         for node in self._world.nodes.values():
             if node.runs:
                 self._check_stop_time(node)
@@ -143,7 +142,7 @@ class Nemesis(Faults):
             return
         plan = self._plan
         number, self.count = self.count, self.count + 1
-        # Each fault draws from its own: without one of them the others are as before.
+        # Each fault has its own random number generator, so skipping a fault does not change the others.
         random = self._random = Random(f"nemesis {plan.seed} {number}")
         kind = random.choices(tuple(plan.faults), tuple(plan.faults.values()))[0]
         gap_s, length_s = random.uniform(0.2, 1.8), random.uniform(0.2, 1.8)
@@ -163,7 +162,7 @@ class Nemesis(Faults):
             undo()
 
     def _meet(self, kind: str) -> list[list[int | None]]:
-        """Note whom this fault may keep from answering."""
+        """Records which nodes this fault may delay, and returns the new intervals."""
         now_us = self._world.loop.now_us
         for node in self._chosen:
             if kind in DELAYING:
@@ -177,5 +176,5 @@ class Nemesis(Faults):
         return spans
 
     def was_met(self, node: str, since_us: int) -> bool:
-        """Whether a fault may have kept this node from answering what it was asked then."""
+        """Returns True if a fault may have delayed the node's response to a request sent at `since_us`."""
         return any(ended_us is None or ended_us + AFTER_US >= since_us for _, ended_us in self._met[node])

@@ -1,6 +1,8 @@
-"""Who changes the members of all groups while everything goes on: one change at a time, asked again until it is done.
+"""A simulated operator that changes the membership of all groups, one change at a time, and retries until it
+succeeds.
 
-One server at a time may be without its disk or out of a group: docs/membership.md promises nothing for more.
+At most one server at a time has lost its disk or is out of a group. docs/membership.md guarantees nothing beyond
+that.
 """
 
 from __future__ import annotations
@@ -15,26 +17,24 @@ from tests.shell.client import Client, NotDone, Unknown
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: A change may take so long at the node that is asked (`raft.membership`).
+#: Longest time that a node may take for a membership change (`raft.membership`).
 CHANGE_S = 8.0
-#: Pause before a change is asked again, or looked at.
+#: Pause between retries and between polls.
 AGAIN_S = 0.1
 
 
 class Operator(Client):
-    """See the module."""
-
     def __init__(self, run: Run) -> None:
         super().__init__(run, "operator")
         self.is_busy = False
-        #: The node that changes are about; it is not asked itself.
+        #: The node that is being added or removed. The operator sends no requests to it.
         self._about = ""
 
     def any_node(self) -> str:
         return self.random.choice([name for name in self.world.nodes if name != self._about])
 
     def begin(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do this; nothing else may be under way."""
+        """Starts a membership change in the background. No other change may be in progress."""
         self.is_busy = True
         self.process.start(work, self.name).add_done_callback(self._on_done)
 
@@ -42,21 +42,21 @@ class Operator(Client):
         self.is_busy = False
         self._on_end(work)
 
-    # What it does
+    # Membership changes
 
     async def replace(self, node: Node) -> None:
-        """A node's disk is lost: its groups take it in anew."""
+        """Removes a node that has lost its disk, and adds it again."""
         await self.remove(node)
         await self.add(node)
 
     async def move_out_and_in(self, node: Node, away_s: float) -> None:
-        """A node leaves its groups, runs all the same, and comes back."""
+        """Removes a node, leaves it running for `away_s`, and adds it again."""
         await self.remove(node)
         await asyncio.sleep(away_s)
         await self.add(node)
 
     async def join(self, node: Node) -> None:
-        """A node that was none of them becomes one."""
+        """Adds a node that has never been a member."""
         await self.add(node)
 
     async def remove(self, node: Node) -> None:

@@ -1,10 +1,12 @@
-"""The search for an order: just-in-time linearization (Lowe 2017) with memory (Wing and Gong 1993).
+"""Searches for a linearization: just-in-time linearization (Lowe 2017) with memoization (Wing and Gong 1993).
 
-The search walks through the events of a register's history, calls and returns, in time order. A *configuration* is
-what may have happened so far, `(core, spent, owed)`. Nothing is decided before it must be. When an operation returns
-and the configuration does not have its effect yet, the model lists every way in which it can have happened by now.
-The walk is depth first. It drops a configuration if it has seen an equal or better one at the same event. Better
-means: the same `core` and a subset of `spent` (means that are used up) and of `owed` (debts that are open).
+The search walks through the calls and returns of a register's history in time order. A *configuration* `(core,
+spent, owed)` describes one possible state of the history so far. Decisions are made as late as possible. If an
+operation returns and has not taken effect in the configuration yet, the model lists all ways in which it can have
+taken effect.
+
+The search is depth first. It drops a configuration if it has seen an equal or better one at the same event. A
+configuration is better if it has the same `core` and subsets of `spent` and `owed`.
 """
 
 from __future__ import annotations
@@ -16,40 +18,40 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from tests.shell.register import Register
 
-#: Rank of the return of an operation that may take effect at any later time.
+#: Rank of the return event for an operation that may take effect at any later time.
 NEVER = 1 << 62
 
 
 class Undecided(Exception):
-    """The search was given up: the history may be linearizable or not."""
+    """The search reached its step limit. The history may or may not be linearizable."""
 
 
 @dataclass(slots=True)
 class Effort:
-    """Steps that may still be spent: events walked over, configurations listed. One takes some 10 to 50 us."""
+    """The remaining step budget. A step visits one event or lists one configuration, and takes about 10 to 50 us."""
 
     left: int
 
     def spend(self, steps: int) -> None:
-        """Raises: Undecided when there are none left."""
+        """Uses up steps. Raises `Undecided` if the budget is exhausted."""
         self.left -= steps
         if self.left < 0:
             raise Undecided("the search grew too large")
 
 
 class Configuration(NamedTuple):
-    """What may have happened up to an event."""
+    """One possible state of the history at an event."""
 
-    #: What the register holds, and so on; configurations of different cores are not comparable.
+    #: The model's state, such as the register value. Configurations with different cores are not comparable.
     core: Hashable
-    #: Bit per operation: a means that is used up. Fewer is better.
+    #: Bit set of the operations that are used up and cannot explain another result. Fewer is better.
     spent: int
-    #: Bit per operation: a debt that falls due at its return. Fewer is better.
+    #: Bit set of the operations that must still take effect before they return. Fewer is better.
     owed: int
 
 
 class Frontier:
-    """The configurations that were seen and that nothing better was seen than."""
+    """Remembers visited configurations, so that the search can skip equal or worse ones."""
 
     __slots__ = ("_seen",)
 
@@ -57,7 +59,7 @@ class Frontier:
         self._seen: dict[Hashable, list[tuple[int, int]]] = {}
 
     def add(self, place: Hashable, configuration: Configuration) -> bool:
-        """Notes the configuration, unless an equal or better one was seen at this place before: then False."""
+        """Records the configuration and returns True, unless an equal or better one was already seen at `place`."""
         _, spent, owed = configuration
         seen = self._seen.setdefault(place, [])
         for other_spent, other_owed in seen:
@@ -68,7 +70,7 @@ class Frontier:
 
 
 class Event(NamedTuple):
-    """A call or a return of one operation, by its number."""
+    """The call or the return of the operation with this number."""
 
     is_return: bool
     number: int
@@ -76,31 +78,32 @@ class Event(NamedTuple):
 
 @dataclass(slots=True)
 class Timeline:
-    """Operations of one key, numbered by their return (unknown ones last, by their call), and their events.
+    """The calls and returns of the operations on one key.
 
-    Memory grows with the square of the operations: 25 MB for 10,000 of one key.
+    Operations are numbered in the order of their returns. Operations without a return come last, in call order.
+    Memory use is quadratic: 25 MB for 10,000 operations.
     """
 
     events: list[Event] = field(default_factory=list)
-    #: Rank of each operation's call and return among the events; NEVER for a return that bounds nothing.
+    #: For each operation, the rank of its call and of its return in `events`. `NEVER` means that it has no return.
     calls: list[int] = field(default_factory=list)
     returns: list[int] = field(default_factory=list)
-    #: For each event: a bit for each operation that was called by then and has not returned before it.
+    #: For each event, the bit set of the operations in progress, including the operation of that event.
     open: list[int] = field(default_factory=list)
-    #: For each event: how many operations returned before it; these have the lowest numbers.
+    #: For each event, the number of operations that returned before it. These operations have the lowest numbers.
     returned: list[int] = field(default_factory=list)
 
 
 def order_by_return(spans: list[tuple[float, float | None]]) -> list[int]:
-    """Positions of the `(call, return)` pairs in the order in which a `Timeline` numbers them."""
+    """Returns the indexes of the `(call, return)` pairs in the order in which a `Timeline` numbers them."""
     return sorted(range(len(spans)), key=lambda i: (spans[i][1] is None, spans[i][1] or 0, spans[i][0]))
 
 
 def make_timeline(spans: list[tuple[float, float | None]]) -> Timeline:
-    """The timeline of `(call, return)` pairs that are in the order of `order_by_return` already."""
+    """Builds the timeline. The `(call, return)` pairs must be sorted as by `order_by_return`."""
     moments = [(call, False, number) for number, (call, _) in enumerate(spans)]
     moments += [(end, True, number) for number, (_, end) in enumerate(spans) if end is not None]
-    # Calls go before returns of the same time: operations that touch count as overlapping.
+    # At equal times, calls sort before returns, so operations that touch count as overlapping.
     moments.sort()
     timeline = Timeline(calls=[0] * len(spans), returns=[NEVER] * len(spans))
     open_now = returned = 0
@@ -120,7 +123,7 @@ def make_timeline(spans: list[tuple[float, float | None]]) -> Timeline:
 
 
 def bits(mask: int) -> Iterator[int]:
-    """Numbers of the bits that are set, lowest first."""
+    """Yields the positions of the set bits, lowest first."""
     while mask:
         low = mask & -mask
         yield low.bit_length() - 1
@@ -128,12 +131,12 @@ def bits(mask: int) -> Iterator[int]:
 
 
 def lowest(mask: int) -> int:
-    """Number of the lowest bit that is set; -1 for none."""
+    """Returns the position of the lowest set bit, or -1 if the mask is 0."""
     return (mask & -mask).bit_length() - 1
 
 
 def has_order(register: Register, effort: Effort) -> bool:
-    """Whether its operations can be put in a legal order. Raises: Undecided, when `effort` is used up."""
+    """Returns True if the register's history is linearizable. Raises `Undecided` if `effort` is exhausted."""
     events = register.timeline.events
     frontier = Frontier()
     stack = [(0, register.initial())]

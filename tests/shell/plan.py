@@ -1,5 +1,7 @@
-"""What one seed does: swarm testing. Each seed enables a random part of all faults and manners, at random
-intensity."""
+"""Derives the plan of a run from its seed.
+
+This is swarm testing: each seed enables a random subset of the faults and client behaviours, at random intensity.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ from random import Random
 from raft.gate import ALONE_MAX, BESIDE_MAX
 from raft.replica import TURN_WORK_MAX
 
-#: Every kind of fault that the nemesis knows, with its weight where it is enabled.
+#: The kinds of faults, each with its weight if it is enabled.
 FAULT_WEIGHTS = {
     "kill": 4,
     "kill_leader": 4,
@@ -42,12 +44,12 @@ FAULT_WEIGHTS = {
     "member_joins": 1,
     "other_lease": 2,
 }
-#: Faults of speed, with how often a seed has them, in permille. They are drawn by themselves: what else a seed has
-#: does not depend on them.
+#: Bandwidth faults, with the share of seeds that enable them, in permille. They use a separate random number
+#: generator, so they do not change the rest of a plan.
 SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
-#: Whoever is away for a moment needs a snapshot.
+#: With these settings, a follower needs a snapshot even after a short absence.
 SMALL_SNAPSHOTS = {"MUFAKAT_SNAPSHOT_ENTRIES": "10", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
-#: How a client may behave, with how often it does so at each request, in permille, where it is enabled.
+#: Client behaviours, each with its probability per request in permille if it is enabled.
 MANNERS = {
     "vanishes": 120,
     "impatient": 120,
@@ -69,71 +71,72 @@ MANNERS = {
     "shares": 100,
     "takes_all": 150,
 }
-#: Where nodes with the cache serve Redis's clients.
+#: Redis port of the nodes that host the cache.
 REDIS_PORT = 6379
-#: Lengths of read leases that nodes are set to.
+#: Choices for the read lease duration of a node.
 LEASES_MS = (150, 400, 600, 1_500)
-#: So little that a start, or a node that catches up, takes many turns.
+#: A work budget so small that starting or catching up takes many turns of the Raft driver.
 TURN_WORK_FEW = 30
 SERVICES = ("lock", "queue", "cache")
 GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVICES)
-#: Not where the cache is. Its read leases count on clocks that differ in rate by so many percent at most, at any
-#: moment (docs/coherence.md). A clock that jumps by itself takes the time of a lease away from its leader while the
-#: holder serves on, and one that stands still gives it to the holder. (One that is frozen or suspended is another
-#: thing: it does nothing meanwhile, and CLOCK_BOOTTIME goes on.)
+#: Faults that are disabled in runs with the cache. Read leases assume a bounded difference between clock rates at
+#: all times (docs/coherence.md). If the leader's clock jumps, or the holder's clock stops, the holder keeps serving
+#: after the leader considers the lease expired. Freezing or suspending a node is safe: the node serves nothing in
+#: that time, and CLOCK_BOOTTIME keeps running.
 OUTSIDE_OF_LEASES = ("clock_stops", "clock_jumps")
 
 
-#: What a client knows of a time to live, or of a delay, is so much less: cluster time may run fast, and a leader may
-#: have stood still.
+#: Clients rely only on this fraction of a TTL or delay, because cluster time may run fast and a leader may have
+#: stalled.
 CERTAIN = 0.97
 
 
 def certain_us(seconds: float) -> int:
-    """So long, in microseconds, that a time counts at least whatever anybody's clock says."""
+    """Returns the microseconds that a TTL or delay certainly lasts, despite clock drift."""
     return round(seconds * CERTAIN * 1_000_000)
 
 
 @dataclass(slots=True)
 class Plan:
-    """All chances of one seed that are settled before it starts."""
+    """All random choices of a seed that are made before the run starts."""
 
     seed: int
     node_count: int
     groups: tuple[str, ...]
-    #: By variable.
+    #: Environment variables of the nodes.
     settings: dict[str, str]
-    #: Of the read leases, by node: most often all have the same.
+    #: Read lease duration of each node. Often all nodes have the same value.
     leases_ms: list[int]
-    #: The phase with faults, in seconds of the world.
+    #: Duration of the fault phase, in simulated seconds.
     duration_s: float
     client_count: int
     key_count: int
-    #: Behind it a leader is cut off for so long, and nothing else happens but that it may be told to stop.
+    #: After the fault phase, a leader is partitioned for this long. The only other event then is that it may be
+    #: stopped.
     silence_s: float
     #: Mean pause of a client between two requests.
     think_s: float
     delay_us: tuple[int, int]
     split_permille: int
-    #: How much faster or slower clocks run, at most.
+    #: Maximum deviation of a clock's rate.
     drift_permille: int
     fault_gap_s: float
     fault_length_s: float
-    #: Changes of the cache that a node keeps for watchers who come again; and that may wait for one watcher.
+    #: Number of cache changes that a node keeps for reconnecting watchers, and that it buffers for one watcher.
     history_max: int
     buffer_max: int
-    #: Work after which a turn of a node applies no further entry (`Replica.turn_work_max`).
+    #: Work budget for applying entries in one turn (`Replica.turn_work_max`).
     turn_work_max: int = TURN_WORK_MAX
-    #: Commands of one stream that may be on their way into a log, alone and beside others (`raft.gate`).
+    #: Quota of pending proposals for one stream: when it is alone, and when it competes with others (`raft.gate`).
     share: tuple[int, int] = (ALONE_MAX, BESIDE_MAX)
-    #: What goes wrong right before all is healed (`Nemesis.end`), so that clients still wait then; "": nothing.
+    #: The last fault before healing (`Nemesis.end`), injected while clients are still waiting. Empty means none.
     ending: str = ""
     faults: dict[str, int] = field(default_factory=dict)
     manners: dict[str, int] = field(default_factory=dict)
 
 
 def draw_plan(seed: int, group: str = "") -> Plan:
-    """The plan of `seed`: the same one each time. `group`: of this one alone, whatever was drawn."""
+    """Returns the plan for `seed`, deterministically. If `group` is given, the nodes host only that group."""
     random, beside = Random(f"plan {seed}"), Random(f"plan beside {seed}")
     heartbeat_ms = random.choice((40, 70, 100))
     timeout_ms = heartbeat_ms * random.choice((4, 6, 8))
@@ -188,7 +191,7 @@ def draw_plan(seed: int, group: str = "") -> Plan:
     speeds = Random(f"plan {seed}, speeds")
     plan.faults |= {kind: 20 for kind, permille in SPEED_FAULTS.items() if speeds.random() * 1000 < permille}
     if "thin_lines" in plan.faults:
-        # Kernels take 1,000 bytes at a time then (`tests.shell.bounds`): a megabyte outlasts its client's patience.
+        # Send buffers then hold 1,000 bytes (`tests.shell.bounds`), so a 1 MB request would time out.
         plan.manners.pop("sends_much", None)
     if "cache" in plan.groups:
         plan.settings["MUFAKAT_REDIS_PORT"] = str(REDIS_PORT)

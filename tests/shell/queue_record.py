@@ -1,8 +1,8 @@
-"""What clients of queues asked and were told, in microseconds of true time.
+"""History of the queue clients: their requests and the responses. Times are microseconds of true simulated time.
 
-The rule of the file: nothing in it is a guess. `asked_us` is when the first try was sent that may have had an effect;
-`told_us` is when the answer came. What nobody was told is kept as what it is: somebody asked, and it may have been
-done, then or later.
+The history contains only what the clients observed. `asked_us` is the time of the first attempt that may have had
+an effect, and `told_us` is the time of the response. A request without a response is recorded too, because it may
+take effect at any later time.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Any
 
 @dataclass(slots=True)
 class Sent:
-    """One message that a producer asked to put in, once or with one key, so that at most one can come of it."""
+    """A message that a producer sent once, or retried with one idempotency key. It may be enqueued at most once."""
 
     name: str
     queue: str
-    #: As consumers must see it.
+    #: The payload that consumers must receive.
     payload: Any
     priority: int
     delay_s: float
@@ -25,20 +25,20 @@ class Sent:
     asked_us: int
     told_us: int | None = None
     msg_id: str | None = None
-    #: The producer was told that it was certainly not done.
+    #: The producer knows that the message was not enqueued.
     not_done: bool = False
     group: str = ""
 
 
 @dataclass(slots=True)
 class Delivery:
-    """One delivery that a consumer was told of."""
+    """A delivery that a consumer received."""
 
     name: str
     msg_id: str
     queue: str
     receipt: int
-    #: How often the message has been delivered by now.
+    #: Delivery count of the message, including this delivery.
     number: int
     visibility_s: float
     asked_us: int
@@ -47,7 +47,7 @@ class Delivery:
 
 @dataclass(slots=True)
 class Popped:
-    """A message that a consumer got with a pop."""
+    """A message that a consumer received from a pop."""
 
     name: str
     msg_id: str
@@ -59,36 +59,36 @@ class Popped:
 
 @dataclass(slots=True)
 class Ending:
-    """A consumer said something about a delivery: `ack`, `nack`, `reject`, or that it takes longer, `extend`."""
+    """An `ack`, `nack`, `reject` or `extend` request for a delivery."""
 
     kind: str
     msg_id: str
     receipt: int
     asked_us: int
     told_us: int | None = None
-    #: None: the consumer was told nothing.
+    #: None if the consumer received no response.
     ok: bool | None = None
-    #: Where a nack was told that the message is.
+    #: State of the message according to the response to a nack.
     state: str = ""
-    #: Of an extend.
+    #: Only for an extend.
     visibility_s: float = 0.0
-    #: Of a nack.
+    #: Only for a nack.
     delay_s: float = 0.0
 
 
 @dataclass(slots=True)
 class ToldAgain:
-    """A delivery that stood in the answer to a request that was sent more than once."""
+    """A delivery in the response to a repeated request."""
 
     msg_id: str
     receipt: int
-    #: When the try was sent that was answered so.
+    #: Time of the attempt that received this response.
     asked_us: int
 
 
 @dataclass(slots=True)
 class Look:
-    """A consumer was told that nothing is there."""
+    """A deq or pop that found no message."""
 
     queue: str
     asked_us: int
@@ -97,7 +97,7 @@ class Look:
 
 @dataclass(slots=True)
 class Untold:
-    """A deq or pop of which nobody knows what came of it, if anything, or when."""
+    """A deq or pop with an unknown outcome. It may take effect at any time, or never."""
 
     kind: str
     queue: str
@@ -113,18 +113,18 @@ class Redrive:
 
 @dataclass(slots=True)
 class Cancel:
-    """Somebody took a message back."""
+    """A request to cancel a message."""
 
     msg_id: str
     asked_us: int
     told_us: int | None = None
-    #: What became of the message: `cancelled`, `in_flight` or `not_found`; empty where nobody was told.
+    #: The result: `cancelled`, `in_flight` or `not_found`. Empty if no response arrived.
     state: str = ""
 
 
 @dataclass(slots=True)
 class Peeked:
-    """A message was shown to somebody who only looked."""
+    """A message that a peek returned."""
 
     name: str
     msg_id: str
@@ -133,9 +133,9 @@ class Peeked:
 
 @dataclass(slots=True)
 class Record:
-    """All of one run."""
+    """The queue history of one run."""
 
-    #: By name.
+    #: By message name.
     sent: dict[str, Sent] = field(default_factory=dict)
     deliveries: list[Delivery] = field(default_factory=list)
     pops: list[Popped] = field(default_factory=list)
@@ -146,8 +146,8 @@ class Record:
     redrives: list[Redrive] = field(default_factory=list)
     cancels: list[Cancel] = field(default_factory=list)
     peeked: list[Peeked] = field(default_factory=list)
-    #: `max_deliveries` of a queue, and since when that is known to hold.
+    #: For each queue: the time at which its configuration was confirmed, and its `max_deliveries`.
     configured: dict[str, tuple[int, int]] = field(default_factory=dict)
-    #: Whether the queues were emptied in the end, and what their stats said then.
+    #: True if the queues were emptied at the end of the run. `stats` has their final statistics.
     is_drained: bool = False
     stats: dict[str, dict[str, Any]] = field(default_factory=dict)

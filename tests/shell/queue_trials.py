@@ -1,6 +1,6 @@
-"""Queues once all is healed: what a client may count on then, tried out. Consumers wait and wake, or leave.
+"""Targeted queue scenarios that run after all faults are healed: consumers wait and are woken, or disconnect.
 
-Each trial gives False where something came in between and it has to be tried again.
+A trial returns False if it was disturbed, for example by a leader change, and must be repeated.
 """
 
 from __future__ import annotations
@@ -17,25 +17,26 @@ from tests.shell.queues import DRAIN_MAX, DRAIN_VISIBILITY_S, LEFT, WAKE, QueueC
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: A consumer that waits hears within so long of a message: less than it takes to look by itself.
+#: A waiting consumer must receive a ready message within this time, which is shorter than its polling interval.
 WOKEN_S = 0.3
 WAKE_VISIBILITY_S = 0.5
 #: Ways in which a message becomes ready.
 WAYS = ("new", "delay", "nack", "visibility")
-#: How often all of them become ready at once, when the queue is delivered from again.
+#: Probability that the queue is paused first, so that all messages become available at once when it resumes.
 PAUSED = 0.3
-#: So many consumers leave, or wait in line before the one that stays; what reached none of them is there again within
-#: so long, which is far less than its visibility.
+#: `LEAVERS` consumers disconnect, or `FIRST_IN_LINE` consumers wait ahead of a consumer that stays. Their
+#: undelivered messages must be requeued within `GIVEN_BACK_S`, well before the visibility timeout.
 LEAVERS, FIRST_IN_LINE, GIVEN_BACK_S, LEFT_VISIBILITY_S = 6, 3, 1.5, 2.5
-#: So late at most it hears of what was given back by others, or was to wake others: before it looks by itself.
+#: Deadline for waking the next consumer after those ahead of it disconnect. It is shorter than the polling
+#: interval.
 NEXT_WOKEN_S = 0.75
 LOOK_AGAIN_S = 0.05
-#: So long it waits where nothing comes.
+#: Wait time of that consumer's request.
 NEXT_WAITS_S = 1.5
 
 
 async def consumers_wake(run: Run, producer: QueueClient) -> bool:
-    """One consumer waits at each node, and each hears at once of the message that is for it, however that became
+    """Checks that consumers waiting at every node are woken promptly, for each way in which a message becomes
     ready."""
     random, untold = producer.random, len(producer.record.untold)
     sent = len(producer.record.sent)
@@ -77,7 +78,7 @@ async def consumers_wake(run: Run, producer: QueueClient) -> bool:
 
 
 async def _make_ready(producer: QueueClient, way: str, out: list[Delivery]) -> int:
-    """Let one message become ready in this way; gives when it certainly is."""
+    """Makes one message ready in the given way, and returns a time at which it is certainly ready."""
     if way in ("new", "delay"):
         delay_s = 0.3 if way == "delay" else 0.0
         await producer.put_one(WAKE, delay_s)
@@ -90,14 +91,14 @@ async def _make_ready(producer: QueueClient, way: str, out: list[Delivery]) -> i
 
 
 async def _pause(producer: QueueClient, is_paused: bool) -> bool:
-    """Whether the queue is known to be delivered from no longer, or again."""
+    """Pauses or resumes the queue. Returns True if the change was confirmed."""
     asked = await producer.request("/queue/config", {"queue": WAKE, "paused": is_paused}, keyed=True)
     return asked.told is not None
 
 
 async def nobody_keeps_messages(run: Run, producer: QueueClient) -> bool:
-    """Consumers leave in the middle. What can have reached none of them is there again at once, as if it had not been
-    delivered."""
+    """Consumers disconnect during a deq. Undelivered messages must be requeued promptly and not count as delivered.
+    """
     random, record = producer.random, producer.record
     before, sent = leadership(run, "queue"), len(record.sent)
     record.untold.append(Untold("deq", LEFT, producer.now_us))
@@ -132,7 +133,7 @@ async def nobody_keeps_messages(run: Run, producer: QueueClient) -> bool:
 
 
 async def next_in_line_wakes(run: Run, producer: QueueClient) -> bool:
-    """Consumers leave while a message becomes ready. The next in line has it at once."""
+    """Consumers disconnect while a message becomes ready. The next waiting consumer must receive it promptly."""
     random, record = producer.random, producer.record
     record.untold.append(Untold("deq", WAKE, producer.now_us))
     before, sent, untold = leadership(run, "queue"), len(record.sent), len(record.untold)
@@ -167,7 +168,7 @@ async def next_in_line_wakes(run: Run, producer: QueueClient) -> bool:
 
 
 async def broken_streams_hand_back(run: Run, producer: QueueClient) -> bool:
-    """A consumer's stream breaks. What it was told of is there again at once, and counts as delivered."""
+    """A consumer's stream closes. The messages that it received must be requeued promptly and count as delivered."""
     before, sent = leadership(run, "queue"), len(producer.record.sent)
     producer.record.untold.append(Untold("deq", LEFT, producer.now_us))
     await _drain(producer, LEFT)
@@ -195,7 +196,7 @@ async def broken_streams_hand_back(run: Run, producer: QueueClient) -> bool:
 
 
 async def nothing_is_left(run: Run, producer: QueueClient) -> bool:
-    """What was delivered to who left comes back in the end."""
+    """Drains the queues of the trials, and returns True if no message is left in any state."""
     for queue in (WAKE, LEFT):
         await _drain(producer, queue)
         try:
@@ -211,7 +212,7 @@ Trial = Callable[["Run", QueueClient], Coroutine[Any, Any, bool]]
 
 
 def trials_of(producer: QueueClient) -> tuple[Trial, ...]:
-    """What one run tries, in this order, each until it could be tried."""
+    """Returns the trials of one run, in order. The run repeats each trial until it returns True."""
     leaving = producer.random.choice((nobody_keeps_messages, next_in_line_wakes, broken_streams_hand_back))
     return consumers_wake, leaving, nothing_is_left
 
@@ -227,11 +228,11 @@ async def _done_with(consumer: QueueClient, taken: list[Delivery]) -> None:
 
 
 async def _sleepers(run: Run, producer: QueueClient) -> list[QueueClient]:
-    """A consumer at each node that can serve one."""
+    """Creates a consumer for each node that accepts its connection."""
     sleepers = [QueueClient(run, f"sleeper{producer.new_key()} {name}", name) for name in run.world.nodes]
     return [each for each in sleepers if await each.is_served()]
 
 
 def _all_put_in(producer: QueueClient, before: int) -> bool:
-    """Whether all messages are known to be there that came after so many."""
+    """Returns True if all messages after the first `before` are known to be enqueued."""
     return all(each.told_us is not None for each in list(producer.record.sent.values())[before:])

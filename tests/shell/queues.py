@@ -1,7 +1,7 @@
-"""Clients that produce and consume, and write down what they were told; `queues_judged` holds it against itself.
+"""Simulated queue clients. They record their requests and responses, and `queues_judged` checks that history.
 
-Each client does all that one can do with a queue: it puts messages in, takes some, says that they are done or gives
-them back, or forgets them. In the end a client empties all queues, so that what is missing is seen to be missing.
+Each client is both producer and consumer: it enqueues messages, receives them, and then acknowledges, returns or
+abandons them. At the end, one client drains all queues, which reveals lost messages.
 """
 
 from __future__ import annotations
@@ -36,64 +36,67 @@ DELAYS_S = (0.0,) * 8 + (0.2, 1.0)
 PRIORITIES = (0, 0, 0, 5, 9)
 TTLS_S = (None,) * 10 + (0.4, 2.0)
 MAX_DELIVERIES = (None, None, 2, 4)
-#: Beside the pause of the plan, which may be next to none: the queues grow long otherwise, and runs too.
+#: Longest extra pause before an action. The plan's pause can be nearly zero, which makes queues and runs too long.
 PAUSE_S = 0.1
-#: A consumer with so many deliveries takes no more.
+#: A consumer with this many unfinished deliveries requests no more.
 HELD_MAX = 6
-#: Of the last so many messages one is taken back.
+#: A cancellation picks one of this many most recent messages.
 CANCELLED_OF = 20
-#: Now and then a message has a group, and a `dedup_id` that is taken for longer than a run takes.
+#: Some messages have a message group. With probability `ONCE`, a message has a `dedup_id` whose window outlasts the
+#: run.
 GROUPS = (None,) * 8 + ("a", "b")
 ONCE = 0.2
-#: Now and then a message or a batch is so large.
+#: Sizes of the occasional large message and large batch.
 PAD_BYTES = (60_000, 200_000)
 BATCH = 50
-#: How often an answer is asked for again later, and not at once.
+#: Probability that a deq is repeated after a delay instead of immediately.
 AGAIN_LATER = 0.5
-#: How the client takes that empties the queues.
+#: Batch size, visibility timeout and maximum number of requests for draining a queue.
 DRAIN_MAX, DRAIN_VISIBILITY_S, DRAIN_TURNS_MAX = 50, 3.0, 100
-#: Used only once all is healed (`tests.shell.queue_trials`).
+#: Queues that only `tests.shell.queue_trials` uses, after all faults are healed.
 WAKE, LEFT = "wake", "left"
-#: Odd values that must come back as they were.
+#: Unusual values that must be delivered unchanged.
 ODD = (None, 0.5, -0.0, "ü\u2028\U0001f600", [], {"a": [1, None]}, True)
 
 
 @dataclass(slots=True)
 class Asked:
-    """One request and what came of it."""
+    """One request and its outcome."""
 
     asked_us: int
     told_us: int = 0
-    #: None: the client was not told.
+    #: The response body, or None if no response arrived.
     told: dict[str, Any] | None = None
-    #: It was certainly not done.
+    #: The request was certainly not executed.
     not_done: bool = False
-    #: A try went before whose outcome nobody knows.
+    #: An earlier attempt had an unknown outcome.
     unclear: bool = False
-    #: When the try was sent that was answered.
+    #: Time of the attempt that received the response.
     tried_us: int = 0
 
 
 class QueueClient(Client):
-    """Producer and consumer in one."""
+    """A client that is both producer and consumer."""
 
     def __init__(self, run: Run, name: str, node: str = "") -> None:
         super().__init__(run, name)
         self.record = run.queues
-        #: By receipt, oldest first.
+        #: Unfinished deliveries by receipt, oldest first.
         self.held: dict[int, Delivery] = {}
         self.node = node
-        #: Keys of requests that may have been done unheard.
+        #: Idempotency keys of requests that had an attempt with an unknown outcome.
         self._unclear: set[str] = set()
-        #: When the first try was sent that may have been done, by key; None: of the last request without one.
+        #: Time of the first attempt that may have been executed, by idempotency key. None is the latest request
+        #: without a key.
         self._asked_us: dict[str | None, int] = {}
-        #: Messages with a `dedup_id` of their own, which is their name.
+        #: Enqueued messages that use their name as `dedup_id`.
         self._once: list[Sent] = []
         self._count = 0
         self._must_configure = not any(isinstance(each, QueueClient) for each in run.clients)
 
     async def is_served(self) -> bool:
-        """Whether its node takes it in: one that came up with few descriptors goes on with few connections."""
+        """Returns True if the node serves this client. A node that started with few descriptors keeps a low
+        connection limit."""
         try:
             await self.ask_get("/queue/stats")
         except (NotDone, Unknown):
@@ -125,12 +128,12 @@ class QueueClient(Client):
         else:
             await self._look(queue)
 
-    # Asking
+    # Requests
 
     async def request(
         self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, keyed: bool | None = None
     ) -> Asked:
-        """Ask until there is an answer, as `settle` does; what became of it is in the result."""
+        """Like `settle`, but reports the outcome in the result instead of raising an exception."""
         key = self.new_key() if keyed or (keyed is None and self.random.random() < 0.6) else None
         asked = Asked(self.now_us)
         try:
@@ -151,7 +154,7 @@ class QueueClient(Client):
         self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, key: str | None = None
     ) -> dict[str, Any]:
         if key not in self._unclear:
-            # What was certainly not done does not count.
+            # Earlier attempts were certainly not executed, so they do not count.
             self._asked_us[key] = self.now_us
         try:
             return await super().ask(path, body, wait_s=wait_s, key=key)
@@ -161,7 +164,7 @@ class QueueClient(Client):
             raise
 
     def check_repeated(self, path: str, body: dict[str, Any], key: str, answer: dict[str, Any]) -> None:
-        # A consumer that waited in vain has no answer that could be kept: it would take something now.
+        # The response to a wait that timed out is not stored. A repetition could receive a message.
         if not answer["ok"] and "wait" in body:
             return
         if path == "/queue/deq":
@@ -170,7 +173,8 @@ class QueueClient(Client):
             super().check_repeated(path, body, key, answer)
 
     async def _take_again(self, path: str, body: dict[str, Any], key: str, answer: dict[str, Any]) -> None:
-        """Now or somewhat later: what stands of it by then is told."""
+        """Repeats a deq, possibly after a delay. The response must contain only the deliveries that are still
+        active."""
         if self.random.random() < AGAIN_LATER:
             await asyncio.sleep(self.random.random() * VISIBILITIES_S[-1])
         asked_us = self.now_us
@@ -188,13 +192,13 @@ class QueueClient(Client):
             first = {each["receipt"]: each for each in _messages_of(answer)}
             is_same = all(first.get(each["receipt"]) == each for each in _messages_of(again))
         elif is_same:
-            # How many dead letters are left is told as of now; meanwhile there may be others.
+            # A replayed response reports the current number of dead letters, which may have changed.
             beside = ("replayed", "detail", "dead")
             is_same = all(answer.get(name) == again[name] for name in again if name not in beside)
         if not is_same or not again.get("replayed"):
             self.run.fail(f"{self.name}: one key of {path} was told {str(answer)[:200]} and {str(again)[:200]}")
 
-    # Putting in
+    # Enqueueing
 
     async def _put(self, queue: str) -> None:
         random = self.random
@@ -212,7 +216,7 @@ class QueueClient(Client):
         await self.put(sent, path, body)
 
     async def _put_again(self, sent: Sent) -> None:
-        """Something else with its `dedup_id`: the message is there already, or has been."""
+        """Sends a different payload with the `dedup_id` of an earlier message. The node must report a duplicate."""
         body = {"queue": sent.queue, "payload": "again", "dedup_id": sent.name, "dedup": "window"}
         asked = await self.request("/queue/push", body)
         if asked.told is not None:
@@ -221,7 +225,7 @@ class QueueClient(Client):
                 self.run.fail(f"{self.name} was told {asked.told} for what has the `dedup_id` of {sent}")
 
     async def put(self, sent: list[Sent], path: str, body: dict[str, Any]) -> Asked:
-        """Ask for these messages to be put in."""
+        """Sends an enqueue request for these messages and records the outcome."""
         for each in sent:
             self.record.sent[each.name] = each
         asked = await self.request(path, body)
@@ -239,14 +243,14 @@ class QueueClient(Client):
         return asked
 
     async def put_one(self, queue: str, delay_s: float) -> None:
-        """Put in one message that is nothing special but for its delay."""
+        """Enqueues one message with no options except a delay."""
         self._count += 1
         name = f"{self.name}-{self._count}"
         sent = Sent(name, queue, {"n": name}, 0, delay_s, None, self.now_us)
         await self.put([sent], "/queue/push", {"queue": queue, "payload": sent.payload, "delay": delay_s})
 
     def _new_message(self, queue: str) -> tuple[Sent, dict[str, Any]]:
-        """A message of a new name, and what a request says for it."""
+        """Creates a message with a unique name, and returns its record and its request fields."""
         random = self.random
         self._count += 1
         name = f"{self.name}-{self._count}"
@@ -264,12 +268,12 @@ class QueueClient(Client):
                 body["key"] = key
         priority, delay_s, ttl_s = random.choice(PRIORITIES), random.choice(DELAYS_S), random.choice(TTLS_S)
         if ttl_s and ttl_s <= delay_s:
-            # That is refused.
+            # The node rejects a TTL that does not exceed the delay.
             delay_s = 0.0
         sent = Sent(name, queue, payload, priority, delay_s, ttl_s, self.now_us)
         group = random.choice(GROUPS)
         if group is not None:
-            # Its place follows from its group alone.
+            # Omit priority, delay and TTL, so that only the message group determines the order.
             sent = Sent(name, queue, payload, 0, 0.0, None, self.now_us, group=group)
             body["group"] = group
         if random.random() < ONCE:
@@ -279,12 +283,12 @@ class QueueClient(Client):
                 body[field] = said
         return sent, body
 
-    # Taking out
+    # Receiving
 
     async def take(
         self, queue: str, maximum: int, wait_s: float, visibility_s: float, keyed: bool | None = None
     ) -> list[Delivery]:
-        """Take up to `maximum` messages."""
+        """Receives up to `maximum` messages."""
         body: dict[str, Any] = {"queue": queue, "visibility": visibility_s}
         if maximum > 1:
             body["max"] = maximum
@@ -341,13 +345,14 @@ class QueueClient(Client):
     def _note_untold(self, kind: str, queue: str, asked: Asked, wait_s: float) -> None:
         is_untold = asked.told is None and not asked.not_done
         if asked.told is not None and asked.unclear and wait_s and not asked.told["ok"]:
-            # That it waited in vain is not kept under its key: an earlier try may take something yet.
+            # The response to a wait that timed out is not stored, so an earlier attempt may still take a message.
             is_untold = True
         if is_untold:
             self.record.untold.append(Untold(kind, queue, asked.asked_us))
 
     def _name_of(self, queue: str, msg_id: str, payload: Any) -> str:
-        """The name of a message that somebody was given; empty where nobody put it in."""
+        """Returns the name of a received message. If no producer sent it, fails the run and returns an empty
+        string."""
         value = payload.get("value", payload) if isinstance(payload, dict) else {}
         sent = self.record.sent.get(value.get("n", ""))
         if sent is None or sent.queue != queue or sent.payload != payload:
@@ -358,7 +363,7 @@ class QueueClient(Client):
     # Ending deliveries
 
     async def _go_on(self) -> None:
-        """Do something about the oldest delivery, or about all of them."""
+        """Finishes, extends or abandons the oldest delivery, or acknowledges all deliveries."""
         random = self.random
         delivery = next(iter(self.held.values()))
         if self.has("forgets"):
@@ -399,7 +404,7 @@ class QueueClient(Client):
         if asked.told is None or not asked.told["ok"]:
             self.held.pop(delivery.receipt, None)
         if asked.told is not None and asked.told.get("reason") == "message_cancelled":
-            # The delivery goes on as it was, and an ack would count.
+            # The delivery stays active, and an ack would still succeed.
             self.world.count("queue: extend message_cancelled")
             if not any(each.msg_id == delivery.msg_id for each in self.record.cancels):
                 self.run.fail(f"{self.name} was told that {delivery} was cancelled, which nobody did")
@@ -407,7 +412,7 @@ class QueueClient(Client):
         self._ended("extend", delivery, asked, asked.told, visibility_s=visibility_s)
 
     async def ack_all(self, deliveries: list[Delivery]) -> bool:
-        """Acknowledge these in one request; True where they all were."""
+        """Acknowledges the deliveries in one request. Returns True if all acks succeeded."""
         for each in deliveries:
             self.held.pop(each.receipt, None)
         messages = [{"msg_id": each.msg_id, "receipt": str(each.receipt)} for each in deliveries]
@@ -432,8 +437,8 @@ class QueueClient(Client):
             self.world.count(f"queue: {kind} {'ok' if ending.ok else result['reason']}")
 
     async def _cancel(self, msg_id: str) -> None:
-        """Take a message back, whoever put it in, and whoever has it."""
-        # Written down before: its consumer may hear of it first.
+        """Cancels a message, which may belong to any producer or consumer."""
+        # Record the request first, because the consumer may learn of the cancellation before this client does.
         cancel = Cancel(msg_id, self.now_us)
         self.record.cancels.append(cancel)
         asked = await self.request("/queue/cancel", {"msg_ids": [cancel.msg_id]})
@@ -444,10 +449,10 @@ class QueueClient(Client):
             cancel.told_us, cancel.state = asked.told_us, result["state"]
             self.world.count(f"queue: cancel {cancel.state}")
 
-    # Running a queue
+    # Administration
 
     async def _configure_all(self) -> None:
-        """Some queues have dead letters."""
+        """Sets `max_deliveries` on some queues, so that they produce dead letters."""
         self._must_configure = False
         chance = Random(f"{self.run.plan.seed} queues")
         for number in range(self.run.plan.key_count):
@@ -460,8 +465,8 @@ class QueueClient(Client):
                 self.record.configured[queue] = (asked.told_us, maximum)
 
     async def redrive(self, queue: str) -> bool:
-        """Put dead letters back."""
-        # Written down before: messages may come back long before it is told.
+        """Requeues the dead letters. Returns True if a response arrived."""
+        # Record the request first, because messages may be redelivered long before the response arrives.
         redrive = Redrive(queue, self.now_us)
         self.record.redrives.append(redrive)
         asked = await self.request("/queue/redrive", {"queue": queue}, keyed=True)
@@ -485,7 +490,7 @@ class QueueClient(Client):
 
 
 def _messages_of(answer: dict[str, Any]) -> list[dict[str, Any]]:
-    """The deliveries that a deq was told."""
+    """Returns the deliveries in the response to a deq."""
     if "messages" in answer:
         messages: list[dict[str, Any]] = answer["messages"]
         return messages
@@ -495,18 +500,18 @@ def _messages_of(answer: dict[str, Any]) -> list[dict[str, Any]]:
     return [{name: answer[name] for name in fields}]
 
 
-# At the end
+# Final checks
 
 
 def check_queues(run: Run) -> None:
-    """Whether what all clients were told can be true at once."""
+    """Checks that the responses which the queue clients received are consistent with each other."""
     complaint = judge(run.queues)
     if complaint:
         run.fail(complaint)
 
 
 async def queues_are_empty(client: QueueClient) -> bool:
-    """Take out all that is there, dead letters too; whether nothing is left in any state."""
+    """Drains all queues, including dead letters. Returns True if no message is left in any state."""
     record = client.record
     names = [f"queue{number}" for number in range(client.run.plan.key_count)]
     for queue in names:

@@ -1,14 +1,14 @@
-"""What clients of queues were told, held against itself: whether there is any way in which all of it can be true.
+"""Checks that the responses which the queue clients received are consistent with each other.
 
-What the rules stand on:
+The rules rely on these facts:
 
-- A delivery begins between its request's `asked_us` and its `told_us`, and is out until its visibility after *asking*
-  is over at the earliest. So two deliveries of one message, or a delivery and an ack, contradict each other only if
-  they do so for each moment in which they may have begun.
-- Receipts rise over the life of a group, so they tell in which order two deliveries began.
-- A delivery whose client was not told may be given back uncounted, at any time, and may even begin later. So where
-  such a request (`Untold`) was sent before, nothing is said about what should have been there.
-- A redrive makes dead letters as if they were new: their deliveries count from one again.
+- A delivery begins between the `asked_us` and the `told_us` of its request. Its visibility timeout ends no earlier
+  than `asked_us` plus the visibility. Two deliveries of a message, or a delivery and an ack, are a violation only
+  if they conflict for every possible start time.
+- Receipts increase within a Raft group, so they give the order in which deliveries began.
+- A deq with an unknown outcome (`Untold`) may take a message at any later time, and the node may requeue that
+  message without counting the delivery. After such a request, the rules do not require any message to be available.
+- A redrive resets the delivery count of dead letters.
 """
 
 from __future__ import annotations
@@ -32,36 +32,36 @@ from tests.shell.queue_record import (
     ToldAgain,
 )
 
-#: Later than everything.
+#: A time later than any event.
 NEVER_US = 1 << 60
 
 
 @dataclass(slots=True)
 class Life:
-    """All that is known of one message."""
+    """All recorded events of one message."""
 
     msg_id: str
-    #: Under which names it was seen: one, where all is well.
+    #: The names that were seen with this message id. More than one name is a violation.
     names: dict[str, None] = field(default_factory=dict)
-    #: By receipt.
+    #: Sorted by receipt.
     deliveries: list[Delivery] = field(default_factory=list)
     pops: list[Popped] = field(default_factory=list)
     peeked: list[Peeked] = field(default_factory=list)
     endings: list[Ending] = field(default_factory=list)
     told_again: list[ToldAgain] = field(default_factory=list)
     cancels: list[Cancel] = field(default_factory=list)
-    #: Until when a delivery was certainly out, by receipt.
+    #: For each receipt, the time until which the delivery was certainly in flight.
     out_until_us: dict[int, int] = field(default_factory=dict)
     queue: str = ""
 
     @property
     def first(self) -> Delivery | Popped | None:
-        """Its first delivery that anybody was told of."""
+        """The first delivery or pop that a client received."""
         return next(iter((*self.deliveries, *self.pops)), None)
 
     @property
     def is_gone(self) -> bool:
-        """Somebody ended it for good, or may have."""
+        """True if the message may have been acknowledged, popped or cancelled."""
         is_acknowledged = any(each.kind == "ack" and each.ok is not False for each in self.endings)
         return is_acknowledged or bool(self.pops) or self.may_be_cancelled
 
@@ -72,12 +72,12 @@ class Life:
 
 
 def judge(record: Record) -> str:
-    """What is wrong with the record; empty where nothing is."""
+    """Returns the first violation in the record, or an empty string if there is none."""
     return next(_Judge(record).complaints(), "")
 
 
 class _Judge:
-    """One record. Each `_check` gives what is wrong."""
+    """Checks one record. Each `_check` method yields violations."""
 
     def __init__(self, record: Record) -> None:
         self._record = record
@@ -85,7 +85,7 @@ class _Judge:
         self._redrives: dict[str, list[Redrive]] = defaultdict(list)
         for redrive in record.redrives:
             self._redrives[redrive.queue].append(redrive)
-        #: When in a queue a delivery may first have begun of which nobody was told.
+        #: For each queue, the time of the first deq with an unknown outcome.
         self._unsure_us: dict[str, int] = {}
         for untold in record.untold:
             if untold.kind == "deq":
@@ -138,7 +138,7 @@ class _Judge:
         return life
 
     def _redriven(self, queue: str, after_us: int, before_us: int) -> bool:
-        """Whether dead letters may have been put back between these."""
+        """Returns True if a redrive may have taken effect between the two times."""
         return any(
             each.asked_us < before_us and (each.told_us is None or each.told_us > after_us)
             for each in self._redrives[queue]
@@ -147,7 +147,7 @@ class _Judge:
     # One message
 
     def _check_names(self) -> Iterator[str]:
-        """Nothing is invented, an id is always the same message, and no message is put in twice."""
+        """Checks that every message was sent by a producer, has one id, and was enqueued only once."""
         ids: dict[str, str] = {}
         for life in self._lives.values():
             if len(life.names) > 1:
@@ -162,7 +162,7 @@ class _Judge:
                     yield f"{name} was put in once and is two messages, {ids[name]} and {life.msg_id}"
 
     def _check_endings(self, life: Life) -> Iterator[str]:
-        """A delivery can be ended, once, as long as it is certainly out, and not once another has begun."""
+        """Checks that ending a delivery succeeds once while it is in flight, and fails after a redelivery."""
         by_receipt: dict[int, list[Ending]] = defaultdict(list)
         for ending in life.endings:
             by_receipt[ending.receipt].append(ending)
@@ -182,7 +182,7 @@ class _Judge:
                 yield f"message {life.msg_id} has no delivery {receipt}, which somebody ended"
 
     def _check_overlaps(self, life: Life) -> Iterator[str]:
-        """Nobody is given a message while somebody certainly has it."""
+        """Checks that a message is not delivered while an earlier delivery is certainly in flight."""
         told: Delivery | None = None
         for delivery in reversed(life.deliveries):
             until_us = life.out_until_us[delivery.receipt]
@@ -198,7 +198,7 @@ class _Judge:
                 yield f"one receipt was told twice: {one} and {other}"
 
     def _check_gone(self, life: Life) -> Iterator[str]:
-        """What was acknowledged or popped is gone for good, and only one can do that."""
+        """Checks that a message is acknowledged or popped at most once, and never appears afterwards."""
         acks = [each for each in life.endings if each.kind == "ack" and each.ok]
         if len(acks) + len(life.pops) > 1:
             yield f"message {life.msg_id} ended twice: {[*acks, *life.pops]}"
@@ -212,8 +212,11 @@ class _Judge:
                     yield f"{seen} was asked for after the message was gone: {ended}"
 
     def _check_cancelled(self, life: Life) -> Iterator[str]:
-        """Nobody gets it any more. Who has it may end it, and not extend it. What is not found is gone, or dead until
-        a redrive."""
+        """Checks that a cancelled message is not delivered again.
+
+        Its current consumer may still end the delivery, but cannot extend it. A message reported as `not_found` may
+        be a dead letter, so it can reappear after a redrive.
+        """
         taken = [*life.deliveries, *life.pops]
         for cancel in life.cancels:
             later: list[Delivery | Popped | Peeked | Ending | ToldAgain] = [*taken]
@@ -228,7 +231,8 @@ class _Judge:
                     yield f"{each} came after {cancel}"
 
     def _check_numbers(self, life: Life) -> Iterator[str]:
-        """Deliveries count up, at most to the queue's maximum, and what was rejected stays away."""
+        """Checks that delivery counts increase up to `max_deliveries`, and that a rejected message needs a redrive.
+        """
         taken = [*life.deliveries, *life.pops]
         for one, other in pairwise(taken):
             if other.number <= one.number and not self._redriven(life.queue, one.asked_us, other.told_us):
@@ -247,7 +251,7 @@ class _Judge:
                         yield f"{each} came after its message was rejected, {ending}, and nobody moved it back"
 
     def _check_delays(self, life: Life) -> Iterator[str]:
-        """Nobody is given a message before its delay is over: its own, or that with which it was given back."""
+        """Checks that a message is not delivered before its initial delay or the delay of a nack has passed."""
         taken = [*life.deliveries, *life.pops]
         sent = self._record.sent.get(next(iter(life.names)))
         if sent is not None and sent.delay_s:
@@ -265,7 +269,7 @@ class _Judge:
                     yield f"{each} was told before the delay of {nack} was over"
 
     def _check_told_again(self, life: Life) -> Iterator[str]:
-        """Who asks again is not told of a delivery that was known to be over by then."""
+        """Checks that a repeated deq does not return a delivery that was already known to have ended."""
         for again in life.told_again:
             over = [each for each in life.deliveries if each.receipt > again.receipt]
             over += life.pops
@@ -281,8 +285,8 @@ class _Judge:
     # One queue
 
     def _check_loss(self) -> Iterator[str]:
-        """Once the queues are drained, every message that was surely put in has met its end. A pop of which nobody
-        was told may have taken one each."""
+        """Checks after draining that no enqueued message is lost. Each pop with an unknown outcome excuses one
+        message."""
         if not self._record.is_drained:
             return
         missing = defaultdict(list)
@@ -296,7 +300,7 @@ class _Judge:
                 yield f"{len(lost)} messages of {queue} are lost, and {popped[queue]} may be; one is {lost[0]}"
 
     def _check_order(self) -> Iterator[str]:
-        """First in, first out, of what has one priority and was never delayed nor delivered before."""
+        """Checks FIFO order among the first deliveries of undelayed messages with equal priority."""
         lanes = defaultdict(list)
         for life in self._lives.values():
             sent, first = self._record.sent.get(next(iter(life.names))), life.first
@@ -308,7 +312,7 @@ class _Judge:
                 lanes[sent.queue, sent.priority].append((sent, first))
         for (queue, _), lane in lanes.items():
             earlier = sorted(lane, key=lambda each: each[0].told_us or 0)
-            # Of those that were put in by then, the one that was taken out last.
+            # `last` is the most recently delivered of the messages that were enqueued before `sent`.
             last, position = None, 0
             for sent, first in sorted(lane, key=lambda each: each[0].asked_us):
                 while position < len(earlier) and (earlier[position][0].told_us or 0) < sent.asked_us:
@@ -319,7 +323,7 @@ class _Judge:
                     yield f"{first} of {sent} overtook {last[1]} of {last[0]}"
 
     def _check_groups(self) -> Iterator[str]:
-        """Of one group, nobody is given a message while another is under way, nor before an earlier one."""
+        """Checks that the messages of a message group are delivered in order and one at a time."""
         groups = defaultdict(list)
         for life in self._lives.values():
             sent = self._record.sent.get(next(iter(life.names)))
@@ -338,7 +342,7 @@ class _Judge:
                     yield f"{later.first} of {other} overtook {first} of {sent}, of one group"
 
     def _is_under_way(self, life: Life, taken: Delivery | Popped) -> bool:
-        """Whether a message was certainly with a consumer, or on its way to the next one, when another was taken."""
+        """Returns True if the message was certainly in flight or awaiting redelivery when `taken` was delivered."""
         for delivery in life.deliveries:
             if delivery.told_us < taken.asked_us and taken.told_us < life.out_until_us[delivery.receipt]:
                 return True
@@ -350,7 +354,7 @@ class _Judge:
         )
 
     def _check_returned(self) -> Iterator[str]:
-        """What came back goes before what was put in later, of one priority."""
+        """Checks that a requeued message is delivered before newer messages of the same priority."""
         taken_of = defaultdict(list)
         for taken in (*self._record.deliveries, *self._record.pops):
             taken_of[taken.queue].append(taken)
@@ -368,7 +372,7 @@ class _Judge:
                         yield f"{each} of {other} overtook what had come back, from {since_us} to {until_us}: {life}"
 
     def _check_ready(self) -> Iterator[str]:
-        """Nobody is told that nothing is there, or given what has a lower priority, while something is there."""
+        """Checks that no consumer gets an empty response or a lower priority while a message is certainly ready."""
         looks: dict[str, list[tuple[int, int, int, object]]] = defaultdict(list)
         for look in self._record.looks:
             looks[look.queue].append((look.asked_us, look.told_us, -1, look))
@@ -392,8 +396,10 @@ class _Judge:
                     yield f"{what} though a message was there from {since_us} until {until_us}: {life}"
 
     def _times_new(self, life: Life) -> Iterator[tuple[int, int, int]]:
-        """From when to when the message could certainly be had for the first time, where nobody is unsure, and its
-        priority."""
+        """Yields (start, end, priority) for the interval in which the message was ready before its first delivery.
+
+        The interval is certain only if no deq had an unknown outcome.
+        """
         sent = self._record.sent.get(next(iter(life.names)))
         taken = [*life.deliveries, *life.pops]
         if sent is None or sent.told_us is None or sent.delay_s or not taken or taken[0].number != 1 or sent.group:
@@ -402,7 +408,7 @@ class _Judge:
             yield sent.told_us, min(taken[0].asked_us, _gone_us(sent)), sent.priority
 
     def _times_returned(self, life: Life) -> Iterator[tuple[int, int, int]]:
-        """The same for each time that it was given back."""
+        """Like `_times_new`, for each interval after a nack."""
         sent = self._record.sent.get(next(iter(life.names)))
         if sent is None or sent.group:
             return
@@ -419,7 +425,7 @@ class _Judge:
                 yield ending.told_us, min(taken[place].asked_us, _gone_us(sent)), sent.priority
 
     def _check_stats(self) -> Iterator[str]:
-        """What the queues counted is what can have been."""
+        """Checks that the counters of each queue are within the bounds that the history allows."""
         record = self._record
         if not record.is_drained:
             return
@@ -451,15 +457,18 @@ class _Judge:
 
 
 def _gone_us(sent: Sent) -> int:
-    """When a message goes by its time to live, at the earliest."""
+    """Returns the earliest time at which the message can expire."""
     return NEVER_US if sent.ttl_s is None else sent.asked_us + certain_us(sent.ttl_s)
 
 
 def _out_until(delivery: Delivery, endings: list[Ending]) -> tuple[int, str]:
-    """Until when a delivery was certainly out, and a complaint where it was not though it should have been, or was
-    though it had ended."""
+    """Returns the time until which a delivery was certainly in flight, and a violation or an empty string.
+
+    It is a violation if a request was rejected while the delivery was in flight, or accepted after the delivery
+    ended.
+    """
     until_us = delivery.asked_us + certain_us(delivery.visibility_s)
-    #: What nobody was told of may come true at any time.
+    #: A request with an unknown outcome may take effect at any time.
     at_most_us = NEVER_US
     complaint = ""
     is_over = False
@@ -480,7 +489,7 @@ def _out_until(delivery: Delivery, endings: list[Ending]) -> tuple[int, str]:
 
 
 def _longest_so_far(times: list[tuple[int, int, Life]]) -> Iterator[tuple[int, int, Life]]:
-    """For each, the one up to it that ends last."""
+    """Yields, for each prefix of `times`, the interval that ends last."""
     longest = times[0]
     for each in times:
         if each[1] > longest[1]:

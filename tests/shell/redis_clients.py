@@ -1,12 +1,14 @@
-"""Clients of the cache that speak Redis's protocol, too: on the same keys, so that all that is told is judged as one.
+"""Cache clients that also use the Redis protocol. Both protocols use the same keys and share one checked history.
 
-    pipeline       GET, SET, INCR, DEL, SET with a condition: one or several at once
+    pipeline       one or several of GET, SET, INCR, DEL and conditional SET
     transaction    WATCH, GET, MULTI, changes, EXEC
-    lock           SET key token NX PX ttl, given back by the script of redis-py. To take it is to swap nothing for
-                   the token: two holders at once would have no order (`tests.shell.cache_judge`)
+    lock           SET key token NX PX ttl, released with the script of redis-py
 
-The rule of this file: a reply says whether it was done; a connection that ends, that nobody knows. A refusal that
-leaves it open is a fault.
+Taking a lock is recorded as a swap from None to the token, so two simultaneous holders make the history
+non-linearizable (`tests.shell.cache_judge`).
+
+Every reply must make clear if the command was executed. Only a closed connection may leave the outcome unknown. An
+ambiguous error reply fails the run.
 """
 
 from __future__ import annotations
@@ -25,30 +27,30 @@ from tests.shell.plan import REDIS_PORT
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: So begins a refusal of what was certainly not done.
+#: Prefixes of the error replies which guarantee that the command was not executed.
 NOT_DONE = ("LOADING ", "READONLY ", "TRYAGAIN ", "OOM ", "ERR max number of clients reached")
-#: Deletes a lock if the token holds it.
+#: Deletes a lock if it contains the given token.
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0"
-#: How often which of it is done, and how many commands one pipeline has.
+#: Relative frequency of each action, and choices for the length of a pipeline.
 ACTS = {"pipeline": 14, "transaction": 10, "lock": 6}
 PIPELINE = (1, 1, 2, 5)
-#: A client that leaves does so after so long, at most.
+#: Choices for the maximum time after which a client disconnects during a request.
 LEAVES_S = (0.001, 0.01, 0.1, 0.5)
 
-#: Microseconds of the world in which a second of cluster time can pass, if a node's clock is fast.
+#: Simulated microseconds in which one second of cluster time can pass if a node's clock is fast.
 EARLY_US = 900_000
 
-#: A command, and what it does to its key.
+#: A command and the record of its effect on its key.
 Asked = tuple[tuple[Any, ...], Deed]
 
 
 class RedisCacheClient(CacheClient):
-    """See the module. It keeps a connection to each node that it has asked."""
+    """A cache client that also keeps a Redis connection to each node that it has used."""
 
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(run, name)
         self._wires: dict[str, RedisWire] = {}
-        #: By key: what it was told last by this protocol.
+        #: The last value seen over the Redis protocol, by key.
         self._last: dict[str, str | int | None] = {}
 
     async def act(self) -> None:
@@ -64,7 +66,7 @@ class RedisCacheClient(CacheClient):
             wire.writer.close()
 
     async def serves(self, node: str) -> bool:
-        """Whether a node takes a lock for its client, reads it and gives it back."""
+        """Returns True if a lock can be taken, read and released through the node."""
         self.node = node
         key, token = f"served {node} {self.new_key()}", self.new_value()
         try:
@@ -74,14 +76,14 @@ class RedisCacheClient(CacheClient):
             return False
         return [token.encode(), 1] == told
 
-    # What is done
+    # Actions
 
     async def _pipeline(self) -> None:
         count = self.random.choice(PIPELINE)
         await self._ask(lambda: [self._any_command() for _ in range(count)])
 
     async def _transaction(self) -> None:
-        """Change a key if it is as it was read, and others with it."""
+        """Reads a watched key, then changes it and up to two other keys in a transaction."""
         key, node = self._key("key"), self.any_node()
         wire = await self._wire_to(node)
         for reply in await self._hear_all(node, wire, [("WATCH", key)]):
@@ -103,7 +105,7 @@ class RedisCacheClient(CacheClient):
         self._check(told)
 
     async def _lock(self) -> None:
-        """Hold a lock for a while, and give it back at any node."""
+        """Holds a lock for a while, and releases it through a random node."""
         key, token, ttl_s = self._key("mutex"), self.new_value(), self.random.choice(TTLS_S)
         (told,) = await self._ask(lambda: [self._swap_for(key, None, token, ttl_s=ttl_s)])
         self.world.count(f"redis: lock {'refused' if told is None else 'taken'}")
@@ -123,7 +125,7 @@ class RedisCacheClient(CacheClient):
         return self._get(self._key(self.random.choice(("key", "key", "tagged", "count", "ttl"))))
 
     def _any_swap(self) -> Asked:
-        """Where it was seen, by its value; else where nothing is."""
+        """Returns a command that requires the last seen value, or an absent key if no value was seen."""
         key = self._key("key")
         before = self._last.get(key)
         if isinstance(before, str) and self.random.random() < 0.3:
@@ -131,7 +133,7 @@ class RedisCacheClient(CacheClient):
         return self._swap_for(key, before, self.new_value())
 
     def _any_change(self) -> Asked:
-        """One that asks for no condition. (What is tagged it only removes: a `SET` leaves no tags.)"""
+        """Returns an unconditional change. Tagged keys are only removed, because `SET` would drop their tags."""
         what = self.random.choice(("write", "write", "remove", "count", "expiring"))
         if what == "count":
             key = self._key("count")
@@ -159,7 +161,7 @@ class RedisCacheClient(CacheClient):
         return ("EVAL", RELEASE, 1, key, token), self._deed("swap", key, None, expects=token)
 
     def _replace(self, key: str, before: str | int | None) -> Asked:
-        """In a transaction that watches the key."""
+        """Returns a change for a transaction that watches the key. It is recorded as a swap."""
         if before is not None and self.random.random() < 0.3:
             return ("DEL", key), self._deed("swap", key, None, expects=before)
         value = self.new_value()
@@ -168,14 +170,14 @@ class RedisCacheClient(CacheClient):
     def _deed(self, kind: Any, key: str, value: str | None = None, **more: Any) -> Deed:
         return self._begin(kind, key, value, version=None, **more)
 
-    # Asking
+    # Requests
 
     async def _ask(self, choose: Callable[[], list[Asked]], node: str = "") -> list[Any]:
-        """The replies to these commands, sent together, where none is refused.
+        """Sends the commands from `choose` as one pipeline and returns their replies.
 
         Raises:
-            NotDone: one is.
-            Unknown: the connection ended.
+            NotDone: a command received an error reply, or the connection could not be opened.
+            Unknown: the connection closed.
         """
         node = node or self.any_node()
         wire = await self._wire_to(node)
@@ -188,7 +190,7 @@ class RedisCacheClient(CacheClient):
         return told
 
     async def _wire_to(self, node: str) -> RedisWire:
-        """Raises: NotDone: there is none."""
+        """Returns the connection to the node, and opens it if necessary. Raises `NotDone` if that fails."""
         wire = self._wires.get(node)
         if wire is None or wire.reader.at_eof() or wire.writer.is_closing():
             asked_us = self.now_us
@@ -207,10 +209,9 @@ class RedisCacheClient(CacheClient):
         self, node: str, wire: RedisWire, commands: list[tuple[Any, ...]],
         on_reply: Callable[[int, Any], None] = lambda position, reply: None,
     ) -> list[Any]:  # fmt: skip
-        """The replies to commands that are sent together. The client may leave before it has them all.
+        """Sends a pipeline and returns its replies. The client may disconnect before all replies arrive.
 
-        Raises:
-            Unknown: the connection ended.
+        Raises `Unknown` if the connection closes.
         """
         told: list[Any] = []
         asked_us, loop = self.now_us, asyncio.get_running_loop()
@@ -242,7 +243,7 @@ class RedisCacheClient(CacheClient):
         wire.writer.write(data[cut:])
 
     def _settle(self, deed: Deed, reply: Any) -> None:
-        """This was told of it."""
+        """Records the reply as the outcome of `deed`."""
         if isinstance(reply, Refused):
             deed.fate = "not done"
             return
@@ -266,7 +267,7 @@ class RedisCacheClient(CacheClient):
             self._last[deed.key] = deed.value
 
     def _check(self, reply: Any) -> None:
-        """Raises: NotDone: it is a refusal."""
+        """Raises `NotDone` for an error reply, and fails the run if the error is ambiguous."""
         if not isinstance(reply, Refused):
             return
         self.world.count(f"redis: told {reply.partition(' ')[0]}")

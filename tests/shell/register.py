@@ -1,16 +1,22 @@
-"""Which orders of the reads, writes and swaps of a register are possible; for the search of `order_search`.
+"""Model of a register with reads, writes and swaps, for the linearizability search in `order_search`.
 
-This keeps the search small: a write does not have to be placed if another write was placed while it was open, because
-it may have happened just before that one, and nobody saw its value. So a write becomes a debt at its call, and the
-debt ends as soon as any write is placed. A write is placed at its return if its debt has not ended, when a result
-needs its value, or at its return in case a later result needs its value. All values that no result ever names are one
-value, `UNNAMED`. Writes that may never have happened are no debt: they are means, used when a result needs them; of
-several equal means the one that expires first. And the search does not leave a value that a result still needs if no
-write can bring it back. With distinct values there is then little to choose.
+To *place* an operation means to choose its position in the linearization. These rules keep the search small:
 
-Core of a configuration: (value, which certain swaps happened). `spent`: writes and optional swaps that were placed.
-`owed`: open reads and failed swaps that the value has not suited since their call; open writes whose debt has not
-ended.
+- A write need not be placed if another write was placed while it was in progress. It may have happened just before
+  that write, so that its value was never seen. A write therefore becomes a *debt* at its call, and placing any
+  write ends the debt.
+- A write is placed when a result needs its value. It is also placed at its return, if it is still a debt or if a
+  later result may need its value.
+- All values that appear in no result are merged into one value, `UNNAMED`.
+- A write that may not have happened is never a debt. It is placed only when a result needs it. Among equivalent
+  writes, the search uses the one that returns first.
+- The search does not overwrite a value that a result still needs, unless another write can restore it.
+
+If all written values are distinct, few choices remain. The fields of a configuration are:
+
+    core     (current value, bit set of the placed swaps that certainly happened)
+    spent    the writes and optional swaps that were placed
+    owed     reads and failed swaps in progress that no value has satisfied yet, and writes that are still debts
 """
 
 from __future__ import annotations
@@ -36,42 +42,42 @@ from tests.shell.order_search import (
 if TYPE_CHECKING:
     from tests.shell.linearizable import Operation
 
-#: The number of every value that no result names; the others count from 1.
+#: The number shared by all values that appear in no result. Other values are numbered from 1.
 UNNAMED = 0
 
 
 class Kind(Enum):
-    """What an operation is to the search."""
+    """The role of an operation in the search."""
 
-    #: Must find `expects`: a read, or a successful swap that changes nothing.
+    #: Requires the value `expects`: a read, or a successful swap that changes nothing.
     SAME = auto()
-    #: Must find anything but `expects`: a swap that failed.
+    #: Requires any value except `expects`: a failed swap.
     OTHER = auto()
-    #: Puts `writes`.
+    #: Sets the value `writes`.
     WRITE = auto()
-    #: Must find `expects` and puts `writes`: a swap.
+    #: Requires the value `expects` and sets `writes`.
     SWAP = auto()
 
 
 @dataclass(slots=True)
 class Step:
-    """An operation, reduced to what it demands and does. Values become numbers."""
+    """An operation, reduced to its precondition and its effect. `_number_values` replaces its values with numbers."""
 
     kind: Kind
     call: float
-    #: None where it may take effect at any later time.
+    #: None if the operation may take effect at any later time.
     end: float | None
     expects: object = None
     writes: object = None
-    #: Whether it certainly happened, and so must have a place in the order.
+    #: True if the operation certainly happened, so the linearization must include it.
     must: bool = True
 
 
 class Register:
-    """All operations of one register."""
+    """The history of one register, prepared for the search."""
 
     def __init__(self, operations: Sequence[Operation], optional: Collection[int] = ()) -> None:
-        """`optional`: positions of operations that happened as they say or not at all."""
+        """`optional` has the indexes of operations that either happened as recorded or did not happen."""
         steps = _drop_idle(
             [
                 step
@@ -88,14 +94,16 @@ class Register:
     def _make_masks(self) -> None:
         values = 1 + max((max(step.expects, step.writes) for step in self._steps), default=UNNAMED)
         values = max(values, self._initial_value + 1)
-        #: Masks by value: who writes it, who swaps it away, whom it suits, who brings it about in any way.
+        #: For each value, bit sets of the operations that write it, that swap it for another value, that are
+        #: satisfied by it, and that produce it by a write or a swap.
         self._writers = [0] * values
         self._swappers = [0] * values
         self._suits = [0] * values
         self._sources = [0] * values
-        #: By value: certain operations that ask for it.
+        #: For each value, the operations that certainly happened and require it.
         self._askers = [0] * values
-        #: By value: rank of the last call of these, and of the last return of anything that asks for it.
+        #: For each value: rank of the last call in `_askers`, and of the last return of any operation that requires
+        #: it.
         self._last_asked = [-1] * values
         self._asked_until = [-1] * values
         self._others_until = -1
@@ -132,14 +140,15 @@ class Register:
                 self._askers[step.expects] |= bit
                 self._last_asked[step.expects] = max(self._last_asked[step.expects], call)
 
-    # What the search asks. `at` is the number of the event that it walks over.
+    # Interface for the search. `at` is the rank of the current event.
 
     def initial(self) -> Configuration:
-        """Nothing happened; the key holds null."""
+        """Returns the initial configuration, in which the register holds None."""
         return Configuration((self._initial_value, 0), 0, 0)
 
     def on_call(self, at: int, number: int, configuration: Configuration) -> Configuration:
-        """After a call: a read that the value suits has happened; other reads and certain writes become debts."""
+        """Handles a call. A read that the current value satisfies is done. Other reads and certain writes become
+        debts."""
         (value, swapped), spent, owed = configuration
         bit = 1 << number
         if bit & self._swaps or bit & self._suits[value] or not bit & self._must:
@@ -147,8 +156,10 @@ class Register:
         return Configuration((value, swapped), spent, owed | bit)
 
     def on_return(self, at: int, number: int, configuration: Configuration) -> Configuration | None:
-        """After a return, where nothing is to be decided: the operation happened, or need not have and is of no use.
-        None: ask `options`."""
+        """Handles a return that needs no decision: the operation has happened, or it is optional and not useful.
+
+        Returns None if the search must branch with `options`.
+        """
         (value, swapped), spent, owed = configuration
         bit = 1 << number
         if owed & bit or bit & self._swaps & self._must & ~swapped:
@@ -162,15 +173,16 @@ class Register:
     def options(
         self, at: int, number: int, configuration: Configuration, effort: Effort
     ) -> list[Configuration]:
-        """Every way in which the operation can have happened by its return, the best guess last: every useful chain
-        of placements that ends with the operation placed or suited.
+        """Returns all configurations in which the operation has happened by its return, with the most promising
+        last.
 
-        A chain stops there: whatever else may follow can as well follow later. An overdue write is placed itself, as
-        being overwritten by another at once is what placing the other later comes to.
+        Each one results from a chain of placements that ends as soon as the operation is placed or satisfied,
+        because further placements can be made later. A write that is still a debt is placed itself. The case in
+        which it is overwritten immediately is covered by placing the other write later.
         """
         bit = 1 << number
         found, tie = [], count()
-        # The cheapest chains first: most others turn out to be no better than these.
+        # Explore the cheapest chains first, because they make most of the others redundant.
         agenda, frontier = [(0, 0, configuration)], Frontier()
         while agenda:
             _, _, current = heappop(agenda)
@@ -196,7 +208,7 @@ class Register:
         return bool(((spent | swapped) if bit & self._effects else ~owed) & bit)
 
     def _is_lost(self, at: int, value: int, configuration: Configuration) -> bool:
-        """Whether a certain operation still asks for the value, and nothing is left that could bring it about."""
+        """Returns True if a certain operation still requires the value and no remaining operation can produce it."""
         (_, swapped), spent, owed = configuration
         if (self._sources[value] & ~spent & ~swapped) >> self.timeline.returned[at]:
             return False
@@ -204,7 +216,7 @@ class Register:
         return self._last_asked[value] > at or bool(unmet & self._askers[value])
 
     def _placements(self, at: int, number: int, configuration: Configuration) -> Iterator[Configuration]:
-        """Every single placement that may serve the operation `number` or another debt on the way to it."""
+        """Yields the result of each single placement that can help to satisfy operation `number` or another debt."""
         (value, swapped), spent, owed = configuration
         free = self.timeline.open[at] & ~spent & ~swapped
         swaps = free & self._swaps
@@ -235,14 +247,15 @@ class Register:
             wanted = {self._steps[write].writes for write in bits(writes)}
         for result in sorted(wanted):
             write = lowest(writes & self._writers[result])
-            # A write that suits nobody and is not swapped away is useless, unless it is itself overdue.
+            # A write is useful only if it satisfies a debt, enables a swap, or is the returning operation itself.
             useful = write == number or debts & self._suits[result] or swaps & self._swappers[result]
             if write >= 0 and useful:
                 after = owed & ~self._writes & ~self._suits[result]
                 yield Configuration((result, swapped), spent | 1 << write, after)
 
     def _wanted(self, debts: int, swaps: int) -> set[int] | None:
-        """Values that open operations ask for, or that lead to one by optional swaps; None: any may be."""
+        """Returns the values that operations in progress require, directly or through optional swaps. None means
+        any value."""
         if debts & self._others:
             return None
         wanted = {self._steps[number].expects for number in bits(debts)}
@@ -257,7 +270,7 @@ class Register:
 
 
 def _make_steps(operation: Operation, is_optional: bool) -> list[Step]:
-    """The operation as a step; none where it demands and does nothing."""
+    """Returns a list with the operation's step, or an empty list if it has no precondition and no effect."""
     known = operation.known
     end = operation.told if known else None
     must = known and not is_optional
@@ -276,8 +289,10 @@ def _make_steps(operation: Operation, is_optional: bool) -> list[Step]:
 
 
 def _drop_idle(steps: list[Step]) -> list[Step]:
-    """Without the optional effects that no result can need: those that leave a value which nobody asks for. (A
-    failed swap asks for any other value, so with one of these everything may be needed.)"""
+    """Drops the optional writes and swaps whose value no operation requires.
+
+    A failed swap accepts any other value, so nothing can be dropped if the history has a failed swap.
+    """
     if any(step.kind is Kind.OTHER for step in steps):
         return steps
     while True:
@@ -289,7 +304,10 @@ def _drop_idle(steps: list[Step]) -> list[Step]:
 
 
 def _number_values(steps: list[Step]) -> int:
-    """Replaces the steps' values by numbers, `UNNAMED` for those that none expects; gives that of null."""
+    """Replaces the values in the steps with numbers, and returns the number of None.
+
+    Values that no step expects become `UNNAMED`.
+    """
     numbers: dict[object, int] = {}
     for step in steps:
         if step.kind is not Kind.WRITE:

@@ -1,8 +1,9 @@
-"""A line that is replaced while a node that holds it is apart. What all are told of it is judged in the end.
+"""Scenarios that change a cache line while a node that caches it is isolated. `cache_judge` checks the responses.
 
-    Replacing    a node is cut off in one way or another, or stands still, and the line is changed
-    Outliving    a node is cut off and serves by its lease. Meanwhile a write is asked for twice, or another node
-                 leads, which gives leases of another length or does not know the holder any more
+    Replacing    A node is partitioned in one of several ways, or frozen, and the line is changed.
+    Outliving    A partitioned node keeps serving under its read lease. In that time a write is retried, or another
+                 node becomes leader. The new leader may use another lease duration, or the holder may have been
+                 removed from the group.
 """
 
 from __future__ import annotations
@@ -19,36 +20,37 @@ from tests.shell.leavers import REQUEST_S
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: How a node is apart: for so many lengths of a lease, and as long as an election may take where it leads.
+#: Kinds of isolation: "unheard" blocks outgoing messages, "deaf" blocks incoming messages, "late" delays them
+#: first, and "still" freezes the node. Isolation lasts `APART_LEASES` lease durations, plus an election timeout for
+#: a leader.
 APART = ("cut", "cut", "unheard", "deaf", "deaf", "late", "late and unheard", "late and unheard", "still")
 APART_LEASES, LATE_US = (0.4, 1.2), (50_000, 80_000)
-#: How long a reader waits for one answer; and before the next, at most.
+#: Timeout of a read, and the longest pause between reads.
 LOOK_S, LOOK_PAUSE_S = 0.1, 0.02
-#: How long a value lives where it is to go by itself, in lengths of a lease.
+#: Range of the TTL of an expiring value, in lease durations.
 LIVES = (0.3, 0.6)
-#: Kinds of keys, and what is done to their lines. Nothing: they go by themselves.
+#: The possible changes for each kind of key. Keys of the kind "ttl" only expire.
 CHANGES: dict[str, tuple[str, ...]] = {
     "key": ("write", "write", "remove", "swap"), "tagged": ("write", "invalidate"), "ttl": (),
 }  # fmt: skip
-#: How often a writer leaves, and asks once more.
+#: Probability that the writer disconnects and retries.
 LEAVES = 0.4
-#: What happens while a node serves by its lease.
+#: Events that happen while the partitioned node serves under its read lease.
 MEANWHILE = ("asked twice", "another leads", "another leads", "removed, and another leads")
-#: The leader is looked at so often while it hands over.
+#: Polling interval during a leadership transfer.
 LOOK_AGAIN_S = 0.005
 
 
 class Writer(CacheClient):
-    """One that leaves now and then, and asks once more."""
+    """A cache client that sometimes disconnects and retries."""
 
     def has(self, manner: str) -> bool:
         return manner == "impatient" and self.random.random() < LEAVES
 
     async def write_twice(self, key: str, nodes: list[str], leaves_s: float) -> None:
-        """Ask one of the nodes for a write, leave, and ask one for the same.
+        """Sends a write to one of the nodes, disconnects, and repeats the write with the same idempotency key.
 
-        Raises:
-            NotDone, Unknown.
+        Raises `NotDone` or `Unknown` if the second request has no result.
         """
         value, claim = self.new_value(), self.new_key()
         body, deed = {"key": key, "val": value, "tags": tags_of(key)}, self._begin("write", key, value)
@@ -60,7 +62,7 @@ class Writer(CacheClient):
 
 
 class Replacing:
-    """One line that is replaced while a node is apart."""
+    """Changes a cache line while a node is isolated."""
 
     NODES_MIN = 2
     _kinds = tuple(CHANGES)
@@ -97,7 +99,7 @@ class Replacing:
         await asyncio.gather(*self._works)
 
     async def _be_apart(self) -> None:
-        """One node is cut off, in one way or another, or stands still, and the line is changed."""
+        """Partitions or freezes the node, changes the line, and then ends the isolation."""
         world, random = self._run.world, self._random
         node, others = world.nodes[self._apart], [world.nodes[each] for each in self._others]
         how = random.choice(APART)
@@ -105,7 +107,7 @@ class Replacing:
         links = [world.network.link(each.host, node.host) for each in others]
         before = [each.delay_us for each in links]
         if how.startswith("late"):
-            # What it hears is old, and then nothing, or it is not heard any more.
+            # Delay the messages to the node first, then cut both directions or only the outgoing one.
             for each in links:
                 each.delay_us = LATE_US
             self._begin_change()
@@ -118,7 +120,7 @@ class Replacing:
             if how in ("cut", "late", "unheard", "late and unheard"):
                 world.network.cut(node.host, each.host)
         if not how.startswith("late"):
-            # Who hears nobody can still ask for a write, and is the last to know of it.
+            # A node that receives nothing can still forward a write, and is the last to learn of its result.
             self._begin_change(self._apart if how == "deaf" else "")
         is_leader = world.leader("cache") in (None, node)
         await asyncio.sleep(self._lease_s * random.uniform(*APART_LEASES) + (self._election_s if is_leader else 0.0))
@@ -142,8 +144,10 @@ class Replacing:
             await client.read_key(self._key)
 
     async def _change_on(self, node: str) -> None:
-        """Change it again and again, at a node that is not apart; or wait until it goes by itself. Where a `node` is
-        given, that is asked for a write first."""
+        """Changes the line repeatedly through the connected nodes, unless the line is meant to expire.
+
+        If `node` is given, the first change is a write through that node.
+        """
         while self._changes and not self._is_over:
             change = "write" if node else self._random.choice(self._changes)
             self._writer.node, node = node or self._random.choice(self._others), ""
@@ -154,7 +158,8 @@ class Replacing:
 
 
 class Outliving(Replacing):
-    """One line that is replaced while a node that is cut off serves it by its lease, and something else happens."""
+    """Changes a cache line during a retry or a leader change, while a partitioned node serves it under a read
+    lease."""
 
     NODES_MIN = 3
     _kinds = ("key", "tagged")
@@ -174,7 +179,7 @@ class Outliving(Replacing):
         if meanwhile == "asked twice":
             await self._writer.write_twice(self._key, self._others, self._random.random() * 2 * REQUEST_S)
         else:
-            # What the former leader has not answered yet, the next one may know nothing of.
+            # The next leader may not know about a write that the old leader has not acknowledged yet.
             is_before = self._random.random() < 0.5
             if is_before:
                 self._begin_change()
@@ -188,8 +193,7 @@ class Outliving(Replacing):
             await self._run.operator.add(node)
 
     async def _hand_over(self) -> None:
-        """The leader is told to stop. Once another leads, it is killed by somebody who does not like to wait, and
-        started again."""
+        """Sends the stop signal to the leader, then kills and restarts it as soon as another node leads."""
         world = self._run.world
         leader = world.nodes[self._leader]
         leader.stop()
@@ -203,7 +207,7 @@ class Outliving(Replacing):
 
 @asynccontextmanager
 async def _soon() -> AsyncIterator[None]:
-    """Whatever comes of it, it is over soon."""
+    """Runs the body with a short timeout, and ignores failed requests."""
     try:
         async with asyncio.timeout(LOOK_S):
             yield

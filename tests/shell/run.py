@@ -1,12 +1,12 @@
-"""One seed, from the first start to the last stop.
+"""Runs one seed of the whole-node simulation. A run has these phases:
 
-    start     all nodes come up and serve
-    faults    clients work while the nemesis does
-    healed    everything is healed: the groups must serve, the clients come to an end, what was left behind must go
-    equal     all nodes apply the same and hold the same
-    stopped   all nodes are told to stop, and end clean
-
-What clients were told is judged in the end.
+    start     all nodes start and become ready
+    faults    clients send requests while the nemesis injects faults
+    healed    all faults end; the groups must serve again and the clients must finish
+    clear     probes check that no lock or message is left behind, and run the trials
+    equal     all replicas reach the same applied index and the same state
+    stopped   all nodes receive the stop signal and must exit cleanly
+    judged    the histories of the clients are checked
 """
 
 from __future__ import annotations
@@ -48,45 +48,45 @@ from tests.shell.turns import Turns
 from tests.sim import campaign
 
 START_S = 20.0
-#: Once all is healed, for the groups to serve again; for the clients to end; for what they left behind to go; for
-#: nodes to hold the same, and to have nothing under way.
+#: Deadlines after healing: for the groups to serve, the clients to finish, leftovers to disappear, the replicas to
+#: converge, pending requests to end, and the nodes to stop.
 SERVE_S, CLIENTS_S, CLEAR_S, EQUAL_S, QUIET_S, STOP_S = 4.0, 60.0, 60.0, 20.0, 5.0, 20.0
-#: For locks whose ttl still runs: more than the longest of them.
+#: Deadline for all locks to expire. It is longer than the longest TTL.
 LOCKS_CLEAR_S = 8.0
-#: For the change of members that is under way to end.
+#: Deadline for a membership change in progress.
 MEMBERS_S = 20.0
 CLIENTS: dict[str, type[Client]] = {"lock": LockClient, "queue": QueueClient, "cache": RedisCacheClient}
-#: With these a node may end by itself: its disk failed, or it was left without descriptors.
+#: Errors with which a node is allowed to exit: its disk failed, or it ran out of file descriptors.
 END_ERRNOS = (errno.EIO, errno.EBADF, errno.EMFILE)
-#: Lines of a failure's story.
+#: Number of recent events that are shown with a failure.
 STORY_LINES = 20
 
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """What does not happen in a seed although its plan has it: for shrinking."""
+    """The parts of a plan that a run skips. Used for shrinking."""
 
-    #: Numbers of faults and of clients.
+    #: Faults and clients are identified by their sequence numbers.
     faults: frozenset[int] = frozenset()
     clients: frozenset[int] = frozenset()
 
 
 @dataclass(slots=True)
 class Outcome(campaign.Outcome):
-    """What a seed came to."""
+    """The result of running one seed."""
 
     left_out: LeftOut = field(default_factory=LeftOut)
     story: list[str] = field(default_factory=list)
-    #: Of the world's time.
+    #: Simulated time that the run took.
     seconds: float = 0.0
-    #: Equal for equal runs.
+    #: Checksum of the run. Identical runs have the same digest.
     digest: int = 0
-    #: Faults that there were.
+    #: Number of faults that were drawn.
     faults: int = 0
 
 
 class Run:
-    """See the module."""
+    """The simulated world, the clients and the checks of one seed."""
 
     def __init__(self, plan: Plan, left_out: LeftOut) -> None:
         self.plan = plan
@@ -97,9 +97,9 @@ class Run:
         for node, lease_ms in zip(self.world.nodes.values(), plan.leases_ms, strict=False):
             node.variables["MUFAKAT_CACHE_LEASE_MS"] = str(lease_ms)
         self.phase = "start"
-        #: When all was healed and the groups served again; None before.
+        #: Time at which all faults were healed and the groups served again. None until then.
         self.healed_us: int | None = None
-        #: Clients come to an end.
+        #: Set to True to make the clients finish.
         self.is_over = False
         self.locks = LockRecord()
         self.queues = QueueRecord()
@@ -119,7 +119,7 @@ class Run:
         self.moves = MoveClient(self, "moves")
 
     def fail(self, text: str, error: BaseException | None = None) -> None:
-        """The first is the one that counts."""
+        """Marks the run as failed. Only the first failure is kept."""
         if not self.failed:
             self.failed = text
             self.world.tell(f"FAILED: {text[:300]}")
@@ -130,7 +130,7 @@ class Run:
         self.fail(f"client {client.name}: {error!r}", error)
 
     def on_slow(self, client: Client, node: str, path: str, asked_us: int) -> None:
-        """A patient client had no answer in time."""
+        """Handles the timeout of a patient client. Fails the run unless a fault excuses the delay."""
         self.world.count("a patient client had no answer")
         if not self.nemesis.was_met(node, asked_us):
             self.fail(f"{client.name} had no answer to {path}, asked of {node} at {asked_us}, which nothing hindered")
@@ -155,7 +155,7 @@ class Run:
             self.fail(f"{process} logs: {event}: {error!r}", error)
 
     def _check_left_over(self, node: Node, process: Process) -> None:
-        """A node that ended in good order has no task and no socket left."""
+        """Checks that a node which stopped cleanly left no task and no listening socket behind."""
         # A process that froze as it ended has not run the callbacks that remove its finished tasks.
         tasks = sorted(task.get_name() for task in process.tasks if not task.done())
         if tasks:
@@ -179,7 +179,7 @@ class Run:
             self.clients.append(client)
             client.start()
         if "queue" in plan.groups:
-            # They are among the clients, so that their last requests have ended before they are judged.
+            # Add them to `clients`, so that the run waits for their last requests before it checks the results.
             self.clients += (self.schedules, self.moves)
             self.schedules.start()
             self.moves.start()
@@ -219,7 +219,7 @@ class Run:
         check_caches(self)
 
     def set_links(self) -> None:
-        """As planned, between all who are there by now."""
+        """Applies the plan's network settings to the links between all existing hosts."""
         for link in self.world.network.links():
             link.delay_us, link.split_permille = self.plan.delay_us, self.plan.split_permille
 
@@ -234,7 +234,7 @@ class Run:
         self._until(self.world.all_serve, SERVE_S + stop_s, "all nodes serve again")
 
     def _clear(self) -> None:
-        """What nobody holds any more goes by itself."""
+        """Checks that abandoned locks, messages and leases disappear, and runs the trials."""
         self.phase = "clear"
         probe = Client(self, "probe")
         if "lock" in self.plan.groups:
@@ -311,7 +311,7 @@ class Run:
         return True
 
     def _all_quiet(self) -> bool:
-        """No client asks for anything any more, so no node has anything of a client's under way."""
+        """Returns True if no node has a pending proposal, read or lock wait. All clients have finished by now."""
         for node in self.world.nodes.values():
             here = node.here
             for replica in here.nodes.values() if here else ():
@@ -325,15 +325,15 @@ class Run:
 
 
 def may_end(node: Node, failure: BaseException) -> bool:
-    """Whether a node may end with this error by itself. A disk without room keeps one from starting, and no other."""
+    """Returns True if the node is allowed to exit with this error. A full disk is allowed only during startup."""
     if isinstance(failure, DiskFull):
         return not node.serves
     return isinstance(failure, StorageError) or getattr(failure, "errno", None) in END_ERRNOS
 
 
 def run_seed(seed: int, left_out: LeftOut = LeftOut(), group: str = "") -> Outcome:
-    """Run one seed, in a process that ends with it; never raises for what the run finds."""
-    # To look for garbage would only cost time, and would end things at odd moments.
+    """Runs one seed, and returns failures in the outcome instead of raising them. Call it in a throwaway process."""
+    # Garbage collection costs time and would run finalizers at unpredictable moments.
     gc.disable()
     outcome = Outcome(seed, left_out=left_out)
     run = Run(draw_plan(seed, group), left_out)
@@ -350,7 +350,7 @@ def run_seed(seed: int, left_out: LeftOut = LeftOut(), group: str = "") -> Outco
     outcome.detail = run.detail or outcome.detail
     outcome.phase, outcome.events, outcome.cover = run.phase, world.loop.events, world.cover
     outcome.seconds, outcome.faults = world.loop.now_us / 1_000_000, run.nemesis.count
-    # Lines of the log are left out: which of many like ones is written depends on real time.
+    # Leave out the log counters, because the rate limit for similar log lines depends on real time.
     cover = sorted(each for each in world.cover.items() if not each[0].startswith("log: "))
     told = repr((run.locks.holds, run.queues, run.caches.deeds, run.caches.watches, cover))
     outcome.digest = zlib.crc32(told.encode(), world.loop.digest)

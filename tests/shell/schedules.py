@@ -1,8 +1,7 @@
-"""A schedule that every run of queues has: one message a second, through all that happens. In the end there was one
-for each due time.
+"""Runs a schedule of one message per second during faults, and checks that each due time produced one message.
 
-The judge believes nothing of what is counted about the schedule: it knows the first due time and the last, and how
-many messages its queue ever had.
+The check does not trust the counters of the schedule. It uses the first and the last due time, and the total number
+of messages that were enqueued.
 """
 
 from __future__ import annotations
@@ -18,28 +17,29 @@ if TYPE_CHECKING:
 
 NAME, QUEUE, EVERY_S = "each second", "seconds", 1
 SAID = {"name": NAME, "queue": QUEUE, "payload": 1, "every": EVERY_S, "missed": "all"}
-#: So late at most a message comes once all is healed.
+#: Longest allowed delay of a scheduled message after all faults are healed.
 LATE_S = 5.0
 
 
 class ScheduleClient(Client):
-    """It says the same schedule again and again, as a program does at each start."""
+    """Declares the same schedule repeatedly, as an application does at each start."""
 
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(run, name)
-        #: When the first message was due; None: nobody knows whether there is a schedule.
+        #: The first due time. None until the creation of the schedule is confirmed.
         self.first_due: datetime | None = None
 
     async def act(self) -> None:
         await asyncio.sleep(self.random.random() * EVERY_S)
-        # With one key until it is told, it is one schedule from the beginning.
+        # Use one idempotency key until the first response, so that it reports the original first due time.
         key = "the first" if self.first_due is None else self.new_key()
         told = await self.settle("/queue/schedule", SAID, key=key)
         if self.first_due is None:
             self.first_due = datetime.fromisoformat(told["next_due"])
 
     async def is_kept(self) -> bool:
-        """Whether each due time had its message; then the schedule ends."""
+        """Returns True and removes the schedule once it has caught up. Fails the run if the message count is wrong.
+        """
         if self.first_due is None:
             await self.act()
             return False
@@ -53,7 +53,7 @@ class ScheduleClient(Client):
             return False
         last_due = datetime.fromisoformat(before["last_due"])
         expected = (last_due - self.first_due).total_seconds() / EVERY_S + 1
-        # Where one clock is a minute ahead, others begin anew behind it.
+        # After a leader whose clock was a minute ahead, the next leader resumes the schedule at an earlier time.
         if stats["enqueued_total"] != expected and "clock_jumps" not in self.run.plan.faults:
             shown = f"{expected:.0f} due times from {self.first_due} to {last_due}"
             self.run.fail(f"{stats['enqueued_total']} messages for {shown}: {before}")
@@ -70,10 +70,10 @@ class ScheduleClient(Client):
         return dict(*rows)
 
     def clock_spread_s(self) -> float:
-        """How far the wall clocks differ. A schedule that was created by the latest one starts that much later."""
+        """Returns the spread of the wall clocks. A schedule created by the fastest clock starts that much later."""
         latest_us = max(node.here.outside.wall_us() for node in self.world.nodes.values() if node.here)
         return latest_us / 1_000_000 - self._now_s()
 
     def _now_s(self) -> float:
-        """What the clock shows that is furthest behind."""
+        """Returns the time of the wall clock that is furthest behind."""
         return min(node.here.outside.wall_us() for node in self.world.nodes.values() if node.here) / 1_000_000

@@ -1,5 +1,7 @@
-"""How often leaders send an entry to a follower: once, and again where the connection broke. A leader that forgets
-what is on its way sends all of it again and again, until that fills its memory."""
+"""Checks that a leader does not send the same entry to a follower too often on one connection.
+
+A leader that loses track of its in-flight entries resends them repeatedly, until they fill its memory.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +18,13 @@ from raft.transport.client import PeerLink
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: As long as a connection stands: the first time, and after elections.
+#: Limit per connection. It allows for the first transmission and for repetitions after elections.
 SENT_MAX = 5
 
 
 @contextmanager
 def entries_counted(run: Run) -> Iterator[None]:
-    """Meanwhile the run fails if an entry is put on the way to one node too often."""
+    """Within this context, the run fails if an entry is sent to one node more than `SENT_MAX` times."""
     counts: dict[PeerLink, Counter[tuple[str, int, int]]] = {}
     send, tell_lost = PeerLink.send, PeerLink._tell_lost
 

@@ -1,4 +1,4 @@
-"""A failing seed with less in it: fewer faults, fewer clients, as long as it fails in the same way."""
+"""Shrinks a failing seed by removing faults and clients, as long as it fails in the same way."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _VARYING = re.compile(r"[0-9]+(\.[0-9]+)*|'[^']*'|\([^)]*\)")
 
 
 def kind_of(outcome: Outcome) -> str:
-    """What failed, without what differs from run to run."""
+    """Returns the failure message without the details that differ between runs."""
     return shorten(_VARYING.sub("…", outcome.failure), KIND_LENGTH_MAX, placeholder=" …")
 
 
 def shrink(seed: int, tell: Callable[[str], None] = print) -> Outcome:
-    """The least that was found. The seed must fail."""
+    """Returns the outcome of the smallest failing run that was found. The seed must fail."""
     least = forked(lambda: run_seed(seed))
     assert least.failure, f"seed {seed} does not fail"
     kind = kind_of(least)
@@ -38,7 +38,7 @@ def shrink(seed: int, tell: Callable[[str], None] = print) -> Outcome:
 
 
 def _candidates(clients: int, faults: int, left_out: LeftOut) -> Iterator[LeftOut]:
-    """Less than now: halves first, then single ones."""
+    """Yields smaller runs, which skip half of the faults or clients at first, and finally a single one."""
     for group in _groups([number for number in range(faults) if number not in left_out.faults]):
         yield LeftOut(left_out.faults | group, left_out.clients)
     for group in _groups([number for number in range(clients) if number not in left_out.clients]):

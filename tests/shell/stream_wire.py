@@ -1,7 +1,6 @@
-"""A client of the stream that can misbehave: it withdraws, leaves in the middle, and holds every answer against what
-it asked.
+"""A minimal client for the stream protocol. It can cancel requests or disconnect, and reports unexpected responses.
 
-One `StreamWire` is one WebSocket (RFC 6455). Its frames are masked with zeros, so what it sends is what it says.
+A `StreamWire` is one WebSocket (RFC 6455). It uses an all-zero mask, so masking does not change the payload.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ _TEXT, _CLOSE, _PING, _PONG = 0x81, 0x88, 0x89, 0x8A
 
 
 class Frames:
-    """What a node writes on a stream, frame by frame."""
+    """Parses the bytes that a node writes into WebSocket frames."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
         self._is_open = False
-        #: The node answered the handshake with a refusal.
+        #: The node rejected the WebSocket handshake.
         self.is_refused = False
 
     def feed(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """The frames that are whole by now: first byte and payload."""
+        """Adds data, and yields the first byte and the payload of each complete frame."""
         self._buffer += data
         if not self._is_open:
             end = self._buffer.find(b"\r\n\r\n")
@@ -62,31 +61,32 @@ class Frames:
 
 
 class StreamWire(asyncio.Protocol):
-    """See the module. Make one by `connect`."""
+    """One stream to a node. Create it with `connect`."""
 
     def __init__(self, on_trouble: Callable[[str], None]) -> None:
         self.transport: asyncio.Transport | None = None
         self.is_over = False
         self._on_trouble = on_trouble
         self._frames = Frames()
-        #: The same, as the node writes them; and what it has written of each answer, whether or not it arrives.
+        #: A second parser sees the bytes when the node writes them. `_written` has the responses by request id,
+        #: even if they never arrive.
         self._written_frames = Frames()
         self._written: dict[int, bytearray] = {}
-        #: The greeting, which comes first.
+        #: Resolves with the greeting, which is the node's first message.
         self._greeted: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        #: By id, what is under way; None where nobody waits for it any more.
+        #: Pending requests by id. None means that no caller waits for the response.
         self._asked: dict[int, asyncio.Future[Answer] | None] = {}
         self._last_id = 0
-        #: By id, of what goes on.
+        #: The events of each subscription, by request id.
         self._events: dict[int, list[Any]] = {}
 
     @classmethod
     async def connect(cls, host: str, port: int, on_trouble: Callable[[str], None]) -> StreamWire:
-        """A stream that has been greeted.
+        """Opens a stream and waits for the greeting.
 
         Raises:
-            OSError: nobody listens.
-            Hung: the connection ended, or the node refuses.
+            OSError: the connection could not be opened.
+            Hung: the connection closed, or the node rejected the handshake.
         """
         _, wire = await asyncio.get_running_loop().create_connection(lambda: cls(on_trouble), host, port)
         head, _ = message("GET", "/stream", headers=_UPGRADE)
@@ -102,17 +102,17 @@ class StreamWire(asyncio.Protocol):
         return wire
 
     def on_written(self, data: bytes) -> None:
-        """The node writes this."""
+        """Records bytes at the moment when the node writes them."""
         for kind, payload in self._written_frames.feed(data):
             for number, _, body in json.loads(payload) if kind == _TEXT else ():
                 self.written_of(number).extend(json.dumps(body, separators=(",", ":")).encode())
 
     def written_of(self, number: int) -> bytearray:
-        """What the node has written of the answer to this request, now and later."""
+        """Returns the buffer that collects the responses which the node writes for this request."""
         return self._written.setdefault(number, bytearray())
 
     def ask(self, operation: str, body: Any, options: dict[str, Any]) -> tuple[int, asyncio.Future[Answer]]:
-        """The id of a request, and its answer."""
+        """Sends a request, and returns its id and a future for the response."""
         self._last_id += 1
         answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._asked[self._last_id] = answer
@@ -123,19 +123,19 @@ class StreamWire(asyncio.Protocol):
         return self._last_id, answer
 
     def subscribe(self, operation: str, body: Any, credit: int) -> list[Any]:
-        """What is told of an operation that goes on, as it comes."""
+        """Starts a subscription, and returns the list to which its events are appended."""
         number, _ = self.ask(operation, body, {"credit": credit})
         return self._events.setdefault(number, [])
 
     def withdraw(self, number: int) -> None:
-        """Nobody waits for this answer any more."""
+        """Cancels a pending request and ignores its response."""
         if number in self._asked and not self.is_over:
             self._asked[number] = None
             self.ask("$cancel", {"of": number}, {})
             self._asked[self._last_id] = None
 
     def close(self) -> None:
-        """In good order."""
+        """Starts the WebSocket closing handshake."""
         if not self.is_over:
             self._send(_CLOSE, struct.pack("!H", 1000))
 
@@ -173,7 +173,7 @@ class StreamWire(asyncio.Protocol):
         for answer in waiting:
             if not answer.done():
                 answer.set_exception(Hung())
-                # Whoever has gone does not ask.
+                # Mark the exception as retrieved, because the caller may no longer be waiting.
                 answer.exception()
 
     def _send(self, kind: int, data: bytes) -> None:
@@ -190,7 +190,7 @@ class StreamWire(asyncio.Protocol):
     def _tell(self, number: int, answer: Answer) -> None:
         if number == 0:
             if answer.status == 100 and self._greeted.cancelled():
-                # Who connected has gone, while the greeting was on its way.
+                # `connect` was cancelled while the greeting was in flight.
                 return
             if answer.status != 100 or self._greeted.done():
                 self._on_trouble(f"a stream was told {answer.status}: {answer.body[:200]!r}")

@@ -1,4 +1,4 @@
-"""The simulation of whole nodes as part of the tests: seeds, that they repeat, and the proof that it finds bugs."""
+"""Runs the whole-node simulation, and checks that it is deterministic and finds planted bugs."""
 
 import os
 import re
@@ -15,9 +15,9 @@ from tests.sim.planted import planted
 from tests.sim.selftest import hunt
 
 ROOT = Path(__file__).parents[2]
-#: `make test` runs the first ones, and `make test-all` also the others.
+#: `make test` runs the first `SEEDS_SHORT` seeds. `make test-all` also runs the rest.
 SEEDS_SHORT, SEEDS = 20, int(os.environ.get("SIM_SHELL_SEEDS", "200"))
-#: Caught within a handful of seeds; the whole table takes `make sim-shell-selftest`.
+#: Bugs that a few seeds catch. `make sim-shell-selftest` checks all planted bugs.
 QUICK_BUGS = (
     "link_ends_at_an_odd_error",
     pytest.param("lock_ends_early", marks=pytest.mark.long),
@@ -35,14 +35,14 @@ def run_main(*arguments: str) -> str:
     return ended.stdout
 
 
-def test_every_seed_keeps_every_promise() -> None:
+def test_first_seeds_pass_all_checks() -> None:
     assert f"{SEEDS_SHORT} seeds from 1: 0 failed" in run_main("--seeds", str(SEEDS_SHORT))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("half", [0, 1])
-def test_every_kind_of_fault_occurs(half: int) -> None:
-    """Among the first half of the seeds. Each half is a test by itself: together they take too long for one."""
+def test_remaining_seeds_pass_and_cover_every_kind_of_fault(half: int) -> None:
+    """The seeds are split into two tests to limit the duration. The first half alone must cover all faults."""
     count = (SEEDS - SEEDS_SHORT) // 2
     first = 1 + SEEDS_SHORT + half * count
     told = run_main("--seeds", str(count), "--seed", str(first), "--coverage")
@@ -53,7 +53,7 @@ def test_every_kind_of_fault_occurs(half: int) -> None:
 
 
 @pytest.mark.long
-def test_a_seed_is_the_same_each_time() -> None:
+def test_seed_is_deterministic() -> None:
     told = {run_main("--seeds", "1", "--seed", "5").splitlines()[-1] for _ in range(2)}
     assert len(told) == 1
 
@@ -74,5 +74,5 @@ def test_a_failing_seed_shrinks() -> None:
     assert len(least.left_out.faults) + len(least.left_out.clients) > 0
 
 
-def test_every_planted_bug_fits_the_source() -> None:
+def test_every_planted_bug_matches_the_source() -> None:
     check_planted()

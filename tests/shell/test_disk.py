@@ -1,4 +1,4 @@
-"""The simulated disk does what the real one does, fails as it is told, and loses what a power loss may take."""
+"""Tests of the simulated disk: equivalence with a real file system, injected faults, and power loss."""
 
 import errno
 from collections.abc import Callable
@@ -39,7 +39,7 @@ def content(files: Files, path: Path) -> bytes:
 
 
 def written(files: Files, path: Path, data: bytes) -> File:
-    """A new file that holds this, unsynced."""
+    """Creates a file with this content, without syncing it."""
     file = files.create(path)
     file.write(0, data)
     return file
@@ -52,14 +52,14 @@ def durable(files: Files, path: Path, data: bytes) -> File:
     return file
 
 
-# Beside a real one
+# Comparison with a real file system
 
-#: Of files and directories, some of which lie in another or are never there.
+#: Paths for files and directories. Some are nested, and some can never exist.
 NAMES = ("a", "b", "d", "d/a", "d/b", "a/x")
 
 
 def outcome(root: Path, call: Callable[[], Any]) -> Any:
-    """What a call gives, or its error with the files that this names."""
+    """Returns the result of a call, or its error and the relative paths in that error."""
     try:
         return call()
     except DataDirectoryInUse:
@@ -70,7 +70,7 @@ def outcome(root: Path, call: Callable[[], Any]) -> Any:
 
 
 def walk(files: Files, root: Path, seed: int) -> list[Any]:
-    """What random operations give, on names and on what was opened."""
+    """Runs random operations on paths and open files, and returns their outcomes."""
     random, told = Random(seed), []
     opened: list[File] = []
     locks: list[Any] = []
@@ -99,7 +99,7 @@ def walk(files: Files, root: Path, seed: int) -> list[Any]:
         )  # fmt: skip
         way, is_directory = random.choice(ways), isinstance(outcome(root, partial(files.names, path)), list)
         if way in (files.open_readonly, files.lock_shared) and is_directory:
-            # Systems let directories be opened so, and nodes do not.
+            # Operating systems allow opening a directory like this, but nodes never do it.
             continue
         found = outcome(root, partial(way, path))
         if hasattr(found, "read"):
@@ -112,8 +112,7 @@ def walk(files: Files, root: Path, seed: int) -> list[Any]:
     return told
 
 
-def test_it_does_what_a_real_one_does(tmp_path: Path) -> None:
-    """Answers, errors, and the files that these name."""
+def test_results_and_errors_match_a_real_file_system(tmp_path: Path) -> None:
     for seed in range(150):
         real, simulated = tmp_path / str(seed), DIRECTORY
         real.mkdir()
@@ -123,8 +122,8 @@ def test_it_does_what_a_real_one_does(tmp_path: Path) -> None:
 # Processes
 
 
-def test_what_a_process_wrote_outlives_it_and_what_it_holds_does_not() -> None:
-    """Unsynced as well: the operating system has it. And the dead change nothing any more."""
+def test_process_death_keeps_written_data_and_releases_handles_and_locks() -> None:
+    """Unsynced data survives in the page cache. The handles of the dead process have no further effect."""
     disk = new_disk()
     files, path = disk.files, DIRECTORY / "a"
     file, lock = written(files, path, b"abc"), files.lock(DIRECTORY / "LOCK")
@@ -143,7 +142,7 @@ def test_what_a_process_wrote_outlives_it_and_what_it_holds_does_not() -> None:
 
 
 def calls(disk: Disk) -> list[Callable[[], object]]:
-    """Everything that waits on a disk that hangs."""
+    """Returns one call for each operation that blocks when the disk hangs."""
     file, files = disk.files.open(DIRECTORY / "a"), disk.files
     return [
         file.sync,
@@ -163,8 +162,8 @@ def calls(disk: Disk) -> list[Callable[[], object]]:
 
 
 @pytest.mark.parametrize("end", [Disk.process_died, Disk.power_lost])
-def test_a_thread_that_waited_when_its_process_died_changes_nothing(end: Callable[[Disk], None]) -> None:
-    """It may go on after the next process has begun."""
+def test_blocked_call_of_a_dead_process_changes_nothing(end: Callable[[Disk], None]) -> None:
+    """Its thread may resume after the next process has started."""
     for number in range(13):
         disk = new_disk(pause=lambda seconds: end(disk))  # noqa: B023 - it is called in this turn
         durable(disk.files, DIRECTORY / "a", b"abc")
@@ -178,8 +177,8 @@ def test_a_thread_that_waited_when_its_process_died_changes_nothing(end: Callabl
         assert content(disk.files, DIRECTORY / "a") == b"abc"
 
 
-def test_a_sync_that_was_under_way_when_the_process_died_has_not_been_done() -> None:
-    """Else a restarted node would find durable what its disk had not finished."""
+def test_sync_interrupted_by_process_death_does_not_make_data_durable() -> None:
+    """Otherwise the simulation would treat data as durable that the disk had not finished writing."""
 
     def left(seed: int) -> bytes:
         disk = new_disk(seed, lambda seconds: disk.process_died())
@@ -197,7 +196,7 @@ def test_a_sync_that_was_under_way_when_the_process_died_has_not_been_done() -> 
 # Faults
 
 
-def test_only_a_sync_takes_time_and_more_on_a_worn_disk() -> None:
+def test_only_syncs_take_time_and_low_throughput_makes_them_longer() -> None:
     pauses: list[float] = []
     disk = new_disk(pause=pauses.append)
     disk.delay_s = (0.5, 0.7)
@@ -211,8 +210,8 @@ def test_only_a_sync_takes_time_and_more_on_a_worn_disk() -> None:
     assert 0.5 <= pauses[0] <= 0.7 and 0.75 <= pauses[1] <= 0.95
 
 
-def test_what_is_written_while_a_sync_lasts_is_for_the_next_one() -> None:
-    """The disk may have passed that place already."""
+def test_data_written_during_a_sync_needs_another_sync() -> None:
+    """The disk may already have flushed that part of the file."""
 
     def left(seed: int) -> bytes:
         disk = new_disk(seed, lambda seconds: file.write(1, b"b"))
@@ -226,7 +225,7 @@ def test_what_is_written_while_a_sync_lasts_is_for_the_next_one() -> None:
     assert {left(seed) for seed in range(40)} == {b"a", b"ab"}
 
 
-def test_a_full_disk_takes_what_needs_no_room() -> None:
+def test_full_disk_accepts_writes_that_need_no_new_space() -> None:
     disk = new_disk()
     file = written(disk.files, DIRECTORY / "a", b"x" * 60)
     file.preallocate(90)
@@ -245,8 +244,8 @@ def test_a_full_disk_takes_what_needs_no_room() -> None:
     file.write(50, b"z")
 
 
-def test_after_a_failed_sync_what_was_written_reads_well_and_is_not_on_the_disk() -> None:
-    """Rebello et al., ATC'20; and a later sync that succeeds does not bring it there."""
+def test_data_of_a_failed_sync_is_readable_but_not_durable() -> None:
+    """A later successful sync does not make it durable either (Rebello et al., ATC'20)."""
     for seed in range(20):
         disk = new_disk(seed)
         file = durable(disk.files, DIRECTORY / "a", b"0123456789")
@@ -264,8 +263,8 @@ def test_after_a_failed_sync_what_was_written_reads_well_and_is_not_on_the_disk(
         assert content(disk.files, DIRECTORY / "a") == b"012345yy89\0\0\0\0"
 
 
-def test_a_new_size_is_not_forgotten_by_a_failed_sync() -> None:
-    """It is kept in the journal of the file system."""
+def test_new_file_size_can_survive_a_failed_sync() -> None:
+    """The size is kept in the journal of the file system."""
 
     def left(seed: int) -> bytes:
         disk = new_disk(seed)
@@ -286,7 +285,7 @@ Step = Callable[[Files, Path], None]
 
 
 class Script:
-    """A few random operations on one directory, few enough that all that they may leave can be enumerated."""
+    """A random sequence of operations on one directory, short enough to enumerate all states after a power loss."""
 
     def __init__(self, seed: int, count: int) -> None:
         self._random = Random(seed)
@@ -338,7 +337,8 @@ class Script:
             step(files, DIRECTORY)
 
     def allowed(self, at_most: int) -> set[frozenset[tuple[str, bytes]]] | None:
-        """What the enumeration says of a power loss after it; None if that is too much."""
+        """Returns all states that `PowerLossFiles` allows after the script, or None if there are more than
+        `at_most`."""
         files = PowerLossFiles()
         self._run(files)
         found = set()
@@ -349,7 +349,7 @@ class Script:
         return found
 
     def left(self, seed: int) -> frozenset[tuple[str, bytes]]:
-        """What the disk has after it and a power loss."""
+        """Runs the script on a simulated disk, cuts the power, and returns the remaining files."""
         disk = new_disk(seed)
         self._run(disk.files)
         disk.power_lost()
@@ -357,7 +357,7 @@ class Script:
         return frozenset(image.items())
 
 
-def test_a_power_loss_leaves_what_the_enumeration_allows_and_all_of_that(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_power_loss_produces_the_states_that_the_enumeration_allows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(power_loss, "TORN_STEP", 1)
     monkeypatch.setattr(power_loss, "PIECES_EXHAUSTIVE_MAX", 99)
     whole = 0
@@ -371,8 +371,9 @@ def test_a_power_loss_leaves_what_the_enumeration_allows_and_all_of_that(monkeyp
     assert whole > 10
 
 
-def test_a_directory_is_found_whole_under_each_name_that_is_kept() -> None:
-    """Without its name in its parent nothing in it is found. Of two renames only the second may be kept."""
+def test_renamed_directory_has_the_same_content_under_each_surviving_name() -> None:
+    """A directory is reachable only through its parent. A power loss can keep the second rename and lose the first.
+    """
     outcomes = set()
     for seed in range(100):
         disk = new_disk(seed)
@@ -390,17 +391,20 @@ def test_a_directory_is_found_whole_under_each_name_that_is_kept() -> None:
     assert outcomes == {("one",), ("two",), ("three",), ("one", "three")}
 
 
-# Storage on it
+# Raft storage on the simulated disk
 
 
 class PowerCut(BaseException):
-    """Ends what a process was doing."""
+    """Interrupts the running operation."""
 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_storage_recovers_from_random_power_losses(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Five lives of one data directory, each ended at a random sync, also of the recovery: what was acknowledged is
-    there. Some end by a sync that fails, some by the death of the process alone."""
+    """Acknowledged writes survive five crashes of one data directory at random syncs, including syncs during
+    recovery.
+
+    Some crashes follow a failed sync, and some kill only the process.
+    """
     monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 1024)
     monkeypatch.setattr(snapshot_file, "SYNC_BYTES", 1500)
     random = Random(seed)
@@ -442,7 +446,7 @@ def test_storage_recovers_from_random_power_losses(seed: int, monkeypatch: pytes
 
 
 def test_storage_recovers_from_a_failed_sync_and_a_power_loss_after_the_restart() -> None:
-    """Known bug 55: what the restart read is on the disk after it."""
+    """Known bug 55: the data that a restart has read must be durable afterwards."""
     for seed in range(20):
         disk = Disk(Random(seed), no_pause)
         storage, _ = open_storage(DIRECTORY, files=disk.files)
@@ -460,7 +464,7 @@ def test_storage_recovers_from_a_failed_sync_and_a_power_loss_after_the_restart(
         check_recovered(*open_storage(DIRECTORY, files=disk.files), [state])
 
 
-def test_storage_waits_for_room() -> None:
+def test_storage_accepts_a_write_again_when_the_disk_has_space() -> None:
     disk = Disk(Random(1), no_pause)
     storage, _ = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
     disk.is_full = True

@@ -1,4 +1,4 @@
-"""What requests cost between nodes that are far from each other, in the exact time of the simulated world."""
+"""Measures request latency between distant nodes, in exact simulated time."""
 
 import asyncio
 from collections.abc import Iterator
@@ -10,13 +10,13 @@ import pytest
 
 from services.testing.world import World, mufakat_world
 
-#: From one node to another, or back.
+#: One-way delay between two nodes.
 ONE_WAY_US = 25_000
 
 
 @pytest.fixture(scope="module")
 def world() -> Iterator[World]:
-    """Three nodes of which each message reaches another one after 25 ms. Their clients are near them."""
+    """Three nodes with a one-way delay of 25 ms between them. The delay to the clients is small."""
     with mufakat_world(seed=1, groups=("lock",)) as world:
         for one in world.hosts("nodes"):
             for other in world.hosts("nodes"):
@@ -27,11 +27,11 @@ def world() -> Iterator[World]:
 
 
 async def read_times(url: str, clients: int) -> list[float]:
-    """How long each read takes of so many clients that read again and again, in seconds."""
+    """Returns the latencies in seconds of repeated reads by `clients` concurrent clients."""
     took = []
 
     async def reads(number: int) -> None:
-        # Clients that began at one moment would go on together.
+        # Stagger the clients, which would otherwise stay in lockstep.
         await asyncio.sleep(0.003 * number)
         for _ in range(3):
             began = asyncio.get_running_loop().time()
@@ -45,7 +45,7 @@ async def read_times(url: str, clients: int) -> list[float]:
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-def test_a_read_takes_one_round_trip_however_many_clients_read(world: World, is_leader: bool) -> None:
+def test_read_takes_one_round_trip_for_any_number_of_clients(world: World, is_leader: bool) -> None:
     leader = world.leader("lock")
     assert leader is not None
     url = next(world.url(name) for name, node in world.nodes.items() if (node is leader) is is_leader)
@@ -60,7 +60,7 @@ def test_a_read_takes_one_round_trip_however_many_clients_read(world: World, is_
 
 
 def test_nodes_become_ready_and_read_with_a_round_trip_of_300_ms() -> None:
-    """A node asks the leader again after 150 ms, and must still accept the answer to its first question."""
+    """A node repeats its request to the leader after 150 ms, and must still accept the reply to the first one."""
     settings = {"MUFAKAT_ELECTION_TIMEOUT_MIN_MS": "2000", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": "4000"}
     with mufakat_world(seed=1, groups=("lock",), settings=settings) as world:
         for one, other in permutations(world.hosts("nodes"), 2):

@@ -1,4 +1,4 @@
-"""Which histories of a register are possible."""
+"""Tests of the linearizability checker for a register."""
 
 import random
 from typing import Any
@@ -10,7 +10,7 @@ from tests.shell.linearizable_twin import has_order
 from tests.shell.order_search import Undecided
 
 STEPS_MAX = 100_000
-#: Tiny histories that the twin judges, too.
+#: Number of tiny histories that are compared with the brute-force checker.
 TWIN_HISTORIES = 1_000
 
 
@@ -40,7 +40,7 @@ LEGAL = {
     "an unknown swap makes a later one fail": [write(1, 0, 1), swap(1, 2, None, 2, None), swap(1, 3, False, 4, 5)],
     "a swap may come between two writes": [write(1, 0, 9), write(2, 0, 9), swap(1, 7, True, 0, 9), read(2, 10, 11)],
 }
-#: With the size of the smallest part that contradicts itself.
+#: Each history comes with the size of its smallest counterexample.
 ILLEGAL = {
     "a value that nobody wrote": (1, [write(1, 0, 1), read(2, 2, 3)]),
     "a value before its write was asked for": (1, [read(1, 0, 1), write(1, 2, 3)]),
@@ -54,12 +54,12 @@ ILLEGAL = {
 
 
 @pytest.mark.parametrize("history", LEGAL.values(), ids=LEGAL)
-def test_what_can_be(history: list[Operation]) -> None:
+def test_linearizable_history_is_accepted(history: list[Operation]) -> None:
     assert contradiction_in(history, STEPS_MAX) == contradiction_in(history[::-1], STEPS_MAX) == []
 
 
 @pytest.mark.parametrize(("size", "history"), ILLEGAL.values(), ids=ILLEGAL)
-def test_what_cannot_be_and_the_least_of_it(size: int, history: list[Operation]) -> None:
+def test_illegal_history_yields_a_minimal_counterexample(size: int, history: list[Operation]) -> None:
     assert len(contradiction_in(history, STEPS_MAX)) == size
 
 
@@ -80,8 +80,8 @@ def random_history(chance: random.Random) -> list[Operation]:
     return history
 
 
-def test_it_agrees_with_its_twin() -> None:
-    """Also on the part that it shows: that is wrong whatever became of the rest, and nothing of it can be spared."""
+def test_checker_agrees_with_the_brute_force_checker() -> None:
+    """The brute-force checker also confirms that each counterexample is contradictory and minimal."""
     chance, seen = random.Random("twin"), {True: 0, False: 0}
     for _ in range(TWIN_HISTORIES):
         history = random_history(chance)
@@ -95,6 +95,6 @@ def test_it_agrees_with_its_twin() -> None:
     assert min(seen.values()) > TWIN_HISTORIES // 8, seen
 
 
-def test_a_search_that_grows_too_large_is_given_up() -> None:
+def test_search_gives_up_at_the_step_limit() -> None:
     with pytest.raises(Undecided):
         contradiction_in([write(number, 0, 99) for number in range(50)] + [read(7, 100, 101)], 20)

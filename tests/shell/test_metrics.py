@@ -1,6 +1,6 @@
-"""What Prometheus reads of nodes that are used and go away: all of it is in order, and it tells who fell out.
+"""Tests of the Prometheus metrics: format, cardinality, and the reporting of failed nodes.
 
-The nodes are whole ones in a simulated world, so nothing here waits.
+The tests run whole nodes in a simulated world, so they never wait in real time.
 """
 
 import shutil
@@ -21,12 +21,12 @@ from services.queue.replicated.commands import Enqueue
 from services.testing.world import World, mufakat_world
 from tests.test_docs import REFERENCE
 
-#: By name and the values of the labels.
+#: Sample values by metric name and label values.
 Told = Mapping[tuple[str, ...], float]
 
 
 async def use(world: World) -> None:
-    """Something of every kind: done, declined, refused, over HTTP and over a stream."""
+    """Sends requests with the outcomes `done`, `declined` and `refused`, over HTTP and over a stream."""
     async with aiohttp.ClientSession(world.url("n1")) as session:
         for owner in ("a", "b"):
             await session.post("/lock/acquire", json={"key": "A", "client_id": owner})
@@ -57,7 +57,7 @@ def told(text: str) -> Told:
 
 
 def series(metrics: Metrics) -> int:
-    """How many there are in one scrape."""
+    """Returns the number of time series in one scrape."""
     return sum(len(family.samples) for family in metrics.scrape().collect())
 
 
@@ -69,8 +69,8 @@ def world() -> Iterator[World]:
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed (Debian: prometheus)")
-def test_promtool_finds_nothing_in_what_a_node_tells(world: World) -> None:
-    """Goal: names, units, types and help are as everybody who writes queries expects them."""
+def test_promtool_accepts_the_metrics(world: World) -> None:
+    """Names, units, types and help texts follow the Prometheus conventions."""
     text = world.run(scrape(world, "n1"))
 
     done = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, text=True)
@@ -79,7 +79,7 @@ def test_promtool_finds_nothing_in_what_a_node_tells(world: World) -> None:
 
 
 def test_openmetrics_has_the_same_metrics(world: World) -> None:
-    """Goal: Prometheus asks for this format first. Its parser is strict."""
+    """Prometheus prefers this format, and its parser is strict."""
     text, strict = world.run(scrape(world, "n2")), world.run(scrape(world, "n2", "?format=openmetrics"))
 
     families = [*openmetrics.text_string_to_metric_families(strict)]
@@ -89,8 +89,8 @@ def test_openmetrics_has_the_same_metrics(world: World) -> None:
     assert [units[name] for name in ("raft_fsync_seconds", "mufakat_log_disk_bytes")] == ["seconds", "bytes"]
 
 
-def test_requests_are_told_by_what_became_of_them(world: World) -> None:
-    """Goal: an alert on failures does not fire because a lock is held."""
+def test_requests_are_counted_by_outcome(world: World) -> None:
+    """An alert on failed requests must not fire just because a lock is held."""
     numbers = told(world.run(scrape(world, "n1")))
 
     def outcomes(operation: str) -> list[float | None]:
@@ -101,17 +101,16 @@ def test_requests_are_told_by_what_became_of_them(world: World) -> None:
     assert outcomes("cache.line") == [0, 1, None, None, None]
 
 
-def test_a_scrape_names_queues(world: World) -> None:
-    """Goal: whoever has too many queues looks at those that matter, without any change at the nodes."""
+def test_scrape_can_select_queues_by_name(world: World) -> None:
+    """An operator with too many queues can monitor the important ones without reconfiguring the nodes."""
     numbers = told(world.run(scrape(world, "n3", "?queue=mail&queue=odd+%22name%22+%5C+%C3%A9")))
 
     depth = {key[1]: number for key, number in numbers.items() if key[0] == "queue_depth"}
     assert depth == {"mail": 0, 'odd "name" \\ é': 1, "other": 0}
 
 
-def test_however_much_there_is_and_happens_the_series_are_bounded() -> None:
-    """Goal: ten thousand queues, and every operation answered with every status that it can have, do not flood
-    Prometheus."""
+def test_number_of_series_is_bounded() -> None:
+    """The bound holds with 10,000 queues and with every possible status of every operation."""
     with mufakat_world(seed=5, nodes=1) as world:
         here = world.nodes["n1"].here
         assert here is not None
@@ -130,8 +129,7 @@ def test_however_much_there_is_and_happens_the_series_are_bounded() -> None:
     assert most < 32_000 and "at most 32,000" in REFERENCE
 
 
-def test_those_who_are_left_tell_who_has_gone() -> None:
-    """Goal: a member that is away and a group without a leader are seen where an operator is woken by them."""
+def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:
     with mufakat_world(seed=4, groups=("lock",)) as world:
         leader = world.leader("lock")
         assert leader is not None

@@ -1,4 +1,4 @@
-"""services/testing/network.py: what links do to streams, and what they never do."""
+"""Tests of the simulated network (services/testing/network.py): the effects of faults on TCP connections."""
 
 import asyncio
 import socket
@@ -16,7 +16,7 @@ PORT = 7000
 
 
 class Pair:
-    """Two computers, a connection between them, and what each of its ends was told."""
+    """Two hosts with one connection between them. Both ends record their events."""
 
     def __init__(self, seed: int) -> None:
         self.loop = WorldLoop(Random(seed))
@@ -29,7 +29,7 @@ class Pair:
             self.network.place(process, self.network.new_host(f"h{number}", f"10.0.0.{number}"))
             self.processes.append(process)
         self.here, self.there = (self.network.host_of(process) for process in self.processes)
-        #: The client's end and the server's, once they are there.
+        #: The "client" and "server" ends, once they are connected.
         self._ends: dict[str, Recorder] = {}
 
     def connect(self) -> None:
@@ -64,7 +64,7 @@ def pair(request: pytest.FixtureRequest) -> Pair:
     return made
 
 
-def test_a_cut_link_holds_what_was_sent_and_lets_it_go_on_in_order(pair: Pair) -> None:
+def test_data_sent_over_a_cut_link_arrives_in_order_after_repair(pair: Pair) -> None:
     client, server = pair.ends
     pair.network.cut(pair.here, pair.there)
     client.transport.write(b"one ")
@@ -77,7 +77,7 @@ def test_a_cut_link_holds_what_was_sent_and_lets_it_go_on_in_order(pair: Pair) -
     assert server.received == b"one two"
 
 
-def test_nothing_arrives_behind_what_was_lost(pair: Pair) -> None:
+def test_data_after_a_lost_segment_never_arrives(pair: Pair) -> None:
     client, server = pair.ends
     pair.set_option(socket.TCP_USER_TIMEOUT, 500)
     pair.network.link(pair.here, pair.there).delay_us = (100_000, 100_000)
@@ -92,7 +92,7 @@ def test_nothing_arrives_behind_what_was_lost(pair: Pair) -> None:
     assert server.received == b""
 
 
-def test_a_connection_over_a_cut_link_breaks_where_it_is_watched(pair: Pair) -> None:
+def test_keepalive_breaks_a_connection_over_a_cut_link(pair: Pair) -> None:
     client, server = pair.ends
     pair.set_option(socket.SO_KEEPALIVE, 1, socket.SOL_SOCKET)
     for option, seconds in ((socket.TCP_KEEPIDLE, 1), (socket.TCP_KEEPINTVL, 1), (socket.TCP_KEEPCNT, 2)):
@@ -104,14 +104,14 @@ def test_a_connection_over_a_cut_link_breaks_where_it_is_watched(pair: Pair) -> 
     assert isinstance(client.lost.result(), TimeoutError) and isinstance(server.lost.result(), TimeoutError)
 
 
-def test_a_connection_that_nobody_watches_stays(pair: Pair) -> None:
+def test_idle_connection_without_keepalive_survives_a_cut_link(pair: Pair) -> None:
     client, server = pair.ends
     pair.network.cut(pair.there, pair.here)
     pair.loop.run_for(3_000_000_000)
     assert not client.lost.done() and not server.lost.done()
 
 
-def test_a_process_that_dies_ends_its_connections(pair: Pair) -> None:
+def test_process_death_closes_its_connections(pair: Pair) -> None:
     client, server = pair.ends
     pair.processes[1].kill()
     pair.loop.run_for(1_000_000)
@@ -122,7 +122,7 @@ def test_a_process_that_dies_ends_its_connections(pair: Pair) -> None:
     assert isinstance(refused.exception(), ConnectionRefusedError)
 
 
-def test_a_computer_without_power_says_nothing_and_later_refuses(pair: Pair) -> None:
+def test_powered_off_host_is_silent_and_resets_connections_after_boot(pair: Pair) -> None:
     client, _ = pair.ends
     pair.there.power_off()
     pair.processes[1].kill()
@@ -135,7 +135,7 @@ def test_a_computer_without_power_says_nothing_and_later_refuses(pair: Pair) -> 
     assert isinstance(client.lost.result(), ConnectionResetError)
 
 
-def test_a_frozen_process_reads_later(pair: Pair) -> None:
+def test_frozen_process_receives_its_data_after_the_thaw(pair: Pair) -> None:
     client, server = pair.ends
     pair.processes[1].freeze()
     client.transport.write(b"later")
@@ -146,7 +146,7 @@ def test_a_frozen_process_reads_later(pair: Pair) -> None:
     assert server.received == b"later"
 
 
-def test_a_connection_is_asked_for_until_the_way_is_free() -> None:
+def test_connect_is_retried_until_the_link_is_repaired() -> None:
     pair = Pair(1)
     serving = pair.processes[1].start(pair.serve(), "serve")
     pair.loop.run_while(lambda: not serving.done())
@@ -159,7 +159,7 @@ def test_a_connection_is_asked_for_until_the_way_is_free() -> None:
     assert asking.done() and asking.exception() is None
 
 
-def test_lost_bytes_are_sent_again(pair: Pair) -> None:
+def test_lost_bytes_are_retransmitted(pair: Pair) -> None:
     client, server = pair.ends
     pair.network.link(pair.here, pair.there).loss_permille = 200
     sent = bytes(range(250)) * 40
@@ -170,12 +170,12 @@ def test_lost_bytes_are_sent_again(pair: Pair) -> None:
     assert server.received == sent
 
 
-def test_all_that_goes_over_a_thin_link_shares_its_width(pair: Pair) -> None:
+def test_connections_share_the_bandwidth_of_a_link(pair: Pair) -> None:
     client, server = pair.ends
     pair.network.link(pair.here, pair.there).bytes_per_s = 10_000
     began_us = pair.loop.now_us
 
-    pair.network.delay_us(pair.here, pair.there, 10_000)  # what another connection sends
+    pair.network.delay_us(pair.here, pair.there, 10_000)  # traffic of another connection
     client.transport.write(bytes(20_000))
     pair.loop.run_while(lambda: len(server.received) < 20_000)
 

@@ -1,4 +1,4 @@
-"""What the docs show to people with Windows is typed into both PowerShells, and a whole site answers."""
+"""Runs the PowerShell examples of the docs against a simulated cluster, with emulations of PowerShell 5.1 and 7."""
 
 import json
 import re
@@ -23,13 +23,13 @@ from tests.powershell.web import EDITIONS, Connection, Edition, Request, Respons
 pytestmark = pytest.mark.long
 
 DOCS = Path(__file__).parents[2] / "docs"
-#: The page of a node.
+#: Source of the web page that a node serves.
 PAGE = DOCS.parent / "services" / "web" / "page"
 editions = pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: edition.name)
 
 
 class Site:
-    """A world whose three nodes are reached at the ports that a page names, and named as it names them."""
+    """Maps the ports and node names that the docs use to the three nodes of a simulated world."""
 
     def __init__(self, world: World, edition: Edition, *, first_port: int) -> None:
         self.session = Session(edition, self._ask, self._run)
@@ -50,7 +50,7 @@ class Site:
         return self.asked[-1][1]
 
     def _run(self, words: list[str], _: bytes) -> bytes:
-        """`docker compose`, after which the nodes that are left have leaders."""
+        """Emulates `docker compose`. After a kill or stop, waits until all groups have a leader again."""
         named = re.fullmatch(r"docker compose(?: -f \S+)? (kill|stop|start) \D+(\d)", " ".join(words))
         if named is None:
             if words not in (["cd", "docker"], ["docker", "compose", "up", "--build"], ["docker", "compose", "down"]):
@@ -74,7 +74,7 @@ def site(edition: Edition, *, first_port: int = 8000) -> Iterator[Site]:
 
 
 def values_in(text: str) -> Iterator[Any]:
-    """All JSON of a text."""
+    """Yields the JSON values of a text that has several of them."""
     while text := text.strip():
         value, end = json.JSONDecoder().raw_decode(text)
         yield value
@@ -86,7 +86,7 @@ def text_of(page: str) -> str:
 
 
 def type_section(text: str, session: Session) -> None:
-    """Type all of a part of a page. Where it shows answers, these are what is printed."""
+    """Runs all scripts in a section of the docs, and compares their output with the JSON that the docs show."""
     for script, shown in re.findall(r"^```powershell\n(.*?)^```\n(?:\n```json\n(.*?)^```\n)?", text, re.M | re.S):
         told = session.type(script)
         expected = [*values_in(shown)]
@@ -95,13 +95,13 @@ def type_section(text: str, session: Session) -> None:
 
 
 def body_of(step: Step, saved: dict[str, str]) -> Any:
-    """What a step sends, with what earlier answers said. (The empty payload of a pop says nothing.)"""
+    """Returns the body of a step, with values saved from earlier responses filled in. Omits a pop's empty payload."""
     text = re.sub(r'"\$(\w+)"', lambda named: json.dumps(saved[named[1]]), json.dumps(step.body or {}))
     return {name: value for name, value in json.loads(text).items() if value != {}}
 
 
 def check_recorded(asked: list[tuple[Request, Response]], steps: list[Step]) -> None:
-    """These are the calls of a recorded use, and the answers have what was recorded."""
+    """Checks that the requests equal the recorded steps, and that the responses have the recorded values."""
     saved: dict[str, str] = {}
     for (request, response), step in zip(asked, steps, strict=True):
         assert ("GET" if step.body is None else "POST", f"127.0.0.1:{step.port}") == (request.method, request.host)
@@ -115,8 +115,8 @@ def check_recorded(asked: list[tuple[Request, Response]], steps: list[Step]) -> 
 
 
 @editions
-def test_the_page_for_powershell_has_every_recorded_call_and_its_answer(edition: Edition) -> None:
-    """With the bytes that PowerShell sends."""
+def test_powershell_page_reproduces_every_recorded_request_and_response(edition: Edition) -> None:
+    """The requests use the exact bytes that PowerShell sends."""
     begin, separated, combined, _ = re.split(r"^## (?=Three|What goes)", text_of("powershell.md"), flags=re.MULTILINE)
 
     with site(edition) as nine:
@@ -129,8 +129,8 @@ def test_the_page_for_powershell_has_every_recorded_call_and_its_answer(edition:
 
 
 @editions
-def test_the_quickstart_for_windows_is_answered_as_the_other_one(edition: Edition) -> None:
-    """And the README shows calls of it."""
+def test_windows_quickstart_gets_the_same_responses_as_the_quickstart(edition: Edition) -> None:
+    """The PowerShell examples in the README must be requests from this quickstart."""
     shown = [answer for _, answers in blocks_of("quickstart.md") for answer in answers]
     told: list[Any] = []
 
@@ -146,12 +146,12 @@ def test_the_quickstart_for_windows_is_answered_as_the_other_one(edition: Editio
     assert len(shown) == len(answers)
     assert [told for expected, told in zip(shown, answers, strict=True) if not is_like(expected, told)] == []
     assert {(request.target, request.body) for request, _ in nine.asked} == set(of_quickstart)
-    # The node that was killed.
+    # The one error comes from the request to the killed node.
     assert len(nine.session.errors) == 1
 
 
-def test_what_is_said_of_bodies_without_a_charset_or_a_type() -> None:
-    """At the end of the page for PowerShell."""
+def test_bodies_without_charset_or_content_type_behave_as_documented() -> None:
+    """The last section of docs/powershell.md describes this behaviour."""
     put = "Invoke-RestMethod http://127.0.0.1:8200/cache/put -Method Post"
     told = {}
 
@@ -169,7 +169,7 @@ def test_what_is_said_of_bodies_without_a_charset_or_a_type() -> None:
 
 
 @editions
-def test_the_function_of_the_quickstart_returns_the_answer_of_a_node_that_says_no(edition: Edition) -> None:
+def test_ask_function_of_the_quickstart_returns_the_body_of_an_error(edition: Edition) -> None:
     (function,) = (each for each in programs_of("quickstart-windows.md", "powershell") if "function Ask" in each)
 
     with mufakat_world(seed=1, groups=("lock",)) as world:
@@ -181,8 +181,8 @@ def test_the_function_of_the_quickstart_returns_the_answer_of_a_node_that_says_n
 
 
 @pytest.mark.skipif(not which("node"), reason="Node.js is not here")
-def test_the_page_of_a_node_says_calls_as_powershell_reads_them() -> None:
-    """Quotes of all kinds, letters of others, and a token that is not written."""
+def test_web_page_generates_valid_powershell_commands() -> None:
+    """Covers all kinds of quotes, non-ASCII letters, and a token that comes from the environment."""
     token, key, value = "a-token-of-a-script", "it's ‘A’ \"$x\" `n", {"Zoë": "ł\n", "n": 1}
     calls = [
         {"method": method, "path": path, "body": body, "address": "http://127.0.0.1:8200", "hasToken": True}
@@ -208,6 +208,6 @@ def test_the_page_of_a_node_says_calls_as_powershell_reads_them() -> None:
 
 
 @pytest.mark.parametrize("page", sorted(path.name for path in DOCS.glob("*.md")))
-def test_what_a_page_calls_powershell_is(page: str) -> None:
+def test_powershell_blocks_in_the_docs_can_be_parsed(page: str) -> None:
     for script in programs_of(page, "powershell"):
         tree_of(script)

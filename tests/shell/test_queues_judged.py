@@ -1,4 +1,4 @@
-"""The judge of queues: each rule with a record that breaks it, and with some that are just legal."""
+"""Tests of the queue history checker. Each rule has a history that violates it and some that are barely legal."""
 
 from typing import Any
 
@@ -27,7 +27,7 @@ def us(seconds: float | None) -> int:
 
 
 class Story:
-    """A record, written by hand: times are in seconds, and the id of a message follows from its name."""
+    """Builds a `Record`. Times are in seconds, and the id of a message is derived from its name."""
 
     def __init__(self) -> None:
         self.record = Record()
@@ -51,7 +51,7 @@ class Story:
         self.record.peeked.append(Peeked(name, f"id {name}", us(asked)))
 
     def ended(self, kind: str, receipt: int, asked: float, told: float | None, **more: Any) -> None:
-        """A delivery of `a`."""
+        """Records an ack, nack, reject or extend for a delivery of message `a`."""
         values = {"told_us": us(told), "ok": True, **more} if told is not None else more
         self.record.endings.append(Ending(kind, "id a", receipt, us(asked), **values))
 
@@ -68,7 +68,7 @@ class Story:
         self.record.told_again.append(ToldAgain("id a", receipt, us(asked)))
 
     def cancelled(self, state: str, asked: float, told: float | None) -> None:
-        """Of `a`."""
+        """Records a cancellation of message `a`."""
         self.record.cancels.append(Cancel("id a", us(asked), us(told) if told else None, state))
 
     def configured(self, since: float, max_deliveries: int) -> None:
@@ -81,8 +81,11 @@ class Story:
 
 
 def judged(*steps: tuple[Any, ...]) -> str:
-    """What is wrong with a story in which `a` was put in between 1 and 2 if it says nothing else. A step is a method
-    of `Story` and its arguments, the named ones last."""
+    """Builds a history from the steps and returns its first violation.
+
+    A step is the name of a `Story` method, its arguments, and an optional dict of keyword arguments. Unless a step
+    enqueues message `a`, it is enqueued between the times 1 and 2.
+    """
     story = Story()
     if ("put", "a") not in [step[:2] for step in steps]:
         story.put("a", 1, 2)
@@ -98,30 +101,30 @@ SECOND = {"number": 2}
 ONCE = {"enqueued": 1, "delivered": 1, "acknowledged": 1}
 
 BREAKS = [
-    # A redriven message goes to the end of its group
+    # A redriven message goes to the end of its message group
     (
         "another one of its group was under way",
         ("put", "a", 1, 2, {"group": "g"}), ("put", "b", 3, 4, {"group": "g"}), ("redriven", 5, 6),
         ("got", "b", 2, 7, 8, {"visibility_s": 1.0}), ("got", "a", 3, 10, 11), ("ended", "ack", 3, 12, 13),
         ("got", "b", 4, 14, 15, SECOND),
     ),
-    # Nothing is invented
+    # Every delivered message was enqueued once
     ("was put in by nobody", ("got", "b", 1, 3, 4)),
     ("told that it was not put in", ("put", "b", 1, {"not_done": True}), ("got", "b", 1, 3, 4)),
     ("had these payloads", ("put", "b", 1, 2), ("got", "b", 1, 3, 4, {"msg_id": "id a"})),
     ("is two messages", ("got", "a", 1, 3, 4, {"msg_id": "another"})),
-    # Nothing is lost
+    # No message is lost
     ("1 messages of q are lost, and 0 may be", BRIEF, ("drained", {"enqueued": 1, "delivered": 1})),
     ("2 messages of q are lost", ("put", "b", 1, 2), ("untold", "pop", 3), ("drained", {"enqueued": 2})),
-    # What is acknowledged is gone
+    # An acknowledged message is removed
     ("was asked for after the message was gone", GOT, ("ended", "ack", 1, 7, 8), ("peeked", "a", 9)),
     ("is later than the ack", GOT, ("ended", "ack", 1, 5, 6), ("got", "a", 2, 3, 20, SECOND)),
     ("ended twice", BRIEF, ("got", "a", 2, 5, 6, SECOND), ("ended", "ack", 1, 4, 7), ("ended", "ack", 2, 7, 8)),
-    # One has it at a time
+    # A message has one consumer at a time
     ("was told while", GOT, ("got", "a", 2, 5, 12.6, SECOND)),
     ("was told while", GOT, ("popped", "a", 5, 6, 2)),
     ("was told while", GOT, ("got", "a", 2, 3, 5, SECOND), ("ended", "nack", 1, 5.5, None)),
-    # Three of them: the first is out when the third is told, and the second is told last.
+    # The third delivery arrives while the first is in flight, and the response of the second arrives last.
     ("was told while", GOT, ("got", "a", 2, 5, 30, SECOND), ("got", "a", 3, 5, 6, {"number": 3})),
     (
         "was told while",
@@ -130,11 +133,11 @@ BREAKS = [
         ("got", "a", 2, 10, 11, SECOND),
     ),
     ("one receipt was told twice", BRIEF, ("got", "a", 1, 8, 9, SECOND)),
-    # A delivery can be ended as long as it is out, and only then
+    # A delivery can be ended only while it is in flight
     ("was refused though", GOT, ("ended", "extend", 1, 5, 12.6, {"ok": False})),
     ("was taken, and another delivery was told", GOT, ("got", "a", 2, 14, 15, SECOND), ("ended", "nack", 1, 16, 17)),
     ("was taken though", GOT, ("ended", "nack", 1, 5, 6), ("ended", "ack", 1, 7, 8)),
-    # Numbers of deliveries
+    # Delivery counts
     ("does not rise", BRIEF, ("got", "a", 2, 14, 15)),
     ("one delivery more than the 2", ("configured", 0.5, 2), ("got", "a", 2, 5, 6, {"number": 3})),
     ("came after its message was rejected", GOT, ("ended", "reject", 1, 5, 6), ("got", "a", 2, 7, 8, SECOND)),
@@ -167,10 +170,10 @@ BREAKS = [
         ("empty", 7, 8),
         ("got", "a", 2, 9, 10, SECOND),
     ),
-    # Answers that are told again
+    # Replayed responses
     ("told once more", BRIEF, ("ended", "ack", 1, 5, 6), ("again", 1, 7)),
     ("told once more", BRIEF, ("got", "a", 2, 5, 6, SECOND), ("again", 1, 7)),
-    # What is cancelled comes no more
+    # A cancelled message is not delivered again
     ("came after Cancel", ("cancelled", "cancelled", 3, 4), ("got", "a", 1, 5, 6)),
     ("came after Cancel", BRIEF, ("cancelled", "in_flight", 3, 4), ("popped", "a", 5, 6, 2)),
     ("came after Cancel", GOT, ("cancelled", "in_flight", 4, 5), ("ended", "extend", 1, 6, 7)),
@@ -236,10 +239,10 @@ HOLDS = {
 
 
 @pytest.mark.parametrize(("why", "steps"), [(why, steps) for why, *steps in BREAKS])
-def test_what_cannot_be(why: str, steps: list[tuple[Any, ...]]) -> None:
+def test_illegal_history_is_reported(why: str, steps: list[tuple[Any, ...]]) -> None:
     assert why in judged(*steps)
 
 
 @pytest.mark.parametrize("steps", HOLDS.values(), ids=HOLDS)
-def test_what_can_be(steps: list[tuple[Any, ...]]) -> None:
+def test_legal_history_is_accepted(steps: list[tuple[Any, ...]]) -> None:
     assert judged(*steps) == ""

@@ -1,4 +1,4 @@
-"""Redis's protocol at whole nodes that lag or stop, in a simulated world."""
+"""Tests of the Redis protocol on simulated nodes that are partitioned, frozen or stopped."""
 
 import asyncio
 
@@ -24,8 +24,8 @@ async def connect(node):
 
 @pytest.mark.parametrize("listing", [("KEYS", "*"), ("SCAN", 0), ("RANDOMKEY",)], ids=lambda words: words[0])
 @pytest.mark.parametrize("removal", [("DEL", "k"), ("PEXPIRE", "k", 1)], ids=lambda words: words[0])
-def test_a_key_that_a_listing_omits_is_not_returned_by_another_node(world, listing, removal):
-    """A follower that is cut off serves the key until its lease ends."""
+def test_key_missing_from_a_listing_is_not_served_by_another_node(world, listing, removal):
+    """A partitioned follower serves the key until its read lease ends."""
     leader = world.leader("cache")
     follower = next(node for node in world.nodes.values() if node is not leader)
 
@@ -80,7 +80,7 @@ def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
 
 
 async def wait_applied(leader, key):
-    """Returns when the leader has written the key, and before its answer can reach a follower."""
+    """Returns after the leader has written the key, but before its reply can reach a follower."""
     machine = leader.here.nodes["cache"].machine.inner
     while machine.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
         await asyncio.sleep(0.00002)
@@ -97,7 +97,7 @@ REDLOCK = "if redis.call('get', KEYS[1]) then return 0 end redis.call('set', KEY
     ],
     ids=["SET", "EVAL"],
 )
-def test_a_node_that_was_frozen_does_not_report_a_lock_that_another_client_holds(world, command, reply):
+def test_thawed_node_does_not_grant_a_lock_that_another_client_holds(world, command, reply):
     """After the freeze, the node reads a backlog of old messages. Its commit is in the first of them."""
     leader = world.leader("cache")
     follower = next(node for node in world.nodes.values() if node is not leader)
@@ -116,8 +116,8 @@ def test_a_node_that_was_frozen_does_not_report_a_lock_that_another_client_holds
     assert world.run(compete()) == reply
 
 
-def test_a_node_that_lost_its_answer_does_not_report_a_lock_that_another_client_holds(world):
-    """The node is cut off after its commit was applied. It learns the result after the lock has expired."""
+def test_reconnected_node_does_not_grant_a_lock_that_another_client_holds(world):
+    """The node is partitioned after its commit was applied. It learns the result after the lock has expired."""
     leader = world.leader("cache")
     follower = next(node for node in world.nodes.values() if node is not leader)
 

@@ -1,6 +1,6 @@
-"""A node that has just started answers by the group's present state, not by the state on its disk.
+"""Checks that a node which has just started uses the group's current state, not the older state on its disk.
 
-Each request reaches the node as soon as it listens. The nodes are whole ones in a simulated world.
+The tests run whole nodes in a simulated world. Each request reaches the node as soon as it listens.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from tests.shell.plan import REDIS_PORT
 
 QUEUE_URL = "http://x/000000000000/"
 SETTINGS = {"MUFAKAT_SNAPSHOT_ENTRIES": "20", "MUFAKAT_REDIS_PORT": str(REDIS_PORT)}
-#: Requests that need a later version of the log than the first.
+#: Requests that need a log version above the initial one.
 NEWER = [
     ("/lock/acquire_many", {"locks": [{"key": "a"}, {"key": "b"}], "client_id": "me"}),
     ("/lock/acquire", {"key": "s", "client_id": "me", "slots": 3}),
@@ -83,7 +83,7 @@ def test_newer_requests_work_in_a_new_cluster_and_after_a_restart(world):
     assert [(status, answer["ok"]) for status, answer in first + again] == [(200, True)] * 2 * len(NEWER)
 
 
-def test_a_repeated_request_gets_its_first_answer(world):
+def test_repeated_request_gets_the_stored_response(world):
     ask(world, "n1", "/queue/push", {"queue": "q", "payload": 1})
     _, message = ask(world, "n1", "/queue/deq", {"queue": "q"})
     nack = {"msg_id": message["msg_id"], "receipt": message["receipt"], "reason": "greylisted"}
@@ -105,8 +105,8 @@ def test_a_rejected_message_keeps_its_reason(world):
     assert dead["messages"][0]["failed"]["reason"] == "no such address"
 
 
-def test_sqs_uses_the_present_attributes_of_a_queue(world):
-    """The snapshot has a delay and no deduplication by content. Both were changed after it."""
+def test_sqs_uses_the_current_attributes_of_a_queue(world):
+    """In the snapshot, the queue has a delay and no content-based deduplication. Both change afterwards."""
     url = QUEUE_URL + "jobs.fifo"
     sqs(world, "n1", "CreateQueue", QueueName="jobs.fifo", Attributes={"FifoQueue": "true", "DelaySeconds": "5"})
     take_snapshots(world)
@@ -140,7 +140,7 @@ def test_sqs_accepts_the_receipt_of_a_message_that_moved_since_the_snapshot(worl
     assert sqs(world, "n3", "DeleteMessage", **receipt) == {}
 
 
-def test_a_stream_keeps_the_order_of_requests_that_arrive_while_the_node_starts(world):
+def test_stream_keeps_the_order_of_requests_that_arrive_during_startup(world):
     async def push_all():
         async with aiohttp.ClientSession() as session:
             stream = await once_listening(lambda: session.ws_connect(world.url("n3") + "/stream"))
@@ -172,7 +172,7 @@ def test_redis_finds_a_script_that_was_loaded_before_the_restart(world):
     assert world.run(command("n3", "EVALSHA", digest, 1, "count")) == 1
 
 
-def test_a_node_that_cannot_catch_up_refuses_requests_and_serves_once_it_can(world):
+def test_node_rejects_requests_until_it_has_caught_up(world):
     ask(world, "n1", "/cache/put", {"key": "k", "val": 1})
     world.isolate("n3")
     restart(world)

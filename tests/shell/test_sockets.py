@@ -1,6 +1,6 @@
-"""Both sides of the seam that sockets, timers and the executor are: the loops that nodes run on, and the world's.
+"""Runs the same socket, timer and executor cases on asyncio, uvloop and the simulated event loop.
 
-A case is a coroutine that is given the address to listen on. It knows nothing of the loop that it runs on.
+A case is a coroutine that receives the address to listen on. It does not know which loop runs it.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ SIDES = {
 
 
 class Recorder(asyncio.Protocol):
-    """Notes what its transport tells it."""
+    """Records the data and the events that it receives from its transport."""
 
     def __init__(self, *, keeps_open: bool = False) -> None:
         self.told: list[Any] = []
@@ -107,7 +107,7 @@ class Recorder(asyncio.Protocol):
 
 
 async def pair(address: str, **options: Any) -> tuple[Recorder, Recorder, Any]:
-    """A connection's two ends, the client's first, and the listener."""
+    """Opens a connection, and returns the client end, the server end and the listener."""
     loop = asyncio.get_running_loop()
     accepted: list[Recorder] = []
     connected = asyncio.Event()
@@ -177,7 +177,7 @@ async def a_reader_that_pauses_makes_the_writer_pause(address: str) -> None:
     written = 0
     while written < 64_000_000:
         if client.told[-1] == "pause":
-            # The kernels may take some of it yet.
+            # The kernel buffers may still accept more data.
             await asyncio.sleep(0.05)
             if client.told[-1] == "pause":
                 break
@@ -240,7 +240,7 @@ async def one_direction_may_end_before_the_other(address: str) -> None:
 
 @case
 async def another_protocol_takes_a_connection_over(address: str) -> None:
-    """It hears all that happens from then on, also the end that was on its way."""
+    """The new protocol receives all later events, including a close that was already scheduled."""
     client, server, _ = await pair(address)
     second = Recorder()
     server.transport.set_protocol(second)
@@ -306,7 +306,7 @@ async def a_connect_that_is_cancelled(address: str) -> None:
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("coroutine", CASES, ids=lambda coroutine: coroutine.__name__)
-def test_case(side: str, coroutine: Case) -> None:
+def test_case_passes_on_real_and_simulated_event_loops(side: str, coroutine: Case) -> None:
     threads = threading.active_count()
     SIDES[side](coroutine)
     if side == "world":

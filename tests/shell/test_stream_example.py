@@ -1,4 +1,4 @@
-"""clients/python/examples/stream: its client does everything once, whatever happens to a node."""
+"""Tests of the example client in clients/python/examples/stream against simulated nodes with faults."""
 
 import asyncio
 import runpy
@@ -30,7 +30,7 @@ def client() -> Any:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_the_client_does_everything_once(fault: str, client: Any) -> None:
+def test_each_request_is_executed_exactly_once(fault: str, client: Any) -> None:
     async def count(world: World) -> int:
         mufakat = client(*map(world.url, world.nodes))
         running = asyncio.create_task(mufakat.run())
@@ -50,7 +50,7 @@ async def waits(ask: Any, count: int) -> bool:
     return bool((await ask("lock.status"))["queue_length"] == count)
 
 
-def test_a_wait_that_is_given_up_leaves_no_lock(client: Any) -> None:
+def test_cancelled_wait_leaves_no_lock_behind(client: Any) -> None:
     async def give_up(world: World) -> Any:
         mufakat = client(world.url("n1"))
         running = asyncio.create_task(mufakat.run())

@@ -1,4 +1,4 @@
-"""services/testing/world.py: a simulated site, as somebody else's tests use it."""
+"""Tests of the simulated world (services/testing/world.py) as the tests of an application would use it."""
 
 import asyncio
 from typing import Any
@@ -14,7 +14,7 @@ from services.world import world as earlier
 
 
 async def ask(url: str, body: dict[str, Any]) -> dict[str, Any]:
-    """POST it until it is answered with 200, as an application does."""
+    """Repeats a POST until it returns status 200, as an application would."""
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as session:
         while True:
             try:
@@ -31,7 +31,7 @@ def acquire(world: World, node: str, key: str = "A", **more: Any) -> dict[str, A
     return world.run(ask(f"{world.url(node)}/lock/acquire", {"key": key, "client_id": "me", **more}), within_s=60)
 
 
-def test_programs_find_it_at_its_earlier_place() -> None:
+def test_old_import_path_still_works() -> None:
     assert (earlier.mufakat_world, earlier.World, earlier.WorldFailed) == (mufakat_world, World, WorldFailed)
 
 
@@ -45,7 +45,7 @@ def test_an_application_uses_all_three_services() -> None:
         assert world.run(ask(f"{world.url('n3')}/cache/get", {"key": "c"}))["val"] == [1]
 
 
-def test_what_was_told_survives_that_all_lose_power() -> None:
+def test_acknowledged_write_survives_a_power_loss_of_all_nodes() -> None:
     with mufakat_world(seed=4, groups=("queue",)) as world:
         assert world.run(ask(f"{world.url('n1')}/queue/enq", {"key": "k", "value": "kept"}))["ok"]
         for node in world.nodes.values():
@@ -56,7 +56,7 @@ def test_what_was_told_survives_that_all_lose_power() -> None:
         assert told["payload"]["value"] == "kept"
 
 
-def test_a_node_that_is_cut_off_says_so_and_comes_back() -> None:
+def test_partitioned_node_is_not_ready_until_it_reconnects() -> None:
     with mufakat_world(seed=5, groups=("lock",)) as world:
         world.isolate("n1")
         world.sleep(3)
@@ -71,7 +71,7 @@ def test_a_node_that_is_cut_off_says_so_and_comes_back() -> None:
         assert world.run(look()) == 200
 
 
-def test_a_node_joins_and_one_whose_disk_is_lost_is_taken_in_anew() -> None:
+def test_new_node_joins_and_node_with_a_lost_disk_rejoins() -> None:
     with mufakat_world(seed=9, groups=("lock",)) as world:
         node = world.add_node()
         node.start()
@@ -87,8 +87,8 @@ def test_a_node_joins_and_one_whose_disk_is_lost_is_taken_in_anew() -> None:
         assert acquire(world, "n2")["ok"]
 
 
-def test_a_node_that_starts_on_a_disk_that_hangs_serves_once_it_goes_on() -> None:
-    """Its event loop reads the disk itself then."""
+def test_node_started_on_a_hung_disk_serves_once_the_disk_resumes() -> None:
+    """During startup, the node reads the disk directly on its event loop."""
     with mufakat_world(seed=10, groups=("lock",)) as world:
         node = world.nodes["n1"]
         node.kill()
@@ -100,7 +100,7 @@ def test_a_node_that_starts_on_a_disk_that_hangs_serves_once_it_goes_on() -> Non
         world.until(lambda: node.serves, 10, "it serves")
 
 
-def test_what_is_cut_from_clients_is_cut_from_those_that_come_later() -> None:
+def test_partition_also_applies_to_clients_and_nodes_created_later() -> None:
     async def look(world: World) -> int:
         url, timeout = world.url("n1") + "/livez", aiohttp.ClientTimeout(total=2)
         async with aiohttp.ClientSession(timeout=timeout) as session, session.get(url) as response:
@@ -118,7 +118,7 @@ def test_what_is_cut_from_clients_is_cut_from_those_that_come_later() -> None:
         assert world.network.carries(late.host, world.nodes["n2"].host)
 
 
-def test_a_node_whose_settings_are_wrong_does_not_run() -> None:
+def test_node_with_invalid_settings_does_not_start() -> None:
     with mufakat_world(seed=11, groups=("lock",)) as world:
         node = world.nodes["n1"]
         node.kill()
@@ -131,7 +131,7 @@ def test_a_node_whose_settings_are_wrong_does_not_run() -> None:
         world.until_all_serve()
 
 
-def test_time_does_not_pass_by_a_call_within_it() -> None:
+def test_advancing_time_from_inside_the_world_is_an_error() -> None:
     with mufakat_world(seed=12, groups=("lock",)) as world:
 
         async def sleeps() -> None:
@@ -142,7 +142,7 @@ def test_time_does_not_pass_by_a_call_within_it() -> None:
         assert acquire(world, "n1")["ok"]
 
 
-def test_the_world_tells_of_what_nobody_was_told() -> None:
+def test_world_records_unhandled_exceptions_and_node_crashes() -> None:
     async def forgets() -> None:
         asyncio.get_running_loop().call_soon(lambda: 1 / 0)
 
@@ -157,7 +157,7 @@ def test_the_world_tells_of_what_nobody_was_told() -> None:
         assert any(failure.startswith("n1 ended: ") for failure in world.failures)
 
 
-def test_lines_of_the_application_go_where_they_went() -> None:
+def test_application_logs_keep_their_destination() -> None:
     async def logs() -> None:
         structlog.get_logger().info("the job runs")
 
@@ -166,7 +166,7 @@ def test_lines_of_the_application_go_where_they_went() -> None:
     assert [line["event"] for line in lines] == ["the job runs"]
 
 
-def test_what_is_not_done_in_time_fails() -> None:
+def test_run_and_until_fail_at_their_deadline() -> None:
     with mufakat_world(seed=6, groups=("lock",), nodes=1) as world:
         with pytest.raises(WorldFailed):
             world.run(asyncio.sleep(10), within_s=5)

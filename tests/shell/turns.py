@@ -1,4 +1,5 @@
-"""What must hold after every round of a node's callbacks: bounds in bytes and in work, and nobody died unheard."""
+"""Checks after each event loop iteration that a node is within its work and memory bounds and has no unhandled
+error."""
 
 from __future__ import annotations
 
@@ -14,19 +15,19 @@ from services.testing.node import Node
 if TYPE_CHECKING:
     from tests.shell.run import Run
 
-#: What one entry may cost: the dearest command of any machine.
+#: Work limit for one entry. It covers the most expensive command of any state machine.
 ENTRY_WORK_MAX = 20_000
-#: Tasks of one node beside one for each of its connections.
+#: Task limit of a node, in addition to the tasks of its connections.
 TASKS_MAX = 400
 
 
 class Turns:
-    """Looks at the nodes of a run, a round at a time."""
+    """Checks the nodes of a run after each event loop iteration."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
         self._world = run.world
-        #: By group: the newest term of which a leader is known.
+        #: The latest term with a known leader, by group.
         self._led_terms: dict[str, int] = {}
         self._unhandled = 0
 
@@ -39,7 +40,7 @@ class Turns:
             return
         for group, replica in node.here.nodes.items():
             if replica.turn_work_max != self._run.plan.turn_work_max:
-                # A node that is just being made.
+                # The node has just been created and does not use the plan's budget yet.
                 replica.turn_work_max = self._run.plan.turn_work_max
                 continue
             if replica.applier.turn_work:

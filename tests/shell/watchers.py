@@ -1,7 +1,7 @@
-"""Clients that watch the cache: each follows one prefix, over one node after the other.
+"""Clients that watch a key prefix of the cache and reconnect to random nodes.
 
-A connection may break, be silent for too long, or be left. Then the watcher comes again, at any node, and mostly says
-what it was told last. What it is told is judged in the end (`tests.shell.cache_judge`).
+A connection ends when it breaks, when it is silent for too long, or when the watcher closes it. The watcher then
+reconnects, usually with the id of its last event. `tests.shell.cache_judge` checks the received events.
 """
 
 from __future__ import annotations
@@ -19,25 +19,24 @@ if TYPE_CHECKING:
     from tests.shell.run import Run
 
 PREFIXES = ("", "", "key", "tagged", "key0.")
-#: How long a watcher stays, and how long it stands silence: nodes break it after ten seconds.
+#: Choices for how long a watcher stays connected, and how long it tolerates silence. Nodes send a heartbeat after
+#: 10 s.
 STAYS_S = (0.5, 5.0, 30.0)
 SILENCE_S, SILENCE_HEALED_S = (1.0, 12.0, 12.0), 3.0
-#: After an event it may read no more for so long, that often.
+#: Probability that a watcher stops reading after an event, and the longest such pause.
 SLOW, SLOW_S = 0.02, 1.0
-#: It comes again as one that knows nothing that often.
+#: Probability that a watcher reconnects without the id of its last event.
 ANEW = 0.1
-#: Phases of a run in which nobody comes any more.
+#: Phases of a run in which watchers no longer reconnect.
 LATE = frozenset({"equal", "stopped", "judged"})
 
 
 class Watcher(Client):
-    """See the module."""
-
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(run, name)
         self.watch = Watch(name, self.random.choice(PREFIXES))
         run.caches.watches.append(self.watch)
-        #: What it was told last, to go on from there.
+        #: Id of the last event received. The watcher resumes from it.
         self._last_id = ""
 
     async def _run(self) -> None:
@@ -50,7 +49,7 @@ class Watcher(Client):
             await asyncio.sleep(self.random.uniform(*RETRY_S))
 
     async def _watch_once(self) -> None:
-        """One connection. Raises: OSError (TimeoutError is one), Hung."""
+        """Watches over one connection. Raises `OSError` (including `TimeoutError`) or `Hung` if it breaks."""
         node = self.world.nodes[self.any_node()]
         if self._last_id and self.random.random() < ANEW:
             self._last_id = ""
@@ -70,7 +69,7 @@ class Watcher(Client):
             wire.abort()
 
     async def _follow(self, wire: Wire) -> None:
-        """To the end of the stream, of this watcher's patience or of its stay."""
+        """Reads events until the stream ends, is silent for too long, or the watcher decides to disconnect."""
         random, name = self.random, ""
         until_us = self.now_us + round(random.choice(STAYS_S) * 1_000_000)
         async with aclosing(wire.events()) as events:

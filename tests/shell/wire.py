@@ -1,7 +1,7 @@
-"""A client of HTTP/1.1 that can misbehave: it sends in pieces, pipelines, reads late, leaves at any moment.
+"""A minimal HTTP/1.1 client that can send in pieces, pipeline requests, read late and disconnect at any moment.
 
-One `Wire` is one connection. Answers come in the order of the requests; a stream of events is the last answer of its
-connection.
+A `Wire` is one connection. Responses arrive in the order of the requests. An event stream is the last response on
+its connection.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ class Answer:
 
 
 class Hung(Exception):
-    """The connection ended before the answer was whole."""
+    """The connection closed before the response was complete."""
 
 
 class Wire(asyncio.Protocol):
-    """See the module. Make one by `connect`."""
+    """One HTTP connection. Create it with `connect`."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
@@ -42,19 +42,19 @@ class Wire(asyncio.Protocol):
 
     @classmethod
     async def connect(cls, host: str, port: int) -> Wire:
-        """Raises OSError."""
+        """Opens a connection. Raises `OSError` if that fails."""
         _, wire = await asyncio.get_running_loop().create_connection(cls, host, port)
         return wire
 
     def request(
         self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None
     ) -> asyncio.Future[Answer]:
-        """Send a request; the answer comes behind those of the earlier ones."""
+        """Sends a request, and returns a future for its response."""
         head, body = message(method, path, body, headers)
         return self.expect(head + body)
 
     def expect(self, data: bytes) -> asyncio.Future[Answer]:
-        """Send what holds, or begins, one request."""
+        """Sends the bytes of a request, or its first bytes, and returns a future for the response."""
         answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._waiting.append(answer)
         if self.is_over or self.transport is None:
@@ -64,12 +64,13 @@ class Wire(asyncio.Protocol):
         return answer
 
     def send(self, data: bytes) -> None:
-        """More of a request."""
+        """Sends more bytes of a partly sent request."""
         if self.transport is not None and not self.is_over:
             self.transport.write(data)
 
     async def events(self) -> AsyncIterator[tuple[str, str, Any]]:
-        """The events of a stream whose answer has begun: `(id, name, data)`; ("", "", None) for a heartbeat."""
+        """Yields the server-sent events of the current response as `(id, name, data)`. A heartbeat is ("", "",
+        None)."""
         buffer = b""
         while True:
             while b"\n\n" in buffer:
@@ -89,7 +90,7 @@ class Wire(asyncio.Protocol):
             self.transport.abort()
 
     async def _next_chunk(self) -> bytes:
-        """Empty at the end. Raises Hung where there is none."""
+        """Returns the next chunk, or b"" at the end of the response. Raises `Hung` if the connection closed."""
         if not self._chunks:
             if self.is_over:
                 raise Hung
@@ -121,14 +122,14 @@ class Wire(asyncio.Protocol):
             answer = self._waiting.popleft()
             if not answer.done():
                 answer.set_exception(Hung())
-                # Whoever has gone does not ask.
+                # Mark the exception as retrieved, because the caller may no longer be waiting.
                 answer.exception()
         if self._stream is not None and not self._stream.done():
             self._stream.set_exception(Hung())
             self._stream.exception()
 
     def _read_one(self) -> bool:
-        """Take one whole answer, or one piece of a stream, out of what has come."""
+        """Parses one response or one chunk from the buffer. Returns False if more data is needed."""
         if self._streaming:
             return self._read_chunk()
         end = self._buffer.find(b"\r\n\r\n")
@@ -179,7 +180,7 @@ class Wire(asyncio.Protocol):
 
 
 def message(method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None) -> tuple[bytes, bytes]:
-    """A request's head and body."""
+    """Returns the head and the body of a request."""
     lines = [f"{method} {path} HTTP/1.1", "Host: localhost"]
     lines += [f"{name}: {value}" for name, value in (headers or {}).items()]
     if body or method == "POST":

@@ -1,4 +1,7 @@
-"""`python -m tests.sim`: run seeds, one seed with its trace, or the planted bugs. See docs/testing.md."""
+"""Command line of the Raft core simulation: runs seeds, traces one seed, or searches for the planted bugs.
+
+See docs/testing.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Many seeds over all cores, and what they found together: of the cores here, and of whole nodes in tests/shell."""
+"""Runs many seeds in parallel (a campaign) and sums up the results. Used by tests/sim and tests/shell."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from functools import partial
 from multiprocessing import get_context
 from typing import Any
 
-#: Hunts for each planted bug.
+#: Number of independent searches for each planted bug.
 SERIES = 5
-#: A campaign ends early once so many seeds have failed.
+#: A campaign ends early after this many seeds have failed.
 FAILURES_MAX = 10
-#: From this many seeds on, all that is wanted must have occurred.
+#: A campaign with at least this many seeds fails if a required coverage counter is zero.
 SEEDS_FOR_COVERAGE = 2_000
 
 
 @dataclass(slots=True)
 class Outcome:
-    """How a seed ended. `failure` is empty where every promise held."""
+    """The result of one seed. `failure` is empty if all checks passed."""
 
     seed: int
     events: int = 0
@@ -34,11 +34,11 @@ class Outcome:
 
 @dataclass(slots=True)
 class Summary:
-    """The sum of a campaign."""
+    """The totals of a campaign."""
 
     seeds: int = 0
     events: int = 0
-    #: Processor time of the runs.
+    #: CPU time of all runs.
     busy_seconds: float = 0.0
     failures: list[Outcome] = field(default_factory=list)
     cover: Counter[str] = field(default_factory=Counter)
@@ -52,7 +52,7 @@ def run_campaign(
     run_seed: Callable[[int], Outcome], seeds: Iterable[int], *, workers: int = 0,
     seeds_per_process: int | None = None, on_failure: Callable[[Any], None] = lambda outcome: None,
 ) -> Summary:  # fmt: skip
-    """Run the seeds on all cores; ends early where too many fail."""
+    """Runs the seeds on all CPU cores, and stops early after `FAILURES_MAX` failures."""
     summary = Summary()
     with get_context("fork").Pool(workers or cores(), maxtasksperchild=seeds_per_process) as pool:
         for outcome, seconds in pool.imap_unordered(partial(_timed, run_seed), seeds):
@@ -73,11 +73,11 @@ def _timed(run_seed: Callable[[int], Outcome], seed: int) -> tuple[Outcome, floa
     return run_seed(seed), time.process_time() - began
 
 
-# The command
+# Command line
 
 
 def new_parser(prog: str, *, seeds: int) -> argparse.ArgumentParser:
-    """What both simulations can be asked for."""
+    """Returns a parser with the options that both simulations share."""
     parser = argparse.ArgumentParser(prog=prog)
     parser.add_argument("--seeds", type=int, default=seeds, help="how many seeds to run")
     parser.add_argument("--seed", type=int, default=1, help="the first one")
@@ -93,8 +93,10 @@ def report_campaign(
     run_seed: Callable[[int], Outcome], arguments: argparse.Namespace, wanted: Iterable[str], *,
     seeds_per_process: int | None = None, on_failure: Callable[[Any], None],
 ) -> int:  # fmt: skip
-    """Run the seeds that were asked for and print the sum. `wanted` are the things that must occur in many seeds.
-    Returns the exit code."""
+    """Runs the requested seeds, prints a summary, and returns the exit code.
+
+    `wanted` has the coverage counters that must not stay at zero in a long campaign.
+    """
     began, first = time.monotonic(), arguments.seed
     summary = run_campaign(
         run_seed, range(first, first + arguments.seeds), workers=arguments.workers,

@@ -1,8 +1,8 @@
-"""Clients: processes that send commands and reads to any node, and the same command again until it is answered.
+"""Simulated clients that send commands and reads to random nodes, and retry until they get a response.
 
-An operation that was answered took effect at an index of the log, which the simulator can see, and that index must be
-after everything that was answered before the operation was called. That is linearizability of the whole state, at the
-cost of one comparison.
+The simulator sees the log index at which each operation took effect. That index must come after the indexes of all
+operations that completed before this operation was called. This single comparison checks linearizability of the
+whole state.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ if TYPE_CHECKING:
     from tests.sim.node import SimNode
     from tests.sim.world import World
 
-#: Attempts of one operation before its client gives up and calls it unknown.
+#: Number of attempts after which a client gives up and treats the outcome as unknown.
 ATTEMPTS_MAX = 6
-#: Commands proposed at once by the nemesis.
+#: Largest number of commands that the nemesis proposes at once.
 BURST_MAX = 40
 
 
 @dataclass(slots=True)
 class Operation:
-    """One operation of one client, over all its attempts."""
+    """One operation of a client, including its retries."""
 
-    #: None: it reads.
+    #: None for a read.
     command: bytes | None
-    #: Highest index answered to anyone before the call.
+    #: Highest log index of any operation that completed before this one was called.
     floor: Index
-    #: It is the simulator's own.
+    #: True if the simulator sends this operation to check liveness.
     is_probe: bool = False
     attempts: int = 0
     done: bool = False
@@ -44,40 +44,40 @@ class Operation:
 
 @dataclass(slots=True)
 class ReadAsked:
-    """A read that waits for its index, or for its index to be applied."""
+    """A read that waits to receive its read index, or for that index to be applied."""
 
     operation: Operation
     attempt: int
-    #: Highest commit index anywhere when it was asked.
+    #: Highest commit index of any node when the read was requested.
     floor: Index
     index: Index = 0
 
 
 class Clients:
-    """All clients of a run, and the part of the driver that answers them."""
+    """All clients of a run, and the part of the Raft driver that responds to them."""
 
     def __init__(self, world: World) -> None:
         self.world = world
-        #: Probes that were answered.
+        #: Probes that received a response.
         self.served: list[Operation] = []
         self._commands = 0
-        #: Highest log index behind any answer so far.
+        #: Highest log index of any completed operation.
         self.answered_index: Index = 0
-        #: (node, life) -> index -> [(term, operation, attempt)] of commands that wait to be applied there.
+        #: Commands that wait to be applied at a node: (node, boot number) -> index -> [(term, operation, attempt)].
         self._waiting: dict[tuple[str, int], dict[Index, list[tuple[Term, Operation, int]]]] = {}
-        #: Reads that wait for a ReadState, by context; unique over the whole run.
+        #: Reads that wait for a `ReadState`, by context. Contexts are unique within a run.
         self._reads: dict[int, tuple[tuple[str, int], ReadAsked]] = {}
-        #: Reads that have their index but not the applied state, by (node, life).
+        #: Reads that wait for their read index to be applied, by (node, boot number).
         self._read_later: dict[tuple[str, int], list[ReadAsked]] = {}
         self._contexts = 0
         self.stopped = False
-        #: Wait twice as long at each further attempt, as good clients do: else more comes in than a slow group can
-        #: carry out, and nothing is served in time though all is well (seed 3116).
+        #: If True, the timeout doubles with each attempt. Without this backoff, retries overload a slow but healthy
+        #: group, and no request completes in time (seed 3116).
         self.patient = False
         for _ in range(world.plan.client_count):
             world.after(world.random.randint(0, world.plan.think_us), self._begin)
 
-    # A client's life
+    # Client side
 
     def _begin(self) -> None:
         world = self.world
@@ -87,14 +87,14 @@ class Clients:
         self._attempt(Operation(None if reads else self._new_command(), self.answered_index))
 
     def probe(self) -> list[Operation]:
-        """Start a write and a read of the simulator's own."""
+        """Starts a write and a read that check liveness."""
         probes = [Operation(command, self.answered_index, is_probe=True) for command in (self._new_command(), None)]
         for probe in probes:
             self._attempt(probe)
         return probes
 
     def _new_command(self) -> bytes:
-        """A value for one of the registers, some of which end by themselves."""
+        """Returns a command that writes a unique value to a random register, sometimes with a TTL."""
         self._commands += 1
         plan, random = self.world.plan, self.world.random
         value = f"{self._commands}" + "." * plan.value_bytes
@@ -102,7 +102,7 @@ class Clients:
         return encode(self._commands, f"r{random.randrange(plan.key_count)}", value, ttl_ms)
 
     def burst(self, node: SimNode, count: int) -> None:
-        """Propose many commands at once on behalf of nobody."""
+        """Proposes many commands at once. No client waits for them."""
         commands = [self._new_command() for _ in range(count)]
         try:
             node.propose(commands)
@@ -142,7 +142,7 @@ class Clients:
         if not self.stopped:
             world.after(world.random.randint(1, world.plan.think_us), self._begin)
 
-    # At a node
+    # Node side
 
     def _arrive(self, node: SimNode, operation: Operation, attempt: int) -> None:
         world = self.world
@@ -161,7 +161,7 @@ class Clients:
                 world.after(delay_us, self._propose, node, leader, node.life, operation, attempt)
 
     def _propose(self, node: SimNode, leader: SimNode, life: int, operation: Operation, attempt: int) -> None:
-        """`leader` appends what came in at `node`; the answer is taken where `node` applies it."""
+        """Proposes a command at `leader`. `node` received the request, and responds when it applies the entry."""
         world = self.world
         if not leader.runs or node.life != life:
             return
@@ -179,7 +179,8 @@ class Clients:
         leader.finish_step()
 
     def _catch_up(self, node: SimNode, life: int, index: Index) -> None:
-        """The follower learned where its command stands; it may have been applied here before."""
+        """Called when a follower learns the index of its command. The follower may have applied that index already.
+        """
         if node.life == life and node.core is not None and index in node.applied:
             self._answer_at(node, index)
 
@@ -202,10 +203,10 @@ class Clients:
         applied_term = node.applied[index]
         for term, operation, attempt in self._waiting[(node.id, node.life)].pop(index, ()):
             if applied_term != term:
-                # Another leader's entry stands there: ours never will.
+                # Another leader's entry was committed at this index, so this attempt can never be applied.
                 self._retry(operation, attempt)
             elif world.random.random() * 2000 >= world.network.loss_permille:
-                # Else the answer is lost.
+                # Otherwise the response is lost.
                 self._acknowledge(operation, index)
 
     def _acknowledge(self, operation: Operation, index: Index) -> None:

@@ -1,9 +1,10 @@
-"""A simulated disk: an ordered queue of writes, how much of it is durable, and what a crash does with the rest.
+"""A simulated disk with an ordered write queue, a durable state, and crashes.
 
-A `Persist` is written as records, in order: a leader's snapshot, the hard state, then each entry. When power fails,
-each record that was not fsynced is kept, lost or torn, independently of the others. Recovery reads in order, ends at
-the first record that is not whole, and cuts off everything after it, kept or not. The durable part is stored as
-recovery would read it, so that checks can look at it after every event.
+A `Persist` is written as a sequence of records: the hard state, the leader's snapshot, and then each entry. At a
+power loss, each unsynced record is independently kept, lost or torn. Recovery stops at the first incomplete record
+and discards all later records.
+
+The durable state is stored as recovery would read it, so that checks can inspect it after every event.
 """
 
 from __future__ import annotations
@@ -17,17 +18,17 @@ from raft.core.messages import Message
 from raft.core.ready import Persist
 from raft.core.types import Entry, HardState, Index, SnapshotMeta, Term
 
-#: Data of own and installed snapshots that a node can still stream to others.
+#: Number of recent snapshots, local or installed, that a node can still send to peers.
 SNAPSHOTS_KEPT = 2
 
 
 class DamagedDisk(Exception):
-    """What is read back is not what was written: the node must not take part."""
+    """The data on disk is corrupt, so the node must not start."""
 
 
 @dataclass(slots=True)
 class Write:
-    """One `Persist` in the queue, with what may leave once it is durable."""
+    """A queued `Persist`, and the messages that may be sent once it is durable."""
 
     persist: Persist | None
     messages_after: tuple[Message, ...]
@@ -35,19 +36,19 @@ class Write:
 
 
 class SimDisk:
-    """One node's disk; outlives its crashes."""
+    """The disk of one node. It survives the node's crashes."""
 
     def __init__(self) -> None:
         self.hard_state = HardState()
         self.snapshot: SnapshotMeta | None = None
         self.snapshot_data: tuple[bytes, ...] = ()
-        #: Streamable snapshots by index; the newest is the durable one.
+        #: Snapshots that can be sent to peers, by index. The newest one is the durable snapshot.
         self.snapshots: dict[Index, tuple[bytes, ...]] = {}
-        #: Durable entries behind `base_index`, without gaps.
+        #: `entries` has the durable entries after `base_index`, without gaps.
         self.base_index: Index = 0
         self.entries: list[Entry] = []
         self.queue: deque[Write] = deque()
-        #: Writes that the fsync under way covers.
+        #: Number of writes that the fsync in progress covers.
         self.syncing = 0
         self.full = False
         self.hung = False
@@ -59,8 +60,7 @@ class SimDisk:
         return self.base_index + len(self.entries)
 
     def term_at(self, index: Index) -> Term | None:
-        """The durable entry's term; a snapshot's stands for all entries that it covers, of which only the last
-        is known. None where nothing is."""
+        """Returns the term of a durable entry or of the snapshot's last entry, or None if it is not known."""
         if self.snapshot is not None and index == self.snapshot.index:
             return self.snapshot.term
         offset = index - self.base_index
@@ -69,19 +69,19 @@ class SimDisk:
         return 0 if index == 0 else None
 
     def holds(self, index: Index, term: Term) -> bool:
-        """Whether the entry is durable here, itself or within a snapshot."""
+        """Returns True if the entry is durable, in the log or in the snapshot."""
         if self.snapshot is not None and index <= self.snapshot.index:
             return True
         return self.term_at(index) == term
 
     @property
     def queued_bytes(self) -> int:
-        """Data in the queue."""
+        """Approximate size of the queued entries."""
         persists = [write.persist for write in self.queue if write.persist is not None]
         return sum([len(entry.data) + 40 for persist in persists for entry in persist.entries])
 
     def complete(self, count: int) -> list[Write]:
-        """The first `count` writes of the queue are durable now."""
+        """Makes the first `count` queued writes durable and returns them."""
         done = [self.queue.popleft() for _ in range(count)]
         self.syncing = 0
         for write in done:
@@ -91,7 +91,7 @@ class SimDisk:
         return done
 
     def crash(self, random: Random, cover: Callable[[str], None]) -> None:
-        """Power is gone: settle what the unsynced records became, and forget the queue."""
+        """Simulates a power loss: decides which unsynced records survive, and empties the queue."""
         whole = True
         for write in self.queue:
             if write.persist is None:
@@ -113,7 +113,7 @@ class SimDisk:
         self.full = self.hung = self.fail_next_sync = False
 
     def recover(self) -> tuple[HardState, SnapshotMeta | None, tuple[bytes, ...], list[Entry]]:
-        """What a starting node reads; the entries follow the snapshot.
+        """Returns the state that a starting node reads. The entries begin after the snapshot.
 
         Raises:
             DamagedDisk: a checksum does not match.
@@ -124,14 +124,14 @@ class SimDisk:
         return self.hard_state, self.snapshot, self.snapshot_data, self.entries[first - self.base_index :]
 
     def store_snapshot(self, meta: SnapshotMeta, data: tuple[bytes, ...]) -> None:
-        """An own snapshot is durable; its last entry was before."""
+        """Stores a snapshot that this node took. Its last entry must already be durable."""
         assert self.term_at(meta.index) == meta.term, "a snapshot is marked behind its last entry"
         assert self.snapshot is None or meta.index > self.snapshot.index, "never store an older snapshot"
         self.snapshot, self.snapshot_data = meta, data
         self._keep(meta.index, data)
 
     def compact(self, index: Index) -> None:
-        """Entries up to `index` stand in a durable snapshot: drop them."""
+        """Drops the entries up to `index`, which a durable snapshot covers."""
         assert self.snapshot is not None and index <= self.snapshot.index, "compaction before the snapshot"
         drop = min(index, self.last_index) - self.base_index
         if drop > 0:

@@ -1,5 +1,7 @@
-"""Planted bugs of the shell: small changes of what surrounds the core, most of them bugs that this project had. They
-prove that the simulation finds bugs. See `tests.sim.planted`, which has the way to plant one."""
+"""Planted bugs (mutations) in the code around the Raft core. They prove that the simulation finds bugs.
+
+Most of them are bugs that this project once had. `tests.sim.planted` implements the patching.
+"""
 
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -12,12 +14,12 @@ from tests.sim.planted import Bug, compile_bug, load_tables, planted
 
 @dataclass(frozen=True, slots=True)
 class Planted:
-    """A bug in one place or several."""
+    """A planted bug, which consists of one or more source changes."""
 
     name: str
-    #: What goes wrong with it.
+    #: Description of the symptom.
     does: str
-    #: In which group seeds look for it.
+    #: The group that the nodes host while seeds search for this bug.
     group: str
     #: `(module:qualified name, old, new)` of each change.
     changes: tuple[tuple[str, str, str], ...]
@@ -30,7 +32,7 @@ class Planted:
 
 
 def _as_function(where: str, old: str, new: str) -> tuple[str, str, str]:
-    """Texts as they stand in the file, as they stand in the source of a function by itself."""
+    """Removes one level of indentation for a method, because its source is patched and compiled outside its class."""
     if "." not in where.partition(":")[2]:
         return where, old, new
     return where, _out_of_class(old), _out_of_class(new)
@@ -41,7 +43,8 @@ def _out_of_class(text: str) -> str:
 
 
 def failure_of(name: str, seed: int, is_planted: bool) -> str:
-    """What fails in this seed, without what differs from run to run."""
+    """Runs a seed with or without the bug, and returns the kind of failure, or an empty string if the run is clean.
+    """
     bug = load_planted()[name]
 
     def run() -> str:
@@ -55,12 +58,12 @@ def failure_of(name: str, seed: int, is_planted: bool) -> str:
 
 
 def check_planted() -> None:
-    """Raises AssertionError where a bug does not fit the source any more."""
+    """Raises AssertionError if a bug no longer matches the source."""
     for bug in load_planted().values():
         for each in bug.bugs:
             compile_bug(each)
 
 
 def load_planted() -> dict[str, Planted]:
-    """Every planted bug by name, in the order of files and tables."""
+    """Returns all planted bugs by name, in the order of their definition."""
     return load_tables(__name__, __path__, "PLANTED")

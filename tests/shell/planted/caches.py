@@ -1,4 +1,4 @@
-"""Bugs of the cache: who may serve what, answers that wait for others, leases to fill, and watches."""
+"""Planted bugs in the cache: read leases, invalidation, fill leases and watches."""
 
 from tests.shell.planted import Planted
 

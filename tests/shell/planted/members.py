@@ -1,4 +1,4 @@
-"""Bugs of members that come and go, of disks that are lost, and of read leases meanwhile."""
+"""Planted bugs in membership changes, in the handling of lost disks, and in read leases during such changes."""
 
 from tests.shell.planted import Planted
 

@@ -1,4 +1,4 @@
-"""Bugs of moves: one that stands still, or goes on at some of the nodes."""
+"""Planted bugs in moving messages between queues: a move stalls, or the nodes disagree about its progress."""
 
 from tests.shell.planted import Planted
 

@@ -1,4 +1,4 @@
-"""Bugs of a node's life: start, stop, disk threads, the way between nodes."""
+"""Planted bugs in the node itself: startup, shutdown, disk threads and peer transport."""
 
 from tests.shell.planted import Planted
 

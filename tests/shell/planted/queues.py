@@ -1,4 +1,4 @@
-"""Bugs of queues: deliveries, their ends, their order, and consumers that wait."""
+"""Planted bugs in queues: delivery, acknowledgement, ordering and waiting consumers."""
 
 from tests.shell.planted import Planted
 

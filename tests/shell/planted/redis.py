@@ -1,4 +1,4 @@
-"""Bugs of the port for Redis's clients: what a batch of commands compares, and what is applied twice."""
+"""Planted bugs in the Redis protocol: missing conflict checks, and commits that are applied twice."""
 
 from tests.shell.planted import Planted
 

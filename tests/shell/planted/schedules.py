@@ -1,4 +1,4 @@
-"""Bugs of schedules: a due time has two messages, or none."""
+"""Planted bugs in schedules: a due time produces two messages or no message."""
 
 from tests.shell.planted import Planted
 

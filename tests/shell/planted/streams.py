@@ -1,4 +1,4 @@
-"""Bugs of the stream: answers that reach nobody, and requests whose clients have gone."""
+"""Planted bugs in the client stream (WebSocket): undelivered responses, and requests of disconnected clients."""
 
 from tests.shell.planted import Planted
 

@@ -1,4 +1,4 @@
-"""Bugs of waits, withdrawals and kept answers."""
+"""Planted bugs in lock waits, in their cancellation, and in the stored responses of idempotency keys."""
 
 from tests.shell.planted import Planted
 

@@ -1,6 +1,6 @@
-"""The promises that hold after every event: a class each, tagged with the paper's section or with what taught it.
+"""Invariants that are checked after every event. Each class names its source: a paper section or a known bug.
 
-A check looks at what changed (see tests/sim/observer.py), so that all of them together cost less than the events.
+A check inspects only the changes (see tests/sim/observer.py), so all checks together cost less than the events.
 """
 
 from tests.sim.invariants import elections, logs, members, replication, snapshots, times

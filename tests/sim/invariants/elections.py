@@ -1,4 +1,4 @@
-"""Terms, votes and leaders."""
+"""Invariants of terms, votes and leaders."""
 
 from raft.core.messages import Message, RequestVote, RequestVoteReply
 from raft.core.quorum import quorum_size
@@ -8,7 +8,7 @@ from tests.sim.disk import SimDisk
 from tests.sim.node import SimNode
 from tests.sim.observer import Observer
 
-#: Of the committed entries, so many are looked for.
+#: Number of recent committed entries that `LeaderCompleteness` checks.
 RECENT = 40
 
 
@@ -27,12 +27,11 @@ class ElectionSafety(Observer):
 
 
 class LeaderCompleteness(Observer):
-    """An entry that was committed in a term is in the log of every later term's leader (Figure 3, Leader
-    Completeness).
+    """An entry committed in a term is in the log of the leaders of all later terms (Figure 3, Leader Completeness).
 
-    This is about the term in which it was committed, not the entry's own. A candidate may win late, when a leader of
-    a later term has already committed. It may lack what that leader committed, and can commit nothing itself (seed
-    4244).
+    The relevant term is the term of the commit, not the term of the entry. A candidate may win late, after a leader
+    of a later term has already committed entries. That candidate may lack these entries, but it cannot commit
+    anything itself (seed 4244).
     """
 
     section = "paper 5.4"
@@ -52,7 +51,7 @@ class LeaderCompleteness(Observer):
 
 
 class LeaderWonDurableVotes(Observer):
-    """A leader holds the durable votes of a quorum in its term: election safety on disk, not in memory."""
+    """A quorum has durably stored its votes for the leader, so election safety survives crashes."""
 
     section = "paper 5.2, known bug 16"
 
@@ -64,7 +63,7 @@ class LeaderWonDurableVotes(Observer):
         votes = 0
         for voter in core.configuration.voters:
             hard_state = self.world.nodes[voter].disk.hard_state
-            # A voter that has moved on may have voted here before; its later term shows nothing against it.
+            # A voter with a later term may have voted for this node before its term increased.
             if hard_state.term > state.term or (hard_state.term == state.term and hard_state.vote == node.id):
                 votes += 1
         if votes < quorum_size(len(core.configuration.voters)):
@@ -72,7 +71,7 @@ class LeaderWonDurableVotes(Observer):
 
 
 class OneGrantedVote(Observer):
-    """A node grants its vote to one candidate in a term; the check counts the messages that leave the node."""
+    """A node grants its vote to at most one candidate per term. The check looks at the messages that it sends."""
 
     section = "paper 5.2"
 
@@ -89,7 +88,7 @@ class OneGrantedVote(Observer):
 
 
 class OneDurableVote(Observer):
-    """A node's durable vote in a term never changes, crashes included."""
+    """A node's durable vote in a term never changes, even after a crash."""
 
     section = "paper 5.2, known bug 1"
 
@@ -137,7 +136,7 @@ class VoteLogUpToDate(Observer):
                 self.fail(f"{node.id} with {own} voted for {message.to} with {asked}")
 
     def _last_before(self, disk: SimDisk, term: Term) -> tuple[Term, Index]:
-        """What the log ended with when the vote was granted: entries of that term came after."""
+        """Returns the last log position at the time of the vote. Entries of `term` were appended later."""
         for entry in reversed(disk.entries):
             if entry.term < term:
                 return (entry.term, entry.index)
@@ -146,7 +145,7 @@ class VoteLogUpToDate(Observer):
 
 
 class TermsNeverFall(Observer):
-    """The current term only grows, and never falls behind what is durable (Figure 2, State)."""
+    """The current term never decreases, and a restarted node has at least its durable term (Figure 2, State)."""
 
     section = "paper 5.1"
 
@@ -167,8 +166,11 @@ class TermsNeverFall(Observer):
 
 
 class TermDurableBeforeMessage(Observer):
-    """No message of a term, and no vote, leaves a node before both are on its disk (Figure 2: "updated on stable
-    storage before responding to RPCs"). Pre-votes bind nobody and may leave at once."""
+    """A node sends a message only after its term and vote are durable. Pre-votes are exempt, as they are not
+    binding.
+
+    Figure 2: "updated on stable storage before responding to RPCs".
+    """
 
     section = "paper Figure 2, known bugs 1 and 3"
 
@@ -189,13 +191,13 @@ class TermDurableBeforeMessage(Observer):
 
 
 class LeaderKeepsQuorumContact(Observer):
-    """A leader that no quorum has acknowledged for an election timeout no longer leads (CheckQuorum)."""
+    """A leader steps down if no quorum has acknowledged it for an election timeout (CheckQuorum)."""
 
     section = "thesis 6.2, known bug 15"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: Since when (the node's clock) a node uses its configuration: another one has another quorum.
+        #: Each node's configuration and the local time of its adoption. A new configuration has a different quorum.
         self._since: dict[str, tuple[Configuration, int]] = {}
 
     def on_state(self, node: SimNode) -> None:
@@ -214,13 +216,13 @@ class LeaderKeepsQuorumContact(Observer):
         ]
         contacts.sort(reverse=True)
         silent_ms = core.now_ms - contacts[len(voters) // 2]
-        # It looks at each heartbeat at the latest.
+        # The leader checks its quorum at least once per heartbeat.
         if silent_ms > config.election_timeout_max_ms + 2 * config.heartbeat_ms:
             self.fail(f"{node.id} leads without a quorum for {silent_ms} ms")
 
 
 class LeaderDiskAnswers(Observer):
-    """A leader whose disk does not answer for long steps down (known bug 38)."""
+    """A leader steps down if its disk does not complete a write for a long time (known bug 38)."""
 
     section = "known bug 38"
 
@@ -230,13 +232,13 @@ class LeaderDiskAnswers(Observer):
         if core.state.role is not Role.LEADER or since_ms is None:
             return
         waited_ms = core.now_ms - since_ms
-        # It looks at each heartbeat; the promise is two timeouts, and this leaves no room to waste.
+        # The leader checks at each heartbeat. The guarantee is two timeouts, but this bound is tighter.
         if waited_ms > 3 * core.config.election_timeout_max_ms // 2:
             self.fail(f"{node.id} leads though its disk has not answered for {waited_ms} ms")
 
 
 class TransferEnds(Observer):
-    """A leadership transfer is over within an election timeout, and never outlives the leadership (known bug 19)."""
+    """A leadership transfer ends within an election timeout, and also when the node stops leading (known bug 19)."""
 
     section = "thesis 3.10, known bug 19"
 

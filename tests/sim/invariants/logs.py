@@ -1,4 +1,4 @@
-"""What a log holds, and what of it is committed and applied."""
+"""Invariants of logs, and of committing and applying their entries."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from tests.sim.observer import Observer
 
 
 class LogContiguous(Observer):
-    """Indexes in a log have no gap, and terms never fall along it."""
+    """The indexes in a log have no gaps, and the terms never decrease."""
 
     section = "paper 5.3"
 
@@ -28,10 +28,10 @@ class LogContiguous(Observer):
 
 
 class LogMatching(Observer):
-    """Two logs that hold an entry of the same index and term are identical up to there (Figure 3, Log Matching).
+    """Two logs with an entry of the same index and term are identical up to that entry (Figure 3, Log Matching).
 
-    The check knows each (index, term) with its entry and the term before it. By induction over the entries that are
-    new to a log, the whole prefix is equal.
+    For each (index, term), the check stores the entry and the term of the previous entry. It compares every newly
+    appended entry with them. By induction, the whole prefixes are equal.
     """
 
     section = "paper 5.3"
@@ -69,7 +69,7 @@ class LeaderAppendOnly(Observer):
 
 
 class FirstEntryIsNoop(Observer):
-    """A leader's first entry of its term is an empty one (paper 8)."""
+    """The first entry that a leader appends in its term is a no-op (paper 8)."""
 
     section = "paper 8, known bug 39"
 
@@ -83,7 +83,7 @@ class FirstEntryIsNoop(Observer):
 
 
 class IndexesOrdered(Observer):
-    """applied <= commit <= last, durable <= last, and compaction never passes what is applied (known bug 32)."""
+    """applied <= commit <= last and durable <= last. Only applied entries are compacted (known bug 32)."""
 
     section = "paper Figure 2, known bug 32"
 
@@ -105,7 +105,7 @@ class IndexesOrdered(Observer):
 
 
 class CommitMonotone(Observer):
-    """A node's commit index never falls while it runs."""
+    """The commit index of a running node never decreases."""
 
     section = "paper Figure 2 (commitIndex)"
 
@@ -115,7 +115,7 @@ class CommitMonotone(Observer):
 
 
 class CommitOnDurableQuorum(Observer):
-    """A leader commits what a quorum of its configuration holds on disk, and only by an entry of its own term."""
+    """A leader commits an index only if it has the leader's term and is durable on a quorum of voters."""
 
     section = "paper 5.3, 5.4.2; known bugs 4 and 21"
 
@@ -125,7 +125,7 @@ class CommitOnDurableQuorum(Observer):
             if core.state.role is Role.LEADER and watch.role is Role.LEADER:
                 self.fail(f"{node.id} committed {after} by an entry of an earlier term")
             return
-        # The change that is at most under way may have come after the commit, in the same step.
+        # A configuration change may have been appended after the commit, in the same step.
         latest = [configuration for _, configuration in core.configurations._history[-2:]]
         if not any(self._is_durable(one.voters, after, core.state.term) for one in latest):
             self.fail(f"{node.id} committed {after} without a quorum of durable copies of {latest}")
@@ -136,7 +136,7 @@ class CommitOnDurableQuorum(Observer):
 
 
 class CommittedNeverChanges(Observer):
-    """An entry that was committed once is committed everywhere: every node's committed entries are the known ones."""
+    """All nodes commit the same entry at the same index."""
 
     section = "paper 5.4"
 
@@ -149,13 +149,13 @@ class CommittedNeverChanges(Observer):
 
 
 class CommittedStaysDurable(Observer):
-    """A node that confirmed a committed entry still holds it after a restart (known bugs 53, 62)."""
+    """A node that acknowledged a committed entry still has it after a restart (known bugs 53, 62)."""
 
     section = "paper 5.4, known bugs 53 and 57"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: The last entry that a node vouched for, and its term there.
+        #: Index and term of the last entry that each node acknowledged.
         self._vouched: dict[str, tuple[Index, Term]] = {}
 
     def on_sent(self, node: SimNode, message: Message) -> None:
@@ -174,8 +174,7 @@ class CommittedStaysDurable(Observer):
 
 
 class FollowerCommitVerified(Observer):
-    """A follower commits nothing that the leader's own log has not proven equal: its commit never passes the highest
-    commit index that any leader has sent (known bugs 24, 25)."""
+    """A follower's commit index never exceeds the highest one that it received from a leader (known bugs 24, 25)."""
 
     section = "paper Figure 2 (AppendEntries, step 5); known bugs 24 and 25"
 
@@ -211,7 +210,7 @@ class AppliedInOrder(Observer):
 
 
 class ReadIndexFresh(Observer):
-    """A read's index covers everything that was committed anywhere when the read began."""
+    """A read index covers all entries that any node had committed when the read began."""
 
     section = "thesis 6.4; known bugs 66 and 67"
 
@@ -221,8 +220,10 @@ class ReadIndexFresh(Observer):
 
 
 class UncommittedTailBounded(Observer):
-    """A leader's count of uncommitted bytes is right: the bound of its tail needs it (known bug 35). The simulated
-    driver checks the bound itself when it proposes."""
+    """A leader counts its uncommitted bytes correctly, which it needs to limit them (known bug 35).
+
+    The simulated driver checks the limit itself when it proposes.
+    """
 
     section = "known bug 35"
 

@@ -1,4 +1,4 @@
-"""Configurations."""
+"""Invariants of membership changes."""
 
 from raft.core.membership import decode_configuration
 from raft.core.types import Configuration, Entry, EntryKind, Index, Role, Term
@@ -7,8 +7,10 @@ from tests.sim.observer import Observer
 
 
 class ConfigurationAfterNoop(Observer):
-    """A leader appends a configuration only after it has committed an entry of its own term: the fix of the
-    single-server bug of 2015."""
+    """A leader appends a configuration only after it has committed an entry of its own term.
+
+    This rule fixes the bug in single-server membership changes that was found in 2015.
+    """
 
     section = "thesis 4.1, known bug 82"
 
@@ -22,7 +24,7 @@ class ConfigurationAfterNoop(Observer):
 
 
 class ConfigurationIsLatest(Observer):
-    """A node uses the latest configuration in its log, committed or not, or its snapshot's (thesis 4.1)."""
+    """A node uses the latest configuration in its log, even if uncommitted, or else that of its snapshot."""
 
     section = "thesis 4.1, known bug 82"
 
@@ -55,7 +57,7 @@ class OneUncommittedConfiguration(Observer):
             return
         if not any(entry.kind is EntryKind.CONFIGURATION for entry in entries):
             return
-        # The commit index as it was before this step: a change may be committed and the next appended in one.
+        # Use the current commit index, because one step can commit a change and append the next one.
         tail = range(max(core.log.commit_index, core.log.compacted_index) + 1, core.log.last_index + 1)
         changes = [index for index in tail if core.log.entry(index).kind is EntryKind.CONFIGURATION]
         if len(changes) > 1:
@@ -63,7 +65,7 @@ class OneUncommittedConfiguration(Observer):
 
 
 class VotersChangeByOne(Observer):
-    """Consecutive configurations differ by at most one voter, so that their quorums always meet (thesis 4.1)."""
+    """Consecutive configurations differ by at most one voter, so their quorums always overlap (thesis 4.1)."""
 
     section = "thesis 4.1"
 
@@ -86,8 +88,10 @@ class VotersChangeByOne(Observer):
 
 
 class OnlyVotersCampaign(Observer):
-    """Only a voter campaigns; a server that its latest configuration leaves out may campaign until it knows that this
-    configuration is committed (thesis 4.2.1, 4.2.2)."""
+    """Only voters campaign. A removed server may campaign until it knows that its removal is committed.
+
+    See thesis 4.2.1 and 4.2.2.
+    """
 
     section = "thesis 4.2, known bug 14"
 
@@ -103,7 +107,7 @@ class OnlyVotersCampaign(Observer):
 
 
 class RemovedLeaderStepsDown(Observer):
-    """A leader whose removal is committed no longer leads."""
+    """A leader steps down once its removal is committed."""
 
     section = "thesis 4.2.2"
 
