@@ -1,12 +1,13 @@
-"""A random walk of a group whose disks are wiped: is what docs/membership.md claims so?
+"""A randomized test of a Raft group whose disks are wiped. It checks the claims of docs/membership.md.
 
-Replicas under one seed, with clocks that go at any rate. Messages are lost, doubled and late; nodes crash and
-restart; a node is wiped while its id is unbound, or bound, and comes back as `raft.admission` does it: bound by a
-leader, or removed and added again. Checked after every step: one leader in a term, and one entry at each committed
-place, for ever. In the end all must come back and agree. `planted` switches off one of the rules, to show that the
-walk would notice.
+One seed controls all replicas, and their clocks run at any rate. Messages are lost, duplicated and delayed. Nodes
+crash and restart. A wiped node rejoins as in `raft.admission`: a leader binds its id to the new data directory, or
+removes the node and adds it again if the id was already bound.
 
-    python -m tests.core.admission_walk SEEDS ["what is planted"]
+After every step, each term has at most one leader and no committed entry has changed. At the end, all nodes must
+rejoin and agree. `planted` switches off one rule, to show that the walk detects the bug.
+
+    python -m tests.core.admission_walk SEEDS ["planted bug"]
 """
 
 import sys
@@ -23,7 +24,7 @@ from tests.core.replica import THREE, Disk, Replica
 IDS = THREE.voters
 ANSWERS = (messages.AppendEntriesReply, messages.RequestVoteReply, messages.InstallSnapshotReply)
 IN_FLIGHT_MAX = 60
-#: Of a walk, before everybody is let back.
+#: Number of random steps before the faults end.
 STEPS = 500
 HEALING_STEPS = 6_000
 
@@ -34,11 +35,11 @@ PLANTED = (
 
 
 class Broken(AssertionError):
-    """The walk found two leaders in a term, two entries at one place, or a node that never comes back."""
+    """The walk found two leaders in a term, two committed entries at one index, or a node that never rejoins."""
 
 
 class Node(Replica):
-    """A replica whose disk may be wiped. Then it does not run until it is admitted."""
+    """A replica whose disk can be wiped. After a wipe it does not run until it is admitted."""
 
     runs = True
     disks = 1
@@ -62,15 +63,15 @@ class Walk:
         self.random = Random(seed)
         self.planted = planted
         self.nodes = {id: Node(id, seed=f"{seed} {id}", now_ms=0, append_entries_max=2) for id in IDS}
-        #: Messages on their way, and which life of its sender's disk sent each.
+        #: Messages in flight, each with the incarnation (data directory) of its sender.
         self.flights: list[tuple[Message, str]] = []
-        #: Cut off from the others; what they sent and are sent waits.
+        #: Isolated nodes. Messages from and to these nodes are delayed.
         self.cut: set[NodeId] = set()
         self.leaders: dict[int, NodeId] = {}
         self.committed: list[Entry] = []
-        #: No second disk is lost before the first is made good: only then can everybody be expected to come back.
+        #: If true, a disk is only wiped when all other nodes have recovered. Only then must all nodes rejoin.
         self.careful = self.random.random() < 0.5
-        #: How rarely a node that runs asks to be bound: most of what can go wrong needs ids that are not.
+        #: Probability that a running node skips its request to be bound. Most bugs need unbound ids.
         self.unbound = self.random.choice((0.5, 0.95, 1.0))
         self.wipes = self.commands = 0
 
@@ -82,7 +83,7 @@ class Walk:
         self.heal()
 
     def heal(self) -> None:
-        """Nobody is cut off, wiped or crashed any more: all come back."""
+        """Ends all faults and runs until the nodes agree."""
         self.cut.clear()
         for _ in range(HEALING_STEPS):
             self.random.choice((self.deliver,) * 8 + (self.tick, self.ask))()
@@ -92,17 +93,17 @@ class Walk:
             raise Broken("not everybody came back")
 
     def is_whole(self, node: Node) -> bool:
-        """Whether the group could do with this node and one more."""
+        """Returns True if the node is a running voter whose log reaches the last committed entry."""
         return node.runs and node.core.is_voter and node.core.log.last_index >= len(self.committed)
 
     def agree(self) -> bool:
-        """Everybody runs, votes, and has committed the same."""
+        """Returns True if all nodes are running voters with the same commit index."""
         return all(
             self.is_whole(node) and node.core.log.last_index == node.core.log.commit_index == len(self.committed)
             for node in self.nodes.values()
         )
 
-    # Moves
+    # Random steps
 
     def tick(self) -> None:
         node = self.any_node()
@@ -119,7 +120,7 @@ class Walk:
         if self.cut & {message.sender, message.to}:
             return
         chance = self.random.random()
-        # One in five stays behind, to arrive once more; one in ten is lost.
+        # One message in five stays in flight and can arrive again. One in ten is lost.
         if chance >= 0.2:
             del self.flights[at]
         node = self.nodes[message.to]
@@ -136,7 +137,7 @@ class Walk:
             self.look(node)
 
     def crash(self) -> None:
-        """And restart; what it had sent may still arrive."""
+        """Sometimes crashes and restarts a node. Messages that the node has sent may still arrive."""
         if self.random.random() < 0.3:
             self.start(self.any_node())
 
@@ -150,12 +151,12 @@ class Walk:
         node.wipe()
         self.wipes += 1
         self.start(node)
-        # Whom it finds first may be a leader that others have deposed already.
+        # The first leader that the wiped node finds may already be deposed.
         self.separate()
         self.ask(node)
 
     def separate(self) -> None:
-        """Cut a node off, a leader if there is one, or let it back."""
+        """Isolates a node (a leader, if there is one) or ends the isolation."""
         leaders = [id for id, node in self.nodes.items() if node.runs and node.leads]
         if self.cut and self.random.random() < 0.5:
             self.cut.clear()
@@ -163,7 +164,7 @@ class Walk:
             self.cut = {self.random.choice(leaders or IDS)}
 
     def ask(self, asker: Node | None = None) -> None:
-        """An empty node asks a leader; one that runs sees now and then whether it is bound."""
+        """An empty node asks a leader for admission. A running node sometimes asks for its id to be bound."""
         empty = [node for node in self.nodes.values() if not node.runs]
         asker = asker or (empty or [self.any_node()])[0]
         asked = self.any_node()
@@ -188,18 +189,18 @@ class Walk:
                 self.look(asker.drain())
         self.look(asked)
 
-    # What they need
+    # Helpers
 
     def start(self, node: Node) -> None:
         node.start()
-        # Only at the birth of the group do empty nodes begin by themselves.
+        # Empty nodes start without admission only when the group is created.
         node.runs = not node.is_wiped or self.planted == "an empty node votes at once"
 
     def any_node(self) -> Node:
         return self.nodes[self.random.choice(IDS)]
 
     def is_wanted(self, node: Node, message: Message, incarnation: str) -> bool:
-        """As `raft.transport.identity` has it."""
+        """Applies the message filter of `raft.transport.identity`."""
         configuration = node.core.configuration
         counts = configuration.incarnation_of(message.sender) in ("", incarnation)
         if isinstance(message, ANSWERS):
@@ -208,7 +209,7 @@ class Walk:
         return heard or node.core.state.leader in (NOBODY, message.sender)
 
     def look(self, node: Node) -> None:
-        """Let what it sent fly, and check what it knows."""
+        """Puts the node's messages in flight and checks the invariants."""
         self.flights.extend((message, node.incarnation) for message in node.sent())
         while len(self.flights) > IN_FLIGHT_MAX:
             self.flights.pop(self.random.randrange(len(self.flights)))

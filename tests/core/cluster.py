@@ -1,5 +1,8 @@
-"""Several replicas that do only what a test or a scenario says: every message flies until it is delivered or dropped,
-every node has a clock of its own, and everything that changes is told in one line each."""
+"""A cluster of replicas that a test or scenario controls step by step.
+
+A message stays in flight until it is delivered or dropped. Every node has its own clock. Each change adds one line
+to a trace.
+"""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -9,9 +12,9 @@ from raft.core.types import Configuration, NodeId, Role, Term
 from tests.core.replica import THREE, Disk, Replica
 from tests.core.telling import tell_message, tell_role
 
-#: Rounds of `settle` after which something must be wrong.
+#: `settle` fails after this many rounds.
 ROUNDS_MAX = 500
-#: Step of `run`: how often all nodes tick, and how long a message takes.
+#: The tick interval and the message latency in `run`.
 STEP_MS = 10
 
 Chosen = Callable[[Message], bool]
@@ -22,7 +25,7 @@ def anything(_: Message) -> bool:
 
 
 class Cluster:
-    """Nodes by id, the messages on their way, and the trace of what happened since it was last taken."""
+    """Holds the nodes by id, the messages in flight, and the trace since the last `take_trace`."""
 
     def __init__(self, configuration: Configuration = THREE, **config: Any) -> None:
         self.nodes: dict[NodeId, Replica] = {}
@@ -30,16 +33,16 @@ class Cluster:
         self._config = config
         self.flying: list[Message] = []
         self.down: set[NodeId] = set()
-        #: One-way links that lose everything.
+        #: One-way links that drop all messages.
         self.cuts: set[tuple[NodeId, NodeId]] = set()
         self._trace: list[str] = []
-        #: What was last told of each node.
+        #: The last traced state of each node.
         self._seen: dict[NodeId, dict[str, Any]] = {}
         for id in configuration.members:
             self.add(id, configuration)
 
     def add(self, id: NodeId, configuration: Configuration, disk: Disk | None = None) -> None:
-        """A node with this disk; another of that id is replaced."""
+        """Adds a node, replacing any node with the same id."""
         seed = sum(map(ord, id))
         self.nodes[id] = Replica(id, configuration, disk=disk, seed=seed, **self._config)
         self._seen[id] = _look(self.nodes[id], {})
@@ -51,10 +54,10 @@ class Cluster:
     def tell(self, line: str) -> None:
         self._trace.append(line)
 
-    # Doing something at a node
+    # Actions on a node
 
     def at(self, id: NodeId, action: Callable[..., object], *arguments: Any) -> None:
-        """Do it, tell what changed, and let what it sends fly."""
+        """Runs the action on the node, traces the changes, and puts the node's messages in flight."""
         node = self.nodes[id]
         assert id not in self.down, f"{id} is down"
         action(node, *arguments)
@@ -66,20 +69,20 @@ class Cluster:
         self.flying.extend(m for m in node.sent() if (m.sender, m.to) not in self.cuts)
 
     def elect(self, id: NodeId) -> None:
-        """`id` campaigns until it wins; what follows is delivered too. The others hear no leader any more."""
+        """Makes `id` the leader and delivers all messages. The other nodes first lose contact with their leader."""
         self.settle()
         for other in self.up:
             if other != id:
                 self.nodes[other].now_ms += self.nodes[other].core.config.election_timeout_min_ms
         for _ in range(2):
-            # The first answers may only tell it of a higher term.
+            # The first round may only teach the node a higher term.
             if not self.nodes[id].leads:
                 self.at(id, Replica.time_out)
                 self.settle()
         assert self.nodes[id].leads, self.show(id)
 
     def propose(self, id: NodeId, *commands: bytes) -> None:
-        """The leader takes the commands, and everything that follows is delivered."""
+        """Proposes the commands at the leader and delivers all resulting messages."""
         self.at(id, Replica.propose, *commands)
         self.settle()
 
@@ -107,7 +110,8 @@ class Cluster:
     # The network
 
     def deliver(self, chosen: Chosen = anything, count: int | None = None) -> bool:
-        """Deliver the chosen messages that fly now; not what they cause. False where there was none."""
+        """Delivers the chosen messages that are in flight now, but not their replies. Returns False if there were
+        none."""
         moving = [message for message in self.flying if chosen(message)][:count]
         for message in moving:
             self.flying.remove(message)
@@ -115,7 +119,7 @@ class Cluster:
         return bool(moving)
 
     def settle(self, chosen: Chosen = anything) -> None:
-        """Deliver until none of the chosen flies any more."""
+        """Delivers messages until no chosen message is in flight."""
         for _ in range(ROUNDS_MAX):
             if not self.deliver(chosen):
                 return
@@ -140,7 +144,7 @@ class Cluster:
         self._report_snapshot(message, delivered=True)
 
     def _report_snapshot(self, message: Message, *, delivered: bool) -> None:
-        """A driver must tell its core how streaming the data ended."""
+        """Reports the result of a snapshot transfer to the sender's core, as a driver must."""
         if isinstance(message, InstallSnapshot) and message.sender not in self.down:
             sender = self.nodes[message.sender]
             sender.core.snapshot_sent(message.to, delivered=delivered, now_ms=sender.now_ms)
@@ -149,7 +153,7 @@ class Cluster:
     # Time
 
     def run(self, milliseconds: int) -> None:
-        """Time passes everywhere alike, messages take one step; only what changes is told, not what is said."""
+        """Advances all clocks equally. A message takes one step. The trace records state changes, but no messages."""
         for _ in range(milliseconds // STEP_MS):
             moving, self.flying = self.flying, []
             kept = self.take_trace()
@@ -178,14 +182,14 @@ class Cluster:
         self._seen[id] = {**self._seen[id], "key": None, "role": "", "commit": restarted["commit"]}
         self._tell_changes(id)
 
-    # Looking
+    # Inspection
 
     @property
     def leaders(self) -> list[tuple[NodeId, Term]]:
         return [(id, self.nodes[id].term) for id in self.up if self.nodes[id].leads]
 
     def show(self, id: NodeId) -> list[str]:
-        """One line for a node, and for a leader one for each peer."""
+        """Returns one line for the node and, if it is the leader, one line for each peer."""
         node = self.nodes[id]
         log = node.core.log
         terms = " ".join(map(str, node.log_terms)) or "empty"
@@ -206,14 +210,14 @@ class Cluster:
 
 
 def elected(configuration: Configuration = THREE, **config: Any) -> Cluster:
-    """A group that has just elected a in term 1 and committed its no-op."""
+    """Returns a group that has just elected `a` in term 1 and committed its no-op."""
     cluster = Cluster(configuration, **config)
     cluster.elect("a")
     return cluster
 
 
 def _look(node: Replica, before: dict[str, Any]) -> dict[str, Any]:
-    """What is told when it changes; `before` itself where nothing did."""
+    """Returns the traced state of the node, or the object `before` if nothing has changed."""
     log, state = node.core.log, node.core.state
     configuration = node.core.configuration
     ends = (log.first_index, log.last_index, log.last_term, log.commit_index)

@@ -1,7 +1,7 @@
-"""A core with a driver that does what raft/core/ready.py says and no more, for tests that look at one core closely.
+"""A Raft core with a minimal driver, for tests of a single core. The driver follows raft/core/ready.py.
 
-Everything is explicit: what it sends waits in `outbox`, time moves by `pass_ms`, and its disk answers at once
-unless `disk_holds` is set; then `sync` lets the writes complete, one by one if wanted.
+The test controls everything. Sent messages wait in `outbox`, and `pass_ms` advances the time. Disk writes complete
+at once unless `disk_holds` is set. In that case, `sync` completes them.
 """
 
 from collections.abc import Sequence
@@ -40,12 +40,12 @@ def entry(index: Index, term: Term, data: bytes = b"x", kind: EntryKind = EntryK
 
 
 def entries(*terms: Term, first: Index = 1) -> tuple[Entry, ...]:
-    """One entry per term, from `first` on; its data says where it stood and whose it was."""
+    """Returns one entry for each term, starting at index `first`. The data of an entry is `index/term`."""
     return tuple(entry(first + i, term, b"%d/%d" % (first + i, term)) for i, term in enumerate(terms))
 
 
 class Disk:
-    """What survives a crash."""
+    """The state that survives a crash."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class Disk:
 
 
 class Replica:
-    """One node of a test: a core, its disk, what it applied and what it wants sent."""
+    """A test node: a core, its disk, its applied entries and its outgoing messages."""
 
     def __init__(
         self,
@@ -85,16 +85,16 @@ class Replica:
         self.disk = disk or Disk()
         self.now_ms = now_ms
         self.seed = seed
-        # All followers are told of a commit at once, so that tests need not wait for it; the delay has its own tests.
+        # Notify followers of a commit at once, so that tests need not wait. The delay has its own tests.
         self._config = {"commit_notice_ms": 0, **config}
         #: Writes wait for `sync` while this is set.
         self.disk_holds = False
-        #: How often it was started before.
+        #: Number of restarts.
         self.lives = -1
         self.start()
 
     def start(self) -> None:
-        """Power on: everything but the disk is new."""
+        """Starts the node. Only the disk is kept from the previous run."""
         self.lives += 1
         self.core = RaftCore(
             CoreConfig(id=self.id, **self._config),
@@ -112,7 +112,7 @@ class Replica:
 
     restart = start
 
-    # What a test asks
+    # Inspection
 
     @property
     def role(self) -> Role:
@@ -128,7 +128,7 @@ class Replica:
 
     @property
     def commands(self) -> list[bytes]:
-        """The commands applied in this life, in order."""
+        """The commands applied since the last start, in order."""
         return [e.data for e in self.applied if e.kind is EntryKind.COMMAND]
 
     @property
@@ -141,7 +141,7 @@ class Replica:
         return len(self._writes)
 
     def sent(self, kind: type | None = None, to: NodeId | None = None) -> list[Any]:
-        """What left since the last look, of this kind and to this peer; all of it is taken."""
+        """Empties the outbox and returns the messages that match `kind` and `to`."""
         taken, self.outbox = self.outbox, []
         return [m for m in taken if (kind is None or type(m) is kind) and (to is None or m.to == to)]
 
@@ -150,7 +150,7 @@ class Replica:
         assert len(found) == 1, found
         return found[0]
 
-    # What happens to it
+    # Events
 
     def receive(self, *messages: Message) -> "Replica":
         for message in messages:
@@ -158,20 +158,20 @@ class Replica:
         return self.drain()
 
     def pass_ms(self, milliseconds: int) -> "Replica":
-        """Time passes, with a tick at the end."""
+        """Advances the time and then ticks once."""
         self.now_ms += milliseconds
         self.core.tick(self.now_ms)
         return self.drain()
 
     def run_ms(self, milliseconds: int) -> "Replica":
-        """Time passes, with a tick at every deadline on the way."""
+        """Advances the time and ticks at every deadline."""
         end_ms = self.now_ms + milliseconds
         while self.now_ms < end_ms:
             self.pass_ms(min(max(1, self.core.next_deadline_ms() - self.now_ms), end_ms - self.now_ms))
         return self
 
     def time_out(self) -> "Replica":
-        """Let its election timeout pass."""
+        """Advances the time to the election timeout."""
         assert not self.leads
         return self.pass_ms(max(0, self.core.next_deadline_ms() - self.now_ms))
 
@@ -195,18 +195,18 @@ class Replica:
         return started
 
     def lose(self, peer: NodeId) -> "Replica":
-        """The connection to or from this peer broke."""
+        """Reports that the connection to or from the peer broke."""
         self.core.peer_lost(peer, self.now_ms)
         return self.drain()
 
     def stall(self, milliseconds: int = 0) -> "Replica":
-        """Its process stood still for so long, and notices."""
+        """Reports that the process was paused for the given time."""
         self.now_ms += milliseconds
         self.core.stalled(self.now_ms)
         return self.drain()
 
     def take_snapshot(self, index: Index | None = None, *, retain: int = 0) -> SnapshotMeta:
-        """Its own snapshot at `index` (its applied index without) is durable; `retain` entries stay in memory."""
+        """Takes a durable snapshot at `index` (default: the applied index) and keeps `retain` entries in memory."""
         core = self.core
         index = core.applied_index if index is None else index
         meta = snapshotting.meta_at(core, index, core.log.entry(index).time_ms)
@@ -219,7 +219,7 @@ class Replica:
     # The Ready contract
 
     def drain(self) -> "Replica":
-        """Do what the core wants until it wants nothing."""
+        """Processes each `Ready` until the core has no more work."""
         while ready := self.core.take_ready():
             self.outbox.extend(ready.messages)
             if ready.persist is not None and ready.persist.snapshot is not None:
@@ -236,7 +236,7 @@ class Replica:
         return self
 
     def sync(self, writes: int | None = None) -> "Replica":
-        """Let the disk answer: the oldest `writes` of them, or all."""
+        """Completes the oldest `writes` disk writes, or all of them."""
         self._complete(len(self._writes) if writes is None else writes)
         return self.drain()
 
@@ -249,20 +249,20 @@ class Replica:
             self.outbox.extend(messages)
 
 
-# Peers played by hand
+# Helpers that act as the peers
 
 
 def leader_of(
     configuration: Configuration = THREE, *, disk: Disk | None = None, id: NodeId = "a", **config: Any
 ) -> Replica:
-    """A replica that won an election by its peers' votes and sent its no-op; nothing was acknowledged yet."""
+    """Returns a newly elected leader that has sent its no-op. No peer has acknowledged the no-op yet."""
     replica = Replica(id, configuration, disk=disk, **config)
     win(replica)
     return replica
 
 
 def win(replica: Replica) -> None:
-    """It campaigns, and its peers vote for it."""
+    """Lets the replica campaign and grants it the votes of its peers."""
     replica.time_out()
     for _ in range(2):
         for request in replica.sent(RequestVote):
@@ -272,7 +272,7 @@ def win(replica: Replica) -> None:
 
 
 def settled_leader(configuration: Configuration = THREE, **options: Any) -> Replica:
-    """A leader whose log every peer holds, in state REPLICATE, with everything committed."""
+    """Returns a leader whose log is fully replicated and committed. All peers are in state REPLICATE."""
     leader = leader_of(configuration, **options)
     acknowledge_all(leader)
     return leader
@@ -281,7 +281,7 @@ def settled_leader(configuration: Configuration = THREE, **options: Any) -> Repl
 def follower_of(
     leader: NodeId = "b", term: Term = 1, *, disk: Disk | None = None, id: NodeId = "a", **options: Any
 ) -> Replica:
-    """A replica that just heard a heartbeat of this leader."""
+    """Returns a replica that has just received a heartbeat from the leader."""
     replica = Replica(id, disk=disk, **options)
     replica.receive(append(leader, term, to=id))
     assert replica.core.state.leader == leader
@@ -322,7 +322,7 @@ def vote_request(
 
 
 def acknowledge(request: AppendEntries, *, applied: Index = 0) -> AppendEntriesReply:
-    """The follower has it all, durably."""
+    """Returns the reply of a follower that has stored all entries of the request."""
     match = request.prev_log_index + len(request.entries)
     return AppendEntriesReply(
         request.to, request.sender, request.term, request.sequence, True, match, applied_index=applied
@@ -343,13 +343,13 @@ def refuse(request: AppendEntries, hint_index: Index, hint_term: Term) -> Append
 
 
 def acknowledge_all(leader: Replica, *peers: NodeId) -> None:
-    """Every peer (or these) acknowledges whatever the leader sends, until it sends nothing more."""
+    """Acknowledges the leader's requests for the given peers (default: all), until the leader stops sending."""
     while requests := leader.sent(AppendEntries):
         leader.receive(*(acknowledge(r) for r in requests if not peers or r.to in peers))
 
 
 def heartbeat(leader: Replica, to: NodeId | None = None) -> list[AppendEntries]:
-    """Let the heartbeat interval pass; what it sent, to this peer or to all."""
+    """Advances the time to the next heartbeat and returns the requests sent to `to` (default: all peers)."""
     leader.sent()
     leader.pass_ms(max(0, leader.core.next_deadline_ms() - leader.now_ms))
     return leader.sent(AppendEntries, to)

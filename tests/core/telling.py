@@ -1,4 +1,4 @@
-"""How roles and messages are told in a trace: `index/term` for a place in the log, one line for each message.
+"""Formats roles and messages for a trace. A message takes one line, and a log position is written `index/term`.
 
 a -> b pre-vote term 3, log ends 5/2          a -> b append term 2 after 5/2, commits 4: 6/2 7/2
 b -> a pre-vote term 3: yes                   b -> a append term 2: holds 7
@@ -21,7 +21,7 @@ def tell_role(node: Replica) -> str:
 
 
 def kind_of(message: m.Message) -> str:
-    """The word by which commands choose messages: `vote`, `pre-vote-reply`, `append`, ..."""
+    """Returns the word that scenario commands use to select the message: `vote`, `pre-vote-reply`, `append`, ..."""
     if isinstance(message, m.RequestVote | m.RequestVoteReply):
         kind = "pre-vote" if message.pre_vote else "vote"
         return kind + ("-reply" if isinstance(message, m.RequestVoteReply) else "")

@@ -1,4 +1,4 @@
-"""Ids bound to data directories (docs/membership.md): what the core does about a disk that may be another one."""
+"""Tests how the core binds node ids to data directories and admits empty nodes (docs/membership.md)."""
 
 from dataclasses import replace
 
@@ -24,7 +24,7 @@ from tests.core.replica import (
 # Binding
 
 
-def test_what_is_given_replaces_what_was_known_and_no_more() -> None:
+def test_described_changes_only_the_given_fields() -> None:
     bound = described(THREE, "b", address="host:8001", incarnation="b1", life="life")
 
     moved = described(bound, "b", address="other:1", life="another")
@@ -33,8 +33,8 @@ def test_what_is_given_replaces_what_was_known_and_no_more() -> None:
     assert (moved.address_of("c"), moved.incarnation_of("c")) == ("", "")
 
 
-def test_a_bound_id_and_the_life_of_a_group_never_change() -> None:
-    """Two data directories are two servers: one must be removed before the other is added."""
+def test_bound_incarnation_and_group_identity_never_change() -> None:
+    """Two data directories are two servers. The first must be removed before the second is added."""
     leader = settled_leader()
     leader.configure(described(THREE, "b", incarnation="b1", life="life"))
     acknowledge_all(leader)
@@ -47,9 +47,9 @@ def test_a_bound_id_and_the_life_of_a_group_never_change() -> None:
         assert not isinstance(refusal.value, ConfigurationBusy)
 
 
-def test_what_was_acknowledged_before_an_id_was_bound_counts_no_more() -> None:
-    """Known bug 63: the disk that acknowledged it may be gone, and the one that is bound may be empty. Nor is binding
-    a contact: a leader that is cut off must not count it as a quorum's answer."""
+def test_binding_an_id_discards_its_earlier_acknowledgements() -> None:
+    """Known bug 63: the acknowledging disk may be lost, and the newly bound disk may be empty. Binding also does
+    not count as contact, or an isolated leader could believe that it has a quorum."""
     leader = settled_leader()
     contact_ms = leader.core.progress["b"].acked_sent_ms
     leader.pass_ms(100)
@@ -60,8 +60,8 @@ def test_what_was_acknowledged_before_an_id_was_bound_counts_no_more() -> None:
     assert leader.core.progress["b"].acked_sent_ms == contact_ms
 
 
-def test_an_empty_disk_under_a_bound_id_is_filled_from_the_beginning() -> None:
-    """Its refusals are not taken for stale ones."""
+def test_empty_disk_under_a_bound_id_receives_the_whole_log() -> None:
+    """The leader must not ignore the node's rejections as stale."""
     leader = settled_leader()
     for number in range(5):
         leader.propose(b"%d" % number)
@@ -87,8 +87,8 @@ def test_an_empty_disk_under_a_bound_id_is_filled_from_the_beginning() -> None:
 # Admission
 
 
-def test_an_admitted_node_votes_for_nobody_else_in_that_term_or_before() -> None:
-    """Whoever had its id may have voted in them."""
+def test_admitted_node_grants_no_vote_up_to_the_term_of_its_admission() -> None:
+    """The previous node with this id may have voted in those terms."""
     node = Replica("a")
     node.core.admit(4, "b", node.now_ms)
     node.drain()
@@ -103,8 +103,8 @@ def test_an_admitted_node_votes_for_nobody_else_in_that_term_or_before() -> None
     assert node.disk.hard_state == HardState(5, "c")
 
 
-def test_nothing_leaves_an_admitted_node_before_its_term_is_durable() -> None:
-    """A crash right after would bring back the empty node."""
+def test_admitted_node_sends_nothing_before_its_term_is_durable() -> None:
+    """A crash before the write completes would leave the node empty again."""
     node = Replica("a")
     node.disk_holds = True
     node.core.admit(4, "b", node.now_ms)
@@ -118,8 +118,8 @@ def test_nothing_leaves_an_admitted_node_before_its_term_is_durable() -> None:
     assert node.one_sent(AppendEntriesReply).success
 
 
-def test_a_node_admitted_at_the_birth_of_a_group_campaigns() -> None:
-    """Nothing was voted or stored anywhere: it begins as any node does."""
+def test_node_admitted_to_a_new_group_campaigns() -> None:
+    """No node has voted or stored anything yet, so the node starts normally."""
     node = Replica("a", Configuration(("a",)))
     node.core.admit(0, "a", node.now_ms)
 
@@ -130,18 +130,18 @@ def test_a_node_admitted_at_the_birth_of_a_group_campaigns() -> None:
 
 @pytest.mark.parametrize("disk", [Disk(HardState(1)), Disk(HardState(1), entries(1))])
 def test_only_an_empty_node_is_admitted(disk) -> None:
-    """One that holds anything knows what it voted."""
+    """A node with any stored state still knows its vote."""
     node = Replica("a", disk=disk)
 
     with pytest.raises(AssertionError):
         node.core.admit(2, "b", node.now_ms)
 
 
-# The argument as a whole
+# Randomized tests
 
 
-def test_random_walks_with_wiped_disks_lose_nothing_and_come_back() -> None:
-    """One leader in a term, one entry at each committed place (docs/membership.md)."""
+def test_random_walks_with_wiped_disks_lose_no_entry_and_recover() -> None:
+    """Each term has at most one leader, and committed entries never change (docs/membership.md)."""
     wipes = 0
     for seed in range(1, 101):
         walk = Walk(seed)
@@ -152,8 +152,7 @@ def test_random_walks_with_wiped_disks_lose_nothing_and_come_back() -> None:
 
 
 @pytest.mark.parametrize("planted", PLANTED)
-def test_the_walks_notice_a_rule_that_is_not_kept(planted) -> None:
-    """Else they would prove nothing."""
+def test_random_walks_detect_each_planted_bug(planted) -> None:
     with pytest.raises(Broken):
         for seed in range(1, 1_001):
             Walk(seed, planted).run()

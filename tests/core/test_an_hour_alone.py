@@ -1,4 +1,4 @@
-"""An hour of a leader's time without a quorum, in which clients never stop asking: known bug 35 (etcd#10167)."""
+"""Runs a leader for an hour without a quorum while clients keep sending requests: known bug 35 (etcd#10167)."""
 
 import tracemalloc
 from contextlib import suppress
@@ -10,12 +10,12 @@ from tests.core.replica import Replica, settled_leader
 
 HOUR_MS = 3_600_000
 COMMAND = b"x" * 1_000
-#: What may come and go in Python's own pools; an hour holds 14,400 heartbeats and 3,600 proposals.
+#: Tolerance for Python's own memory pools. An hour has 14,400 heartbeats and 3,600 proposals.
 GROWTH_BYTES_MAX = 64 << 10
 
 
 def live(replica: Replica, milliseconds: int) -> None:
-    """Time passes; each second a client proposes and reads, and nothing that is sent arrives."""
+    """Advances the time with one proposal and one read per second. All sent messages are lost."""
     end_ms = replica.now_ms + milliseconds
     context = 0
     while replica.now_ms < end_ms:
@@ -31,7 +31,8 @@ def live(replica: Replica, milliseconds: int) -> None:
 @pytest.mark.parametrize("check_quorum", [True, False])
 @pytest.mark.long
 def test_memory_does_not_grow_in_an_hour_without_a_quorum(check_quorum) -> None:
-    """With CheckQuorum it becomes one who campaigns in vain; without, a leader at the bound of its tail."""
+    """With CheckQuorum the node campaigns without success. Without it, the node leads with a full uncommitted tail.
+    """
     replica = settled_leader(
         check_quorum=check_quorum,
         heartbeat_ms=250,

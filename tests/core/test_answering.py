@@ -1,4 +1,4 @@
-"""Who of the voters answers, and the removals and promotions that follow from it (raft/core/answering.py)."""
+"""Tests that removals and promotions depend on which voters respond (raft/core/answering.py)."""
 
 import pytest
 
@@ -12,7 +12,7 @@ TIMEOUT_MS = 800
 
 
 def silence(leader: Replica, *silent: str) -> Replica:
-    """Let an election timeout pass in which these do not answer, and all others do."""
+    """Advances the time by an election timeout during which only the `silent` peers do not reply."""
     end_ms = leader.now_ms + TIMEOUT_MS + 2 * leader.core.config.heartbeat_ms
     while leader.now_ms < end_ms:
         leader.receive(*(acknowledge(r) for r in heartbeat(leader) if r.to not in silent))
@@ -21,7 +21,7 @@ def silence(leader: Replica, *silent: str) -> Replica:
 
 
 def heard_by_b_alone() -> Replica:
-    """A new leader whose no-op b has acknowledged."""
+    """Returns a new leader whose no-op only b has acknowledged."""
     leader = leader_of()
     return leader.receive(*(acknowledge(request) for request in leader.sent(AppendEntries) if request.to == "b"))
 
@@ -38,8 +38,8 @@ def without(configuration: Configuration, removed: str) -> Configuration:
         ("abcde", "de", "b", "d, e do not: start d or e, or remove one of them first"),
     ],
 )
-def test_a_voter_is_not_removed_where_the_others_could_decide_nothing(voters, silent, removed, told) -> None:
-    """What the leader proposed could never be committed, nor taken back."""
+def test_removal_is_rejected_if_the_remaining_voters_would_have_no_quorum(voters, silent, removed, told) -> None:
+    """The change could never be committed or undone."""
     everybody = Configuration(tuple(voters))
     leader = silence(settled_leader(everybody), *silent)
 
@@ -59,14 +59,14 @@ def test_a_voter_is_not_removed_where_the_others_could_decide_nothing(voters, si
     ],
     ids=["the silent one", "a live one of five", "a learner"],
 )
-def test_whoever_is_removed_while_a_majority_of_the_others_answers_may_go(configuration, silent, wanted) -> None:
+def test_removal_is_allowed_if_a_majority_of_the_remaining_voters_responds(configuration, silent, wanted) -> None:
     leader = silence(settled_leader(configuration), silent)
 
     assert leader.configure(wanted) == 2
 
 
-def test_a_leader_that_has_not_heard_everybody_yet_says_neither_yes_nor_no() -> None:
-    """A wrong refusal would send an operator to start what runs. After an election timeout it knows."""
+def test_new_leader_defers_a_removal_until_it_knows_which_voters_respond() -> None:
+    """A wrong rejection would ask the operator to start a running node. The leader waits one election timeout."""
     leader, other = heard_by_b_alone(), heard_by_b_alone()
 
     with pytest.raises(ConfigurationBusy):
@@ -78,8 +78,8 @@ def test_a_leader_that_has_not_heard_everybody_yet_says_neither_yes_nor_no() -> 
         silence(other, "c").configure(without(THREE, "b"))
 
 
-def test_who_answered_before_the_removal_was_asked_for_is_not_known_to_be_alive() -> None:
-    """It may have been killed in between, and the leader may not have noticed yet."""
+def test_reply_from_before_the_removal_request_does_not_prove_liveness() -> None:
+    """The peer may have been killed since then without the leader noticing."""
     leader = settled_leader()
     asked_ms = leader.now_ms
     with pytest.raises(ConfigurationBusy):
@@ -92,8 +92,8 @@ def test_who_answered_before_the_removal_was_asked_for_is_not_known_to_be_alive(
         check_removal(leader.core, without(THREE, "c"), after_ms=asked_ms)
 
 
-def test_a_learner_is_promoted_only_where_a_majority_of_the_voters_then_answers() -> None:
-    """Four voters need three: with b and c silent, neither the promotion nor any other change could be committed."""
+def test_learner_is_promoted_only_if_a_majority_of_the_new_voters_responds() -> None:
+    """Four voters need a quorum of three. With b and c silent, no change could be committed."""
     leader = settled_leader(Configuration(("a", "b", "c"), ("l",)), check_quorum=False)
     silence(leader, "b", "c", "l")
     (request,) = heartbeat(leader, "l")

@@ -1,5 +1,7 @@
-"""What a leader does for a follower that comes back far behind: it keeps the log that this one needs, and goes slower
-before that grows beyond its bound."""
+"""Tests how a leader helps a follower that is far behind.
+
+The leader keeps the log that the follower needs, and slows down writers before that log exceeds its limit.
+"""
 
 import pytest
 
@@ -9,13 +11,16 @@ from raft.core.log import ENTRY_OVERHEAD_BYTES
 from raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
 from tests.core.replica import Replica, acknowledge, acknowledge_all, settled_leader
 
-#: Room for eight of the entries that these tests propose, with what they take beside their data.
+#: `ROOM` fits eight entries of `DATA`, including their overhead.
 DATA = b"x" * 1_000
 ROOM = 8 * (len(DATA) + ENTRY_OVERHEAD_BYTES)
 
 
 def leader_that_sends_b_a_snapshot(*, newer: int = 0) -> tuple[Replica, InstallSnapshot]:
-    """The leader of a, b, c has forgotten what b lacks, and b has answered lately. `newer` entries came since."""
+    """Returns a leader that has compacted the entries that b lacks, and the snapshot message for b.
+
+    The leader appends `newer` entries after taking the snapshot. Follower b has replied recently.
+    """
     leader = settled_leader(catch_up_bytes_max=ROOM)
     leader.propose(b"lost on its way to b")
     acknowledge_all(leader, "c")
@@ -25,7 +30,10 @@ def leader_that_sends_b_a_snapshot(*, newer: int = 0) -> tuple[Replica, InstallS
 
 
 def write(leader: Replica, count: int) -> list[AppendEntries]:
-    """Entries that c has at once; b answers heartbeats. What is on its way to b."""
+    """Proposes entries that c acknowledges at once, while b only acknowledges heartbeats.
+
+    Returns the requests that are in flight to b.
+    """
     on_their_way = []
     for _ in range(count):
         leader.propose(DATA)
@@ -45,8 +53,8 @@ def refuses(leader: Replica) -> bool:
     return False
 
 
-def test_what_a_snapshot_under_way_needs_behind_it_is_kept_although_newer_ones_are_taken() -> None:
-    """Else the next one overtakes it, and the one after that, for as long as the load lasts."""
+def test_entries_after_a_snapshot_in_transfer_survive_newer_snapshots() -> None:
+    """Otherwise the follower would need one snapshot after another for as long as the load lasts."""
     leader, offered = leader_that_sends_b_a_snapshot()
     write(leader, 2)
 
@@ -65,7 +73,7 @@ def test_what_a_snapshot_under_way_needs_behind_it_is_kept_although_newer_ones_a
     assert catching_up.needed_from(leader.core) == leader.core.log.last_index + 1
 
 
-def test_without_a_follower_that_is_behind_nothing_is_kept_and_nothing_is_refused() -> None:
+def test_no_log_is_kept_and_no_proposal_rejected_without_a_lagging_follower() -> None:
     leader = settled_leader(catch_up_bytes_max=ROOM)
 
     for _ in range(20):
@@ -75,9 +83,9 @@ def test_without_a_follower_that_is_behind_nothing_is_kept_and_nothing_is_refuse
     assert catching_up.needed_from(leader.core) == leader.core.log.last_index + 1
 
 
-def test_proposals_are_refused_before_the_log_that_a_follower_needs_outgrows_its_bound() -> None:
-    """A quarter of the room while nothing of the snapshot has come, and more with what has come of it. Time goes on:
-    what expires must not wait for a follower."""
+def test_proposals_are_rejected_before_the_log_kept_for_a_follower_is_too_large() -> None:
+    """The limit starts at a quarter of `ROOM` and grows as the snapshot transfer advances. Time entries are still
+    accepted, because expiry must not wait for a follower."""
     leader, _ = leader_that_sends_b_a_snapshot()
 
     for share, more in ((0.0, 2), (0.5, 3), (1.0, 3)):
@@ -89,8 +97,8 @@ def test_proposals_are_refused_before_the_log_that_a_follower_needs_outgrows_its
     assert leader.core.propose_advance(leader.now_ms) == leader.core.log.last_index
 
 
-def test_what_was_behind_the_snapshot_when_it_began_does_not_stop_the_writers() -> None:
-    """The log since the last snapshot may take half of the room before anybody needs help."""
+def test_entries_from_before_the_snapshot_transfer_do_not_block_writers() -> None:
+    """The log since the last snapshot may already fill half of `ROOM` when a follower needs the snapshot."""
     leader, _ = leader_that_sends_b_a_snapshot(newer=4)
 
     assert not refuses(leader)
@@ -98,8 +106,8 @@ def test_what_was_behind_the_snapshot_when_it_began_does_not_stop_the_writers() 
 
 
 @pytest.mark.parametrize("answers", [False, True], ids=["silent", "without room for the snapshot"])
-def test_a_follower_that_comes_no_nearer_is_let_go(answers) -> None:
-    """A dead member must not cost the group its writes. Tries to send a snapshot that fail are no progress."""
+def test_leader_stops_waiting_for_a_follower_that_makes_no_progress(answers) -> None:
+    """A dead member must not block writes. Failed snapshot transfers do not count as progress."""
     leader, _ = leader_that_sends_b_a_snapshot()
     write(leader, 2)
     until_ms = leader.now_ms + (leader.core.config.catch_up_patience_ms if answers else 1_000)
@@ -115,7 +123,7 @@ def test_a_follower_that_comes_no_nearer_is_let_go(answers) -> None:
     assert catching_up.needed_from(leader.core) == leader.core.log.last_index + 1
 
 
-def test_a_follower_whose_entries_are_on_their_way_sets_the_pace_once_the_room_is_used_up() -> None:
+def test_slow_follower_limits_the_write_rate_once_the_kept_log_is_full() -> None:
     leader = settled_leader(catch_up_bytes_max=ROOM)
     on_their_way = write(leader, 8)
     assert refuses(leader)
@@ -126,7 +134,7 @@ def test_a_follower_whose_entries_are_on_their_way_sets_the_pace_once_the_room_i
 
 
 def test_a_follower_that_never_catches_up_slows_the_writers_for_a_bounded_time() -> None:
-    """Its disk is worn: it comes nearer with each second, and the writers are quicker for ever."""
+    """The follower has a slow disk. It makes steady progress, but the writers are always faster."""
     leader = settled_leader(catch_up_bytes_max=ROOM)
     on_their_way: list[AppendEntries] = []
     refused: list[int] = []
@@ -144,7 +152,7 @@ def test_a_follower_that_never_catches_up_slows_the_writers_for_a_bounded_time()
     assert refused[-1] - refused[0] <= leader.core.config.catch_up_slowing_ms
 
 
-def test_a_follower_that_has_caught_up_is_helped_again() -> None:
+def test_follower_that_has_caught_up_may_slow_the_writers_again() -> None:
     leader = settled_leader(catch_up_bytes_max=ROOM, catch_up_slowing_ms=0)
 
     for _ in range(2):

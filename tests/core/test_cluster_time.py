@@ -1,4 +1,4 @@
-"""The group's clock (raft/core/cluster_time.py): what is lost with a leader, and that nothing ends early."""
+"""Tests cluster time (raft/core/cluster_time.py): a leader change may lose time, but nothing expires early."""
 
 from msgspec.structs import replace
 
@@ -8,20 +8,20 @@ from tests.core.replica import THREE, Replica, append, entry, follower_of, settl
 
 
 def told(follower: Replica, time_ms: int, *, leader: str = "b", term: int = 1, sequence: int = 3, **options) -> None:
-    """A leader's message that says so, after the no-op of term 1."""
+    """Delivers an AppendEntries with this cluster time. By default it follows the no-op of term 1."""
     message = append(leader, term, **{"previous": (1, 1), "sequence": sequence, **options})
     follower.receive(replace(message, time_ms=time_ms))
 
 
 def holding_a_no_op(**options) -> Replica:
-    """A follower of `b` with the no-op of term 1."""
+    """Returns a follower of `b` that has the no-op of term 1."""
     follower = follower_of("b", 1, **options)
     follower.receive(append("b", 1, new=[entry(1, 1, b"", EntryKind.NOOP)], commit=1, sequence=2))
     return follower
 
 
 def elect(replica: Replica) -> Entry:
-    """Let its timeout pass and `c` vote for it; its no-op."""
+    """Elects the replica with the vote of `c` and returns its no-op."""
     replica.sent()
     replica.time_out()
     while not replica.leads:
@@ -30,7 +30,7 @@ def elect(replica: Replica) -> Entry:
     return replica.core.log.entry(replica.core.term_start_index)
 
 
-def test_a_leader_stamps_its_entries_and_tells_the_time_with_every_message() -> None:
+def test_leader_stamps_entries_and_sends_the_time_in_every_message() -> None:
     leader = settled_leader(check_quorum=False)
     leader.propose(b"x")
     first_ms = leader.core.log.last_time_ms
@@ -44,8 +44,8 @@ def test_a_leader_stamps_its_entries_and_tells_the_time_with_every_message() -> 
     assert leader.sent(AppendEntries)[-1].time_ms >= entry.time_ms + 5_900
 
 
-def test_time_that_passed_under_an_idle_leader_counts_and_time_without_a_leader_does_not() -> None:
-    """6 s without an entry are not lost with the leader. Then time stands still, so that locks can be renewed."""
+def test_cluster_time_runs_under_an_idle_leader_and_stops_without_a_leader() -> None:
+    """The 6 s without an entry survive the leader. Then the time stops, so that locks can still be renewed."""
     follower = holding_a_no_op()
     told(follower, 6_000, sequence=4)
     told(follower, 5_950, sequence=3)
@@ -55,9 +55,10 @@ def test_time_that_passed_under_an_idle_leader_counts_and_time_without_a_leader_
     assert elect(follower).time_ms == 6_000
 
 
-def test_the_word_of_a_deposed_leader_does_not_count_for_an_entry_of_its_successor() -> None:
-    """Goal: never early. `b` was cut off at 5,000 and went on to tell 5,900 to this node alone; `c` began from 5,000,
-    and gave somebody a lock at 5,100, for which nobody has waited another 800 ms. However the entry comes here."""
+def test_time_from_a_deposed_leader_is_discarded_after_an_entry_of_its_successor() -> None:
+    """Leader `b` was isolated at 5,000 and later sent 5,900 to this node only. Leader `c` continued from 5,000 and
+    granted a lock at 5,100. Using 5,900 would expire that lock 800 ms early. The entry of `c` may arrive in the log
+    or in a snapshot."""
     by_entry, by_snapshot = holding_a_no_op(), holding_a_no_op()
     for follower in (by_entry, by_snapshot):
         told(follower, 5_900, previous=(1, 1), sequence=3)
@@ -76,15 +77,15 @@ def test_the_word_of_a_deposed_leader_does_not_count_for_an_entry_of_its_success
     assert elect(by_snapshot).time_ms == 5_100
 
 
-def test_a_leader_of_whose_term_the_log_holds_nothing_does_not_count() -> None:
-    """Goal: never early. Its clock goes on from another log than this one."""
+def test_time_from_a_leader_is_ignored_if_the_log_has_no_entry_of_its_term() -> None:
+    """That leader's clock continues from a different log, so using it could expire something early."""
     follower = holding_a_no_op()
     told(follower, 9_000, leader="c", term=2, previous=(4, 2))
 
     assert elect(follower).time_ms == 0
 
 
-def test_a_leader_that_steps_down_and_leads_again_goes_on_from_what_it_told() -> None:
+def test_reelected_leader_continues_from_the_last_time_that_it_sent() -> None:
     leader = settled_leader()
     began_ms = leader.core.log.last_time_ms
     leader.run_ms(700)
@@ -96,8 +97,8 @@ def test_a_leader_that_steps_down_and_leads_again_goes_on_from_what_it_told() ->
     assert 650 <= elect(leader).time_ms - began_ms <= 700
 
 
-def test_a_follower_estimates_the_time_from_what_it_last_heard() -> None:
-    """Not from the last entry: a new leader began from less than this node's clock would make of that."""
+def test_follower_estimates_the_time_from_the_last_message() -> None:
+    """An estimate from the last entry would be too high, because a new leader starts from an earlier time."""
     follower = holding_a_no_op()
     told(follower, 6_000, previous=(1, 1), sequence=3)
     follower.now_ms += 40
@@ -110,7 +111,7 @@ def test_a_follower_estimates_the_time_from_what_it_last_heard() -> None:
     assert follower.core.estimated_time_ms(follower.now_ms + 5) == 6_105
 
 
-def test_a_node_that_heard_of_no_leader_yet_shows_the_time_of_its_log() -> None:
+def test_node_without_leader_contact_reports_the_time_of_its_log() -> None:
     follower = holding_a_no_op()
     follower.receive(append("b", 1, (1, 1), [Entry(2, 1, 70, EntryKind.ADVANCE, b"")], sequence=3))
 
@@ -119,8 +120,8 @@ def test_a_node_that_heard_of_no_leader_yet_shows_the_time_of_its_log() -> None:
     assert follower.core.estimated_time_ms(follower.now_ms + 500) == 70
 
 
-def test_the_log_is_brought_the_time_though_what_is_due_is_far_off() -> None:
-    """Goal: a restart of all nodes loses at most so much."""
+def test_time_entries_are_appended_even_if_the_next_deadline_is_far_away() -> None:
+    """This limits the time that a restart of all nodes can lose."""
     leader = settled_leader(time_entry_ms=1_000)
     last_ms = leader.core.log.last_time_ms
 

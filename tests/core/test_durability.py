@@ -1,7 +1,7 @@
-"""What may leave before the disk has answered, and what a completion of the disk proves.
+"""Tests which messages must wait for the disk, and which state a completed write makes durable.
 
-Nothing of a new term or vote leaves before both are durable, and no success is reported of entries that are not.
-Pre-votes and granted answers to them bind nobody and name no term of the sender's.
+A node sends no message with a new term or vote before both are durable, and acknowledges only durable entries.
+Pre-vote requests and granted pre-votes need not wait: they promise nothing and do not carry the sender's term.
 """
 
 from collections.abc import Callable
@@ -38,25 +38,25 @@ from tests.core.replica import (
 
 
 def slow(replica: Replica) -> Replica:
-    """From now on its disk answers only when the test says so."""
+    """Makes the replica's disk writes wait for `sync`."""
     replica.disk_holds = True
     return replica
 
 
 def slow_follower(*terms: int) -> Replica:
-    """A follower of b in term 1 with such a disk and log."""
+    """Returns a follower of b in term 1 with a slow disk and one entry for each of the terms."""
     return slow(follower_of("b", 1, disk=Disk(HardState(1), entries(*terms))))
 
 
 def in_a_new_term() -> Replica:
-    """A follower that has just heard of term 5 from its leader c; the disk has not answered yet."""
+    """Returns a follower that has just learned term 5 from leader c. The term is not durable yet."""
     follower = slow_follower()
     follower.receive(append("c", 5))
     assert follower.writes_waiting
     return follower
 
 
-# What must wait
+# Messages that wait for the disk
 
 
 REPLIES_IN_A_NEW_TERM: dict[str, tuple[Message, type]] = {
@@ -75,8 +75,8 @@ REPLIES_IN_A_NEW_TERM: dict[str, tuple[Message, type]] = {
 
 
 @pytest.mark.parametrize(("message", "reply"), REPLIES_IN_A_NEW_TERM.values(), ids=REPLIES_IN_A_NEW_TERM.keys())
-def test_no_reply_names_a_term_that_is_not_durable(message, reply) -> None:
-    """Known bugs 1 and 3: after a crash the node would not remember the term that it made others believe in."""
+def test_no_reply_carries_a_term_that_is_not_durable(message, reply) -> None:
+    """Known bugs 1 and 3: after a crash the node would forget a term that it has reported to other nodes."""
     follower = in_a_new_term()
 
     follower.receive(message)
@@ -87,7 +87,7 @@ def test_no_reply_names_a_term_that_is_not_durable(message, reply) -> None:
 
 
 @pytest.mark.parametrize("known", [0, 1], ids=["a new term", "a term that is durable already"])
-def test_a_vote_leaves_only_once_it_is_durable(known) -> None:
+def test_vote_is_sent_only_after_it_is_durable(known) -> None:
     """Known bugs 1 and 2: term and vote are one write. The term alone would not prevent a second vote."""
     voter = slow(Replica(disk=Disk(HardState(known))))
 
@@ -99,8 +99,8 @@ def test_a_vote_leaves_only_once_it_is_durable(known) -> None:
     assert voter.one_sent(RequestVoteReply).granted
 
 
-def test_a_candidate_asks_only_once_its_own_vote_is_durable() -> None:
-    """After a crash it could vote for another in the same term. Pre-votes leave at once (thesis 9.6)."""
+def test_candidate_requests_votes_only_after_its_own_vote_is_durable() -> None:
+    """Otherwise it could vote again in the same term after a crash. Pre-votes are sent at once (thesis 9.6)."""
     node = slow(Replica())
     node.time_out()
     node.receive(vote_reply(node.sent(RequestVote)[0]))
@@ -112,8 +112,8 @@ def test_a_candidate_asks_only_once_its_own_vote_is_durable() -> None:
     assert [request.to for request in node.sent(RequestVote)] == ["b", "c"]
 
 
-def test_a_granted_pre_vote_leaves_at_once() -> None:
-    """A slow disk must not slow down finding out who could win."""
+def test_granted_pre_vote_is_sent_at_once() -> None:
+    """A slow disk must not delay the pre-vote round."""
     granter = slow(Replica())
     granter.receive(vote_request("c", 7))
 
@@ -124,8 +124,8 @@ def test_a_granted_pre_vote_leaves_at_once() -> None:
 
 
 def test_an_append_is_acknowledged_only_once_its_entries_are_durable() -> None:
-    """Known bugs 3 and 53: an acknowledgement is a promise. A repeated one waits for the first write, too. What
-    vouches for nothing new is answered at once: waiting would make a slow disk look like a dead node."""
+    """Known bugs 3 and 53. A repeated request also waits for the first write. A reply that confirms no new entry is
+    sent at once, or a slow disk would look like a dead node."""
     follower = slow_follower()
 
     for sequence in (1, 2):
@@ -142,7 +142,7 @@ def test_an_append_is_acknowledged_only_once_its_entries_are_durable() -> None:
 
 @pytest.mark.parametrize("held", [(), (1, 1)], ids=["installed", "already in the log"])
 def test_a_snapshot_is_acknowledged_only_once_its_entries_are_durable(held) -> None:
-    """The leader will never send them again."""
+    """The leader never sends acknowledged entries again."""
     follower = slow_follower()
     follower.receive(append("b", 1, new=entries(*held)))
     follower.sent()
@@ -154,8 +154,7 @@ def test_a_snapshot_is_acknowledged_only_once_its_entries_are_durable(held) -> N
     assert follower.sent(InstallSnapshotReply)[0].match_index == 2
 
 
-def test_a_question_for_a_read_waits_for_the_term_that_it_names() -> None:
-    """A follower of a new leader asks in a term that it may not remember yet."""
+def test_read_index_request_waits_until_its_term_is_durable() -> None:
     follower = in_a_new_term()
 
     follower.read(1)
@@ -165,7 +164,7 @@ def test_a_question_for_a_read_waits_for_the_term_that_it_names() -> None:
     assert follower.sent(ReadIndex)[0].term == 5
 
 
-# What a leader sends without waiting
+# Messages that a leader sends without waiting
 
 
 LEADER_SENDS: dict[str, tuple[Callable[[Replica], object], type]] = {
@@ -180,7 +179,7 @@ LEADER_SENDS: dict[str, tuple[Callable[[Replica], object], type]] = {
 
 @pytest.mark.parametrize(("action", "kind"), LEADER_SENDS.values(), ids=LEADER_SENDS.keys())
 def test_a_leader_sends_without_waiting_for_its_own_disk(action, kind) -> None:
-    """Thesis 10.2.1: its term is durable; entries go to the followers and to its own disk at the same time."""
+    """Thesis 10.2.1: the leader's term is durable, so it can replicate and write entries in parallel."""
     leader = settled_leader()
     leader.propose(b"lost on its way to c")
     acknowledge_all(leader, "b")
@@ -196,11 +195,11 @@ def test_a_leader_sends_without_waiting_for_its_own_disk(action, kind) -> None:
     assert kind in {type(sent) for sent in leader.sent()}
 
 
-# What a completion proves
+# Completed writes
 
 
-def test_the_same_entry_written_three_times_is_durable_with_the_third() -> None:
-    """Known bug 33, the ABA of etcd's async_storage_writes_append_aba_race: index and term are the old ones."""
+def test_entry_written_replaced_and_written_again_is_durable_after_the_third_write() -> None:
+    """Known bug 33 (etcd's async_storage_writes_append_aba_race): writes 1 and 3 have the same index and term."""
     follower = slow_follower(1)
     old = entries(2, first=2)
     follower.receive(append("b", 2, (1, 1), old))
@@ -218,7 +217,7 @@ def test_the_same_entry_written_three_times_is_durable_with_the_third() -> None:
     assert follower.disk.entries == list(entries(1)) + list(old)
 
 
-def test_the_part_of_a_write_that_no_later_one_replaces_is_durable() -> None:
+def test_entries_of_a_write_are_durable_unless_a_later_write_replaces_them() -> None:
     follower = slow_follower(1)
     follower.receive(append("b", 1, (1, 1), entries(1, 1, 1, first=2)))
     follower.receive(append("c", 2, (2, 1), entries(2, first=3)))
@@ -228,8 +227,7 @@ def test_the_part_of_a_write_that_no_later_one_replaces_is_durable() -> None:
     assert follower.core.log.durable_index == 2
 
 
-def test_a_replacement_that_was_not_handed_out_yet_counts_too() -> None:
-    """The truncation is in memory only; the disk will be told next."""
+def test_truncation_that_is_only_in_memory_also_limits_the_durable_index() -> None:
     follower = slow_follower(1)
     follower.receive(append("b", 1, (1, 1), entries(1, 1, first=2)))
     follower.core.receive(append("c", 2, (1, 1), entries(2, first=2)), follower.now_ms)
@@ -240,8 +238,8 @@ def test_a_replacement_that_was_not_handed_out_yet_counts_too() -> None:
     assert follower.core.log.durable_index == 1
 
 
-def test_a_completion_of_entries_under_a_snapshot_that_replaces_the_log_proves_nothing() -> None:
-    """Known bugs 42 and 43: the log on disk is not the log in memory until the snapshot is stored."""
+def test_completed_write_is_ignored_while_a_snapshot_replaces_the_log() -> None:
+    """Known bugs 42 and 43: the logs on disk and in memory differ until the snapshot is stored."""
     follower = slow_follower(1)
     follower.receive(append("b", 1, (1, 1), entries(1, 1, first=2)))
     follower.receive(InstallSnapshot("b", "a", 1, 2, SnapshotMeta(9, 1, 0, THREE)))
@@ -253,7 +251,7 @@ def test_a_completion_of_entries_under_a_snapshot_that_replaces_the_log_proves_n
     assert follower.core.log.durable_index == 9
 
 
-def test_two_snapshots_in_a_row_are_durable_with_the_second() -> None:
+def test_two_consecutive_snapshots_are_durable_after_the_second_write() -> None:
     """Known bug 43: etcd#18055 panicked."""
     follower = slow_follower(1)
     for sequence, index in ((2, 9), (3, 20)):
@@ -267,8 +265,8 @@ def test_two_snapshots_in_a_row_are_durable_with_the_second() -> None:
     assert follower.core.applied_index == 20
 
 
-def test_a_new_snapshot_and_the_entries_behind_it_are_one_write() -> None:
-    """raft/core/ready.py: the snapshot is written before the entries. Of two snapshots only the newer is."""
+def test_snapshot_and_the_following_entries_are_one_write() -> None:
+    """The snapshot is written before the entries (raft/core/ready.py). Only the newer of two snapshots is written."""
     follower = follower_of("b", 1)
     for sequence, index in ((2, 5), (3, 9)):
         snapshot = SnapshotMeta(index, 1, 0, THREE)
@@ -282,8 +280,8 @@ def test_a_new_snapshot_and_the_entries_behind_it_are_one_write() -> None:
     assert follower.core.take_ready().persist is None
 
 
-def test_a_leaders_completion_that_comes_after_its_deposition_commits_nothing() -> None:
-    """Known bug 6's neighbour: role and term may have changed while the disk worked."""
+def test_write_that_completes_after_the_leader_is_deposed_commits_nothing() -> None:
+    """Related to known bug 6: the role and the term can change during a disk write."""
     leader = slow(settled_leader())
     leader.propose(b"x")
     leader.receive(acknowledge(leader.one_sent(AppendEntries, "b")))
@@ -294,7 +292,7 @@ def test_a_leaders_completion_that_comes_after_its_deposition_commits_nothing() 
     assert leader.core.log.commit_index == 1
 
 
-def test_a_vote_that_is_durable_too_late_wins_nothing() -> None:
+def test_own_vote_that_becomes_durable_too_late_wins_no_election() -> None:
     """The candidate moved on to a later term while its vote was being written."""
     node = slow(Replica(pre_vote=False))
     node.time_out()
@@ -306,8 +304,8 @@ def test_a_vote_that_is_durable_too_late_wins_nothing() -> None:
     assert node.disk.hard_state == HardState(5, "b")
 
 
-def test_one_completion_may_stand_for_several_writes() -> None:
-    """Group commit: a driver that syncs several at once reports the last alone."""
+def test_one_completion_can_cover_several_writes() -> None:
+    """A driver that syncs several writes together reports only the last write."""
     follower = slow_follower()
     follower.receive(vote_request("b", 3, transfer=True))
     for index in (1, 2, 3):
@@ -321,8 +319,8 @@ def test_one_completion_may_stand_for_several_writes() -> None:
     assert follower.core.oldest_persist_ms is None
 
 
-def test_how_long_the_disk_owes_an_answer_is_known() -> None:
-    """Known bug 38: what CheckQuorum's twin for the disk looks at."""
+def test_core_reports_the_start_time_of_the_oldest_pending_write() -> None:
+    """Known bug 38: the check for a hung disk uses this time."""
     leader = settled_leader()
     assert leader.core.oldest_persist_ms is None
     leader.disk_holds = True

@@ -1,5 +1,4 @@
-"""Elections: who asks, who gets votes and when (paper 5.1, 5.2, 5.4.1, 6; thesis 4.2.3, 9.6), and the short way after
-a broken connection."""
+"""Tests elections (paper 5.1, 5.2, 5.4.1, 6; thesis 4.2.3, 9.6) and the fast election after a broken connection."""
 
 import pytest
 
@@ -25,7 +24,7 @@ WITH_LEARNER = Configuration(("a", "b", "c"), ("l",))
 
 
 def lost_leader(**options) -> Replica:
-    """A follower whose connection from its leader b just broke."""
+    """Returns a follower whose connection from leader b has just broken."""
     follower = follower_of("b", 1, **options)
     follower.core.peer_lost("b", follower.now_ms)
     return follower.drain()
@@ -44,7 +43,7 @@ def lost_leader(**options) -> Replica:
     ],
     ids=["append", "vote request", "vote reply", "append reply"],
 )
-def test_whoever_hears_of_a_later_term_adopts_it_and_follows(message) -> None:
+def test_node_that_sees_a_later_term_adopts_it_and_becomes_a_follower(message) -> None:
     """Paper 5.1: a leader or candidate whose term is out of date becomes a follower at once."""
     for server in (follower_of("b", 1), Replica(pre_vote=False).time_out(), settled_leader()):
         server.now_ms += MIN_MS
@@ -54,8 +53,8 @@ def test_whoever_hears_of_a_later_term_adopts_it_and_follows(message) -> None:
         assert (server.role, server.term) == (Role.FOLLOWER, 9)
 
 
-def test_requests_of_an_older_term_are_refused_with_the_newer_one() -> None:
-    """Paper 5.1, and known bug 22: what a deposed leader sent long ago must change no log."""
+def test_request_with_an_older_term_is_rejected_with_the_current_term() -> None:
+    """Paper 5.1, known bug 22: old messages from a deposed leader must not change the log."""
     server = follower_of("b", 5, disk=Disk(HardState(5), entries(1, 2, 3)))
     server.now_ms += MIN_MS
 
@@ -67,11 +66,11 @@ def test_requests_of_an_older_term_are_refused_with_the_newer_one() -> None:
     assert server.log_terms == [1, 2, 3]
 
 
-# Who may win
+# Candidates
 
 
-def test_a_candidate_votes_for_itself_in_the_next_term_and_asks_all_other_voters() -> None:
-    """Paper 5.2, 5.4.1: it says how its log ends. Learners have no vote (thesis 4.2.1)."""
+def test_candidate_votes_for_itself_in_the_next_term_and_asks_all_other_voters() -> None:
+    """Paper 5.2, 5.4.1: the request carries the last log position. Learners have no vote (thesis 4.2.1)."""
     node = Replica(configuration=WITH_LEARNER, disk=Disk(HardState(4), entries(1, 4)), pre_vote=False)
 
     requests = node.time_out().sent()
@@ -84,8 +83,8 @@ def test_a_candidate_votes_for_itself_in_the_next_term_and_asks_all_other_voters
 
 
 @pytest.mark.parametrize("voters", ["abc", "abcd", "abcde"])
-def test_a_candidate_wins_with_a_majority_of_all_voters_and_tells_them_at_once(voters) -> None:
-    """Paper 5.2: its own vote included, and each peer once."""
+def test_candidate_wins_with_a_majority_and_announces_it_at_once(voters) -> None:
+    """Paper 5.2: the candidate's own vote counts, and each peer counts once."""
     node = Replica(configuration=Configuration(tuple(voters)), pre_vote=False)
     requests = node.time_out().sent(RequestVote)
     needed = len(voters) // 2
@@ -98,9 +97,8 @@ def test_a_candidate_wins_with_a_majority_of_all_voters_and_tells_them_at_once(v
     assert [request.to for request in node.sent(AppendEntries)] == list(voters[1:])
 
 
-def test_a_candidate_first_asks_whether_it_could_win() -> None:
-    """Thesis 9.6: only a majority of pre-votes starts a campaign, in the next term. An answer to the question is no
-    vote (known bug 5)."""
+def test_campaign_starts_with_a_pre_vote() -> None:
+    """Thesis 9.6: the term rises only after a majority of pre-votes. A pre-vote is not a vote (known bug 5)."""
     node = Replica(configuration=FIVE)
     pre_votes = node.time_out().sent(RequestVote)
     assert {(request.pre_vote, request.term) for request in pre_votes} == {(True, 1)}
@@ -113,8 +111,8 @@ def test_a_candidate_first_asks_whether_it_could_win() -> None:
     assert not any(request.pre_vote for request in node.sent(RequestVote))
 
 
-def test_a_server_that_is_cut_off_raises_no_term() -> None:
-    """Thesis 9.6: also one that was a candidate already."""
+def test_isolated_server_does_not_raise_its_term() -> None:
+    """Thesis 9.6. This also holds for a server that was already a candidate."""
     node = Replica()
     node.time_out()
     node.receive(vote_reply(node.sent(RequestVote)[0]))
@@ -125,8 +123,8 @@ def test_a_server_that_is_cut_off_raises_no_term() -> None:
     assert (node.role, node.term) == (Role.PRE_CANDIDATE, 1)
 
 
-def test_a_stale_answer_is_not_counted_in_a_later_round() -> None:
-    """Known bug 5: eliben/raft#13; rounds are told apart by their sequence, terms by the term."""
+def test_stale_vote_is_not_counted_in_a_later_round() -> None:
+    """Known bug 5 (eliben/raft#13): a reply must match both the sequence number and the term."""
     node = Replica(pre_vote=False)
     node.time_out()
     first = node.sent(RequestVote)
@@ -140,8 +138,7 @@ def test_a_stale_answer_is_not_counted_in_a_later_round() -> None:
     assert node.leads
 
 
-def test_a_candidate_that_cannot_win_any_more_gives_up() -> None:
-    """Two of three refuse: waiting for the third would be of no use."""
+def test_candidate_gives_up_after_a_majority_rejects_it() -> None:
     node = Replica(pre_vote=False)
     node.time_out()
     requests = node.sent(RequestVote)
@@ -155,7 +152,7 @@ def test_a_candidate_that_cannot_win_any_more_gives_up() -> None:
 @pytest.mark.parametrize("pre_vote", [True, False])
 @pytest.mark.parametrize("term", [1, 2], ids=["the same term", "a later term"])
 def test_a_candidate_follows_a_leader_whose_term_is_at_least_its_own(term, pre_vote) -> None:
-    """Paper 5.2; with PreVote nothing has happened at all (thesis 9.6)."""
+    """Paper 5.2. With PreVote the node has not raised its term yet (thesis 9.6)."""
     node = Replica(disk=Disk(HardState(int(pre_vote))), pre_vote=pre_vote).time_out()
     assert (node.role, node.term) == (Role.PRE_CANDIDATE if pre_vote else Role.CANDIDATE, 1)
 
@@ -165,9 +162,9 @@ def test_a_candidate_follows_a_leader_whose_term_is_at_least_its_own(term, pre_v
 
 
 @pytest.mark.parametrize("configuration", [Configuration(("b", "c"), ("a",)), Configuration()], ids=str)
-def test_a_server_that_does_not_vote_does_not_campaign_and_forgets_its_leader(configuration) -> None:
-    """Known bug 14. A node that knows no members yet hears nobody but the leader that it knows: it would be deaf to
-    the next one until it was restarted."""
+def test_non_voter_does_not_campaign_and_forgets_its_leader_after_a_timeout(configuration) -> None:
+    """Known bug 14. A node without a configuration accepts messages only from its known leader. If it never forgot
+    that leader, it would ignore the next leader until a restart."""
     node = Replica(configuration=configuration)
     node.receive(append("b", 1))
     assert node.core.state.leader == "b"
@@ -180,8 +177,8 @@ def test_a_server_that_does_not_vote_does_not_campaign_and_forgets_its_leader(co
 
 
 def test_servers_that_restart_together_elect_a_leader() -> None:
-    """Paper 5.2: random timeouts end split votes (known bug 11), and restarted followers do not wait for ever (known
-    bug 18). What was committed is still there (thesis 3.8)."""
+    """Paper 5.2: random timeouts resolve split votes (known bug 11), and restarted followers time out (known bug
+    18). Committed entries survive (thesis 3.8)."""
     cluster = Cluster(FIVE, pre_vote=False)
     cluster.run(5_000)
     ((leader, _),) = cluster.leaders
@@ -197,11 +194,11 @@ def test_servers_that_restart_together_elect_a_leader() -> None:
     assert all(cluster.nodes[id].commands == [b"x"] for id in "abcde")
 
 
-# Who gets a vote
+# Voters
 
 
-def test_one_vote_in_a_term_is_given_to_whoever_asks_first_and_remembered() -> None:
-    """Paper 5.2 (known bug 1). If the answer was lost, it is given again (known bug 13)."""
+def test_first_candidate_gets_the_only_vote_of_a_term_even_after_a_restart() -> None:
+    """Paper 5.2 (known bug 1). A repeated request gets the vote again, in case the reply was lost (known bug 13)."""
     voter = Replica()
 
     voter.receive(vote_request("b", 1), vote_request("c", 1), vote_request("b", 1))
@@ -217,7 +214,7 @@ def test_one_vote_in_a_term_is_given_to_whoever_asks_first_and_remembered() -> N
     ("last", "granted"), [((2, 1), False), ((1, 2), False), ((2, 2), True), ((3, 2), True), ((1, 3), True)], ids=str
 )
 def test_a_vote_needs_a_log_that_is_up_to_date(last, granted, pre_vote) -> None:
-    """Paper 5.4.1: so only a server with all committed entries can win. The same for a pre-vote (thesis 9.6)."""
+    """Paper 5.4.1: only a server with all committed entries can win. Pre-votes have the same rule (thesis 9.6)."""
     voter = Replica(disk=Disk(HardState(3), entries(1, 2)))
 
     voter.receive(vote_request("b", 4, last, pre_vote=pre_vote))
@@ -226,9 +223,9 @@ def test_a_vote_needs_a_log_that_is_up_to_date(last, granted, pre_vote) -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_whoever_hears_a_leader_gives_neither_vote_nor_term(pre_vote) -> None:
-    """Paper 6, thesis 4.2.3: a removed server disturbs nobody (known bug 14). The leader hears itself for as long as
-    a quorum answers."""
+def test_node_in_contact_with_a_leader_grants_no_vote_and_keeps_its_term(pre_vote) -> None:
+    """Paper 6, thesis 4.2.3: a removed server must not disrupt the group (known bug 14). The rule applies to the
+    leader itself for as long as a quorum replies."""
     for server in (follower_of("b", 1), settled_leader()):
         request = vote_request("x", 9, (9, 9), pre_vote=pre_vote)
 
@@ -242,7 +239,7 @@ def test_whoever_hears_a_leader_gives_neither_vote_nor_term(pre_vote) -> None:
 
 
 def test_a_vote_is_given_to_and_by_servers_outside_of_the_configuration() -> None:
-    """Thesis 4.1: the asker knows who counts; the voter may have an old configuration."""
+    """Thesis 4.1: the voter's configuration may be outdated, so the candidate decides which votes count."""
     learner = Replica("l", configuration=WITH_LEARNER)
 
     learner.receive(vote_request("stranger", 3, to="l"))
@@ -251,7 +248,7 @@ def test_a_vote_is_given_to_and_by_servers_outside_of_the_configuration() -> Non
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_an_election_is_won_beside_servers_with_the_other_setting(pre_vote) -> None:
+def test_election_succeeds_with_mixed_pre_vote_settings(pre_vote) -> None:
     """Known bug 9 (etcd#8501): a group in which PreVote is switched on node by node."""
     node = Replica(pre_vote=pre_vote)
     peers = [Replica(id, pre_vote=not pre_vote) for id in "bc"]
@@ -281,7 +278,7 @@ def test_a_follower_campaigns_only_after_a_whole_timeout_without_its_leader() ->
     assert follower.role is Role.CANDIDATE
 
 
-def test_the_default_times_keep_the_papers_order() -> None:
+def test_default_election_timeout_spans_several_heartbeats() -> None:
     """Paper 5.6: several heartbeats may be lost before a follower campaigns."""
     config = CoreConfig(id="a")
 
@@ -289,7 +286,7 @@ def test_the_default_times_keep_the_papers_order() -> None:
 
 
 def test_timeouts_spread_over_the_whole_interval() -> None:
-    """Paper 5.2: randomised, so that votes rarely split; the same seed draws the same."""
+    """Paper 5.2: random timeouts make split votes rare. The same seed gives the same timeout."""
     drawn = {Replica(seed=seed).core.next_deadline_ms() - 1_000 for seed in range(200)}
 
     assert min(drawn) >= MIN_MS and max(drawn) <= MAX_MS
@@ -297,8 +294,8 @@ def test_timeouts_spread_over_the_whole_interval() -> None:
     assert Replica(seed=5).core.next_deadline_ms() == Replica(seed=5).core.next_deadline_ms()
 
 
-def test_a_refused_vote_request_does_not_postpone_the_own_election() -> None:
-    """Known bug 11 (hashicorp 30f065a): whoever asks often and cannot win would keep everybody from campaigning."""
+def test_rejected_vote_request_does_not_reset_the_election_timer() -> None:
+    """Known bug 11 (hashicorp 30f065a): a candidate that cannot win would otherwise block all other campaigns."""
     node = Replica(disk=Disk(HardState(1), entries(1, 1)))
     deadline_ms = node.core.next_deadline_ms()
 
@@ -309,8 +306,8 @@ def test_a_refused_vote_request_does_not_postpone_the_own_election() -> None:
     assert node.core.next_deadline_ms() == deadline_ms
 
 
-def test_a_granted_vote_postpones_the_own_election() -> None:
-    """Known bug 11: the winner needs time to be heard."""
+def test_granted_vote_resets_the_election_timer() -> None:
+    """Known bug 11: the winner needs time to send its first heartbeat."""
     node = Replica()
     node.now_ms += 300
 
@@ -319,8 +316,8 @@ def test_a_granted_vote_postpones_the_own_election() -> None:
     assert node.core.next_deadline_ms() >= node.now_ms + MIN_MS
 
 
-def test_a_pre_vote_touches_no_timer_term_or_vote() -> None:
-    """Known bug 10 (hashicorp 42d3446): it binds nobody, so that several may get one (thesis 9.6)."""
+def test_pre_vote_changes_no_timer_term_or_vote() -> None:
+    """Known bug 10 (hashicorp 42d3446): a pre-vote promises nothing, so several nodes may get one (thesis 9.6)."""
     node = Replica(disk=Disk(HardState(3, "c")))
     before = (node.core.next_deadline_ms(), node.core.state.hard_state, node.core.election.leader_contact_ms)
     node.now_ms += 100
@@ -332,8 +329,8 @@ def test_a_pre_vote_touches_no_timer_term_or_vote() -> None:
     assert before == after
 
 
-def test_many_ticks_after_a_pause_make_one_campaign() -> None:
-    """Known bug 20: time is compared, ticks are not counted."""
+def test_many_ticks_after_a_pause_start_only_one_campaign() -> None:
+    """Known bug 20: the core compares times and does not count ticks."""
     node = Replica()
 
     node.now_ms += 10 * MAX_MS
@@ -345,7 +342,7 @@ def test_many_ticks_after_a_pause_make_one_campaign() -> None:
 
 
 def test_a_clock_that_jumps_back_changes_nothing() -> None:
-    """The core takes the highest time it was told."""
+    """The core uses the highest time that it has seen."""
     node = follower_of("b", 1)
     deadline_ms = node.core.next_deadline_ms()
 
@@ -355,8 +352,8 @@ def test_a_clock_that_jumps_back_changes_nothing() -> None:
     assert node.core.next_deadline_ms() == deadline_ms
 
 
-def test_a_refused_pre_vote_is_tried_again_soon() -> None:
-    """The others' timeouts may run out a heartbeat after ours: waiting a whole one would double the failover."""
+def test_rejected_pre_vote_is_retried_soon() -> None:
+    """The peers may time out one heartbeat later. Waiting a full election timeout would double the failover time."""
     node = Replica()
     node.time_out()
 
@@ -367,12 +364,12 @@ def test_a_refused_pre_vote_is_tried_again_soon() -> None:
     assert node.core.next_deadline_ms() - node.now_ms <= 3 * node.core.config.heartbeat_ms
 
 
-# The short way
+# Fast election
 
 
 def test_a_broken_connection_from_the_leader_starts_a_pre_vote_at_once() -> None:
-    """After a small random delay instead of the election timeout, however often reconnecting fails meanwhile. The
-    campaign has a whole timeout: its votes need the disks of a quorum."""
+    """The pre-vote starts after a short random delay, and failed reconnects do not postpone it. The campaign then
+    gets a full election timeout, because the votes need disk writes on a quorum."""
     follower = lost_leader()
     deadline_ms = follower.core.next_deadline_ms()
     assert deadline_ms - follower.now_ms <= follower.core.config.fast_election_delay_max_ms
@@ -396,7 +393,7 @@ def test_a_broken_connection_from_another_peer_starts_nothing() -> None:
 
 
 def test_only_a_follower_that_lost_the_leader_itself_grants_the_fast_pre_vote() -> None:
-    """One broken connection must not depose a leader whom all others hear."""
+    """One broken connection must not depose a leader that still reaches all other nodes."""
     hears, lost = follower_of("b", 1), lost_leader()
 
     for voter in (hears, lost):
@@ -407,7 +404,6 @@ def test_only_a_follower_that_lost_the_leader_itself_grants_the_fast_pre_vote() 
 
 
 def test_fast_retries_slow_down_to_the_ordinary_timeout() -> None:
-    """A node that alone lost its leader asks less and less often."""
     follower = lost_leader()
     delays = []
 
@@ -424,8 +420,8 @@ def test_fast_retries_slow_down_to_the_ordinary_timeout() -> None:
     assert delays[-1] >= follower.core.config.heartbeat_ms
 
 
-def test_the_leader_heard_again_ends_the_alarm() -> None:
-    """The connection came back: hearing counts again, and the timeout is a whole one."""
+def test_message_from_the_leader_cancels_the_fast_election() -> None:
+    """The follower rejects pre-votes again and waits a full election timeout."""
     follower = lost_leader()
 
     follower.receive(append("b", 1))

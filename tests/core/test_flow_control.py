@@ -1,5 +1,4 @@
-"""How much a leader sends ahead of the answers, how it notices that something was lost, and when it tells of a commit
-(etcd's flow control)."""
+"""Tests replication flow control, modelled on etcd: pipelining limits, lost messages and commit notifications."""
 
 import pytest
 
@@ -17,10 +16,10 @@ from tests.core.replica import (
     settled_leader,
 )
 
-# What is sent ahead
+# Pipelining
 
 
-def test_one_append_carries_at_most_so_many_entries() -> None:
+def test_append_respects_the_entry_limit() -> None:
     leader = settled_leader(append_entries_max=2)
     leader.core.propose((b"1", b"2", b"3", b"4", b"5"), leader.now_ms)
 
@@ -29,7 +28,7 @@ def test_one_append_carries_at_most_so_many_entries() -> None:
     assert [len(request.entries) for request in leader.sent(AppendEntries, "b")] == [2, 2, 1]
 
 
-def test_one_append_carries_at_most_so_many_bytes_beyond_its_first_entry() -> None:
+def test_append_respects_the_byte_limit_except_for_its_first_entry() -> None:
     leader = settled_leader(append_bytes_max=10)
     leader.core.propose((b"x" * 30, b"x" * 5, b"x" * 5, b"x" * 5), leader.now_ms)
 
@@ -39,8 +38,8 @@ def test_one_append_carries_at_most_so_many_bytes_beyond_its_first_entry() -> No
 
 
 def test_a_leader_sends_no_more_than_the_window_allows() -> None:
-    """Known bug 36 (etcd#14624): a slow follower must not fill memory and network. It still gets heartbeats, and
-    slows nobody else (paper 5.3)."""
+    """Known bug 36 (etcd#14624): a slow follower must not exhaust memory or the network. It still gets heartbeats
+    and does not slow down the other followers (paper 5.3)."""
     leader = settled_leader(inflight_messages_max=2, append_entries_max=1)
     for _ in range(4):
         leader.propose(b"x")
@@ -58,7 +57,7 @@ def test_a_leader_sends_no_more_than_the_window_allows() -> None:
 
 
 def test_a_window_in_bytes_is_overrun_by_one_message_at_most() -> None:
-    """Known bug 36: the bound is looked at before each message, whose own size is bounded."""
+    """Known bug 36: the leader checks the limit before each message, and each message has a size limit."""
     leader = settled_leader(inflight_bytes_max=100, append_bytes_max=60)
 
     for _ in range(10):
@@ -69,7 +68,7 @@ def test_a_window_in_bytes_is_overrun_by_one_message_at_most() -> None:
 
 
 def test_a_follower_that_is_probed_gets_one_message_at_a_time() -> None:
-    """etcd's probe_and_replicate: where the logs meet is unknown, so sending ahead would be guessing."""
+    """See etcd's probe_and_replicate. The leader cannot pipeline before it knows where the logs match."""
     leader = leader_of()
     leader.sent()
 
@@ -80,8 +79,8 @@ def test_a_follower_that_is_probed_gets_one_message_at_a_time() -> None:
 
 
 def test_messages_do_not_multiply_under_a_steady_load() -> None:
-    """The answer to a question about lost messages must not bring the next question: a load of one proposal in
-    four milliseconds over a network of three milliseconds needs as many messages later as at first."""
+    """A reply to a check for lost messages must not trigger another check. With one proposal every 4 ms and a
+    latency of 3 ms, the message rate must stay constant."""
     leader = settled_leader()
     followers = {peer: Replica(peer) for peer in "bc"}
     for follower in followers.values():
@@ -104,11 +103,11 @@ def test_messages_do_not_multiply_under_a_steady_load() -> None:
     assert sent_per_window[-1] <= sent_per_window[1] * 1.2, sent_per_window
 
 
-# What was lost
+# Lost messages
 
 
 def test_a_lost_probe_is_sent_again_when_a_heartbeat_is_answered() -> None:
-    """etcd's heartbeat_resp_recovers_from_probing."""
+    """See etcd's heartbeat_resp_recovers_from_probing."""
     leader = leader_of()
     leader.sent()
 
@@ -124,8 +123,8 @@ def test_a_lost_probe_is_sent_again_when_a_heartbeat_is_answered() -> None:
     assert (probe.prev_log_index, len(probe.entries)) == (0, 1)
 
 
-def test_entries_that_only_lost_their_answer_are_not_sent_again() -> None:
-    """The question is answered with the whole match: nothing is resent."""
+def test_entries_are_not_resent_if_only_their_acknowledgement_was_lost() -> None:
+    """The reply to the leader's empty check reports the full match index."""
     leader = settled_leader(inflight_messages_max=2, append_entries_max=1)
     for _ in range(2):
         leader.propose(b"x")
@@ -139,8 +138,8 @@ def test_entries_that_only_lost_their_answer_are_not_sent_again() -> None:
     assert leader.core.progress["b"].match_index == 3
 
 
-def test_a_leader_whose_follower_is_lost_probes_it_again() -> None:
-    """What was on the way may be lost with the connection."""
+def test_leader_probes_a_follower_again_after_a_broken_connection() -> None:
+    """Messages in flight may have been lost with the connection."""
     leader = settled_leader()
     leader.propose(b"x")
     leader.sent()
@@ -151,8 +150,8 @@ def test_a_leader_whose_follower_is_lost_probes_it_again() -> None:
     assert (resent.prev_log_index, len(resent.entries)) == (1, 1)
 
 
-def test_entries_that_were_lost_and_compacted_away_are_made_up_for_by_a_snapshot() -> None:
-    """Known bugs 37 and 49: a full window of lost messages, and nothing in the log any more to ask about."""
+def test_snapshot_replaces_entries_that_were_lost_and_then_compacted() -> None:
+    """Known bugs 37 and 49: the window is full of lost messages, and their entries are no longer in the log."""
     leader = settled_leader(inflight_messages_max=1)
     leader.propose(b"lost")
     leader.propose(b"more")
@@ -165,7 +164,7 @@ def test_entries_that_were_lost_and_compacted_away_are_made_up_for_by_a_snapshot
 
 
 def test_a_stalled_follower_catches_up_without_a_restart() -> None:
-    """Known bug 37 (hashicorp#612): its disk stands still for a minute of writes."""
+    """Known bug 37 (hashicorp#612): the follower's disk hangs during a minute of writes."""
     leader = settled_leader(inflight_messages_max=4, append_entries_max=2, uncommitted_bytes_max=1 << 20)
     slow = Replica("b")
     slow.receive(append("a", leader.term, new=[leader.core.log.entry(1)], to="b")).sent()
@@ -198,8 +197,8 @@ def test_a_stalled_follower_catches_up_without_a_restart() -> None:
 # Commits
 
 
-def test_the_commit_index_travels_with_entries_or_alone() -> None:
-    """Paper 5.3: also in heartbeats; here at once, in a message of its own, since no entries are waiting."""
+def test_commit_index_is_sent_alone_if_no_entries_are_pending() -> None:
+    """Paper 5.3 sends the commit index with entries and heartbeats. Here it gets its own message at once."""
     leader = settled_leader()
     leader.propose(b"x")
     requests = leader.sent(AppendEntries)
@@ -212,8 +211,8 @@ def test_the_commit_index_travels_with_entries_or_alone() -> None:
     assert [n.to for n in leader.sent(AppendEntries)] == ["c"]
 
 
-def test_a_heartbeat_is_sent_at_a_point_where_the_logs_are_equal() -> None:
-    """It cannot be refused for its position, so an answer never rewinds anything (known bug 29)."""
+def test_heartbeat_refers_to_the_match_index_of_the_follower() -> None:
+    """The consistency check then cannot fail, so a reply never rewinds the follower's progress (known bug 29)."""
     leader = settled_leader()
     leader.propose(b"x")
     acknowledge_all(leader, "b")
@@ -222,7 +221,7 @@ def test_a_heartbeat_is_sent_at_a_point_where_the_logs_are_equal() -> None:
 
 
 def long_settled_leader() -> Replica:
-    """It has led for so long that it would know of clients that wait at its followers."""
+    """Returns a leader that has led long enough to know which followers have waiting clients."""
     leader = settled_leader(commit_notice_ms=5)
     for _ in range(2):
         leader.pass_ms(LISTENS_MS // 2)
@@ -230,8 +229,8 @@ def long_settled_leader() -> Replica:
     return leader
 
 
-def test_a_commit_that_nobody_waits_for_is_told_by_the_next_heartbeat() -> None:
-    """Under load it rides on the next entries; a message of its own would double the messages of a write."""
+def test_commit_without_waiting_clients_is_sent_with_the_next_heartbeat() -> None:
+    """Under load the next entries carry the commit index. A separate message would double the messages per write."""
     leader = long_settled_leader()
     leader.propose(b"x")
     leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
@@ -255,8 +254,8 @@ def test_a_commit_that_nobody_waits_for_is_told_by_the_next_heartbeat() -> None:
     ],
     ids=["nobody", "a writer", "a client of the follower", "a reader", "who takes over"],
 )
-def test_a_reply_may_wait_for_the_next_heartbeat_if_it_brings_no_news_to_anybody(wants_more) -> None:
-    """A driver spares itself a turn for each write, and for each heartbeat."""
+def test_processing_a_reply_may_wait_for_the_next_heartbeat_if_nothing_needs_it(wants_more) -> None:
+    """This saves the driver one turn for each write and each heartbeat."""
     leader = long_settled_leader()
     leader.propose(b"x")
     of_b, of_c = map(acknowledge, leader.sent(AppendEntries))
@@ -269,8 +268,8 @@ def test_a_reply_may_wait_for_the_next_heartbeat_if_it_brings_no_news_to_anybody
     assert leader.core.may_wait(of_c) == (wants_more is None)
 
 
-def test_a_follower_whose_clients_waited_lately_is_told_of_each_commit_a_little_later() -> None:
-    """Others may have begun to wait there, and in a stream of entries it does not ask for each."""
+def test_follower_with_recently_waiting_clients_gets_each_commit_after_a_short_delay() -> None:
+    """More clients may be waiting there, and under load the follower does not request a notice for each entry."""
     leader = long_settled_leader()
     leader.core.hurry_commit("b")
     leader.propose(b"x")
@@ -282,9 +281,9 @@ def test_a_follower_whose_clients_waited_lately_is_told_of_each_commit_a_little_
     assert [(told.to, told.leader_commit) for told in leader.sent(AppendEntries)] == [("b", 2)]
 
 
-def test_a_new_leader_tells_at_once_that_what_was_left_to_it_is_committed() -> None:
-    """Clients of any follower may wait for it, and only the leader before was told so: a heartbeat later, an election
-    takes longer for them, and where heartbeats are rare, their time is over."""
+def test_new_leader_announces_its_first_commit_at_once() -> None:
+    """Clients at any follower may wait for inherited entries, and only the old leader knew that. Waiting for a
+    heartbeat would lengthen the failover, and with rare heartbeats the clients would time out."""
     leader = leader_of(commit_notice_ms=5)
 
     leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
@@ -292,8 +291,8 @@ def test_a_new_leader_tells_at_once_that_what_was_left_to_it_is_committed() -> N
     assert [(told.to, told.leader_commit) for told in leader.sent(AppendEntries)] == [("b", 1), ("c", 1)]
 
 
-def test_a_new_leader_does_not_take_it_that_nobody_waits_at_its_followers() -> None:
-    """In a stream of entries, a follower whose clients wait says so again only after a while."""
+def test_new_leader_assumes_that_clients_wait_at_all_followers() -> None:
+    """Under load, a follower repeats only occasionally that it has waiting clients."""
     leader = settled_leader(commit_notice_ms=5)
     leader.propose(b"x")
     leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
@@ -303,8 +302,8 @@ def test_a_new_leader_does_not_take_it_that_nobody_waits_at_its_followers() -> N
     assert [(told.to, told.leader_commit) for told in leader.sent(AppendEntries)] == [("b", 2), ("c", 2)]
 
 
-def test_a_follower_that_reads_hears_at_once_that_what_it_reads_is_committed() -> None:
-    """Here it is behind when it asks."""
+def test_follower_with_a_pending_read_is_notified_of_the_commit_at_once() -> None:
+    """The follower is behind when it requests the read index."""
     leader = settled_leader(commit_notice_ms=5)
     leader.propose(b"x")
     to_b, to_c = leader.sent(AppendEntries)
@@ -318,8 +317,8 @@ def test_a_follower_that_reads_hears_at_once_that_what_it_reads_is_committed() -
 
 
 @pytest.mark.parametrize("own", [True, False], ids=["its own command", "what another wrote"])
-def test_a_follower_whose_clients_wait_for_a_commit_is_told_at_once(own) -> None:
-    """It forwarded the command, or has consumers and clients that wait for a lock: whoever writes asks elsewhere."""
+def test_follower_with_waiting_clients_is_notified_of_the_commit_at_once(own) -> None:
+    """The follower either forwarded the command, or has consumers or lock waiters that wait for another writer."""
     leader = settled_leader(commit_notice_ms=5)
     leader.core.propose((b"x",), leader.now_ms, asker="b" if own else NOBODY)
     leader.drain()
@@ -331,8 +330,8 @@ def test_a_follower_whose_clients_wait_for_a_commit_is_told_at_once(own) -> None
     assert [notice.to for notice in leader.sent(AppendEntries)] == ["b"]
 
 
-def test_a_notice_that_is_owed_to_a_lost_peer_does_not_keep_the_leader_awake() -> None:
-    """Nothing is sent to it but probes: a deadline in the past would wake the node without end."""
+def test_pending_commit_notice_for_a_lost_peer_does_not_cause_a_busy_loop() -> None:
+    """A lost peer gets only probes, so the notice's deadline would stay in the past."""
     leader = settled_leader(commit_notice_ms=5)
     leader.propose(b"x")
     x = leader.sent(AppendEntries)

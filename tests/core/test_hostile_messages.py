@@ -1,4 +1,4 @@
-"""What a peer may send without bringing a core down: whatever breaks the protocol is dropped and counted."""
+"""Tests that the core drops and counts messages that violate the protocol, and does not crash."""
 
 import pytest
 
@@ -27,8 +27,9 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("message", MALFORMED.values(), ids=MALFORMED.keys())
-def test_what_breaks_the_protocol_is_counted_and_changes_nothing(message) -> None:
-    """`receive` never raises for what a peer sent. Half a message would leave a log that no leader sent."""
+def test_malformed_message_is_counted_and_changes_nothing(message) -> None:
+    """`receive` never raises for a peer's message. Applying part of a message would create a log that no leader
+    sent."""
     term = message.term if message.to == "a" else 1
     follower = follower_of("b", term)
 
@@ -39,8 +40,8 @@ def test_what_breaks_the_protocol_is_counted_and_changes_nothing(message) -> Non
     assert follower.sent() == []
 
 
-def test_an_append_that_would_change_a_committed_entry_is_refused() -> None:
-    """Paper 5.4.3: a committed entry never changes, whoever says otherwise."""
+def test_append_that_would_change_a_committed_entry_is_rejected() -> None:
+    """Paper 5.4.3: a committed entry never changes."""
     follower = follower_of("b", 1)
     follower.receive(append("b", 1, (0, 0), entries(1, 1), commit=2))
 
@@ -51,7 +52,7 @@ def test_an_append_that_would_change_a_committed_entry_is_refused() -> None:
 
 
 def test_a_leader_follows_neither_itself_nor_a_second_leader_of_its_term() -> None:
-    """Two processes were given one id, or the other one lies (paper 5.2)."""
+    """Such messages mean that two processes have the same id or that a peer is faulty (paper 5.2)."""
     leader = settled_leader()
 
     leader.receive(append("a", 2), vote_request("a", 2), append("b", 1))
@@ -60,8 +61,8 @@ def test_a_leader_follows_neither_itself_nor_a_second_leader_of_its_term() -> No
     assert leader.core.rejected_messages == 3
 
 
-def test_acknowledgements_count_only_from_members_and_for_what_was_sent() -> None:
-    """Else what does not exist, or is on no quorum, would be committed."""
+def test_acknowledgements_count_only_from_members_and_for_sent_entries() -> None:
+    """Otherwise the leader could commit entries that do not exist or that no quorum has stored."""
     leader = settled_leader()
     leader.propose(b"x")
     sequence = leader.core.last_sequence

@@ -1,5 +1,4 @@
-"""How leadership ends: without a quorum, with a disk that hangs, after a stall, and by a transfer (thesis 3.10,
-6.2)."""
+"""Tests how leadership ends: lost quorum, hung disk, process stall and leadership transfer (thesis 3.10, 6.2)."""
 
 import pytest
 
@@ -32,7 +31,7 @@ MAX_MS = 800
 
 
 def test_a_leader_without_a_quorum_steps_down() -> None:
-    """Thesis 6.2: its clients find another leader instead of waiting. One silent follower of two does not matter."""
+    """Thesis 6.2: clients then look for another leader instead of waiting. One silent follower of two is harmless."""
     leader = settled_leader()
     for _ in range(40):
         leader.receive(*map(acknowledge, heartbeat(leader, "b")))
@@ -44,8 +43,8 @@ def test_a_leader_without_a_quorum_steps_down() -> None:
     assert not leader.leads
 
 
-def test_answers_to_old_requests_do_not_keep_a_leader() -> None:
-    """Known bug 69's neighbour: contact is dated from when the request was sent."""
+def test_replies_to_old_requests_do_not_keep_a_leader_in_office() -> None:
+    """Related to known bug 69: the time of contact is the time at which the request was sent."""
     leader = settled_leader()
     old = heartbeat(leader)
 
@@ -57,13 +56,13 @@ def test_answers_to_old_requests_do_not_keep_a_leader() -> None:
     assert not leader.leads
 
 
-# A disk that hangs
+# Hung disk
 
 
 @pytest.mark.parametrize("reads", [False, True], ids=["idle", "busy with reads"])
 def test_a_leader_whose_disk_hangs_steps_down_within_two_election_timeouts(reads) -> None:
-    """Known bug 38: heartbeats alone would keep it for ever, with nothing committed. Rounds for reads need no disk,
-    and must not put off the look at it."""
+    """Known bug 38: heartbeats alone would keep a leader that commits nothing. Read rounds need no disk and must
+    not postpone the disk check."""
     leader = settled_leader()
     leader.disk_holds = True
     leader.propose(b"x")
@@ -80,7 +79,7 @@ def test_a_leader_whose_disk_hangs_steps_down_within_two_election_timeouts(reads
     assert leader.now_ms - started_ms <= 2 * MAX_MS
 
 
-def test_a_disk_that_is_slow_but_answers_keeps_the_leader() -> None:
+def test_leader_with_a_slow_but_working_disk_stays_leader() -> None:
     leader = settled_leader()
     leader.disk_holds = True
 
@@ -93,7 +92,7 @@ def test_a_disk_that_is_slow_but_answers_keeps_the_leader() -> None:
 
 
 def test_a_node_whose_disk_hangs_is_not_elected() -> None:
-    """Its requests wait for its own vote, and that waits for the disk."""
+    """Vote requests are sent only after the node's own vote is durable."""
     node = Replica()
     node.disk_holds = True
 
@@ -108,8 +107,8 @@ def test_a_node_whose_disk_hangs_is_not_elected() -> None:
 # Stalls
 
 
-def test_a_leader_that_stood_still_leads_no_more_and_answers_no_read_from_before() -> None:
-    """Known bug 68 (cowsql#99): another may have been elected meanwhile. What waits in the sockets proves nothing."""
+def test_stalled_leader_steps_down_and_rejects_pending_reads() -> None:
+    """Known bug 68 (cowsql#99): another leader may exist by now, so replies buffered in the sockets prove nothing."""
     leader = settled_leader()
     leader.read(1)
     requests = leader.sent(AppendEntries)
@@ -121,8 +120,8 @@ def test_a_leader_that_stood_still_leads_no_more_and_answers_no_read_from_before
     assert [state.index for state in leader.read_states] == [0]
 
 
-def test_whoever_else_stood_still_waits_a_whole_timeout() -> None:
-    """Known bug 20: the leader's heartbeats are in the inbox; a campaign at once would disturb for nothing."""
+def test_stalled_follower_or_candidate_waits_a_full_election_timeout() -> None:
+    """Known bug 20: the leader's heartbeats are in the inbox, so an immediate campaign would be needless."""
     for node, role in ((follower_of("b", 1), Role.FOLLOWER), (Replica(pre_vote=False).time_out(), Role.CANDIDATE)):
         node.now_ms += 5_000
 
@@ -133,20 +132,20 @@ def test_whoever_else_stood_still_waits_a_whole_timeout() -> None:
         assert node.core.next_deadline_ms() >= node.now_ms + 400
 
 
-# Transfer: tests/scenarios/transfer_under_loss.txt has the whole way, and what a lost message does to it
+# Leadership transfer. tests/scenarios/transfer_under_loss.txt shows a full transfer with lost messages.
 
 
 @pytest.mark.parametrize("to", ["a", "d", "l", ""])
 def test_only_another_voter_can_be_the_successor(to) -> None:
-    """Not the leader itself, a stranger, a learner or nobody."""
+    """The cases are the leader itself, a non-member, a learner and an empty id."""
     leader = settled_leader(Configuration(("a", "b", "c"), ("l",)))
 
     assert not leader.transfer(to)
     leader.propose(b"x")
 
 
-def test_leadership_is_handed_over_by_a_leader_and_to_one_successor() -> None:
-    """The first successor may already campaign."""
+def test_only_a_leader_can_transfer_and_only_to_one_successor() -> None:
+    """The first successor may already be campaigning."""
     leader = settled_leader()
 
     assert not follower_of("b", 1).transfer("c")
@@ -154,8 +153,8 @@ def test_leadership_is_handed_over_by_a_leader_and_to_one_successor() -> None:
     assert not leader.transfer("c")
 
 
-def test_the_successor_is_told_once_it_holds_everything() -> None:
-    """Thesis 3.10, steps 1 to 3: the leader takes nothing new meanwhile."""
+def test_timeout_now_is_sent_once_the_successor_has_all_entries() -> None:
+    """Thesis 3.10, steps 1 to 3: the leader accepts no proposals during the transfer."""
     leader = settled_leader()
     leader.propose(b"x")
     request = leader.one_sent(AppendEntries, "b")
@@ -170,8 +169,8 @@ def test_the_successor_is_told_once_it_holds_everything() -> None:
     assert [message.to for message in leader.sent(TimeoutNow)] == ["b"]
 
 
-def test_a_successor_that_catches_up_by_a_snapshot_is_told_too() -> None:
-    """The snapshot may reach to the very end of the log: no append follows that could complete the transfer."""
+def test_timeout_now_is_sent_to_a_successor_that_caught_up_by_snapshot() -> None:
+    """If the snapshot covers the whole log, no later append could complete the transfer."""
     leader = settled_leader()
     leader.propose(b"lost on its way to b")
     acknowledge_all(leader, "c")
@@ -186,8 +185,8 @@ def test_a_successor_that_catches_up_by_a_snapshot_is_told_too() -> None:
     assert [message.to for message in leader.sent(TimeoutNow)] == ["b"]
 
 
-def test_the_successor_campaigns_at_once_and_is_heard_by_those_that_hear_the_leader() -> None:
-    """Thesis 3.10, 4.2.3: without PreVote, and with a mark in its requests. Only the leader may name a successor."""
+def test_successor_campaigns_at_once_and_gets_votes_despite_a_live_leader() -> None:
+    """Thesis 3.10, 4.2.3: the successor skips PreVote and flags its requests. Only the leader may send TimeoutNow."""
     successor, voter = follower_of("b", 1), follower_of("b", 1, id="c")
     successor.receive(TimeoutNow("c", "a", 1, 9))
     assert successor.role is Role.FOLLOWER
@@ -199,8 +198,8 @@ def test_the_successor_campaigns_at_once_and_is_heard_by_those_that_hear_the_lea
     assert voter.one_sent(RequestVoteReply).granted
 
 
-def test_a_transfer_ends_in_time_though_reads_keep_the_leader_busy() -> None:
-    """Known bug 19: a read round counts as a heartbeat to the followers, but must not stop the leader's clock."""
+def test_transfer_times_out_even_under_constant_reads() -> None:
+    """Known bug 19: a read round replaces a heartbeat, but must not postpone the leader's other timers."""
     leader = settled_leader()
     leader.transfer("b")
 
@@ -213,8 +212,8 @@ def test_a_transfer_ends_in_time_though_reads_keep_the_leader_busy() -> None:
     leader.propose(b"x")
 
 
-def test_a_node_that_lost_leadership_in_a_transfer_and_won_it_back_takes_proposals() -> None:
-    """Known bug 19 (hashicorp#696): nothing of the transfer stays behind."""
+def test_node_reelected_after_an_interrupted_transfer_accepts_proposals() -> None:
+    """Known bug 19 (hashicorp#696): no transfer state may remain."""
     leader = settled_leader()
     leader.transfer("b")
 
@@ -224,8 +223,8 @@ def test_a_node_that_lost_leadership_in_a_transfer_and_won_it_back_takes_proposa
     leader.propose(b"x")
 
 
-def test_a_leader_that_hands_over_still_answers_its_followers_reads() -> None:
-    """Known bug 73: a read round proves leadership by itself; a transfer neither spoils nor bypasses it."""
+def test_leader_still_serves_reads_during_a_transfer() -> None:
+    """Known bug 73: a read round proves leadership by itself. A transfer neither blocks nor skips the round."""
     leader = settled_leader()
     leader.transfer("b")
 

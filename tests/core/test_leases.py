@@ -1,6 +1,7 @@
-"""Read leases: every rule that raft/core/leases.py states, from the outside of one core.
+"""Tests every read lease rule of raft/core/leases.py through the interface of one core.
 
-The leader is `a`, with `b` and `c` as peers; L is 600 ms, drift 5 %, so no lease outlives 632 ms of anyone's clock.
+The leader is `a`, and its peers are `b` and `c`. The lease length L is 600 ms and the clock drift is 5 %, so no
+lease lasts longer than 632 ms on any clock.
 """
 
 import dataclasses
@@ -28,20 +29,22 @@ from tests.core.replica import (
 LEASE = {"lease_ms": 600, "lease_drift_percent": 5}
 
 
-#: A group that has agreed on that length.
+#: A configuration in which the group has agreed on that lease length.
 AGREED = Configuration(("a", "b", "c"), lease_ms=600)
-#: L(1 + drift) and the clock's tick.
+#: L * (1 + drift), plus the clock resolution.
 LONGEST_MS = 632
 
 
 def answer(request: AppendEntries, *, applied: int, number: int = 7) -> AppendEntriesReply:
-    """The peer holds it durably, has applied so much, and calls its reply `number`."""
+    """Returns a successful reply with the given applied index and reply number."""
     return replace(acknowledge(request, applied=applied), number=number)
 
 
 def leading(*peers: str, configuration: Configuration = AGREED, **options: int) -> Replica:
-    """A leader whose no-op is applied by itself and by `peers`; the others never answered. It stays in office
-    however long nobody answers, so that time alone can be looked at."""
+    """Returns a leader whose no-op it and `peers` have applied. The other peers have never replied.
+
+    CheckQuorum is off, so that tests can advance the time without deposing the leader.
+    """
     leader = leader_of(configuration, **{"check_quorum": False, **LEASE, **options})
     for _ in range(2):
         for request in leader.sent(AppendEntries):
@@ -51,20 +54,20 @@ def leading(*peers: str, configuration: Configuration = AGREED, **options: int) 
 
 
 def heartbeat(leader: Replica, to: str) -> AppendEntries:
-    """The next heartbeat to this peer."""
+    """Returns the next heartbeat to the peer."""
     leader.sent()
     leader.pass_ms(leader.core.config.heartbeat_ms)
     return leader.sent(AppendEntries, to)[-1]
 
 
 def granted(leader: Replica, to: str) -> tuple[int, int]:
-    """The grant that what was sent to this peer carries, the next heartbeat included."""
+    """Returns the latest lease grant sent to the peer, up to and including the next heartbeat."""
     leader.pass_ms(leader.core.config.heartbeat_ms)
     return max(message.lease for message in leader.sent(AppendEntries, to))
 
 
 def acknowledged(leader: Replica) -> None:
-    """Every peer holds and has applied all, and the next heartbeats have been answered."""
+    """Lets all peers store and apply all entries and reply to the next heartbeats."""
     for _ in range(4):
         leader.pass_ms(50)
         while requests := leader.sent(AppendEntries):
@@ -80,24 +83,24 @@ def following(**options: int) -> Replica:
 
 
 def give(follower: Replica, duration_ms: int, *, sent_ms_ago: int = 0, term: int = 1) -> None:
-    """A heartbeat that the follower answers now, and after `sent_ms_ago` the grant for that answer."""
+    """Sends the follower a heartbeat and, `sent_ms_ago` later, a lease grant for its reply."""
     follower.receive(append("b", term, sequence=50))
     number = follower.one_sent(AppendEntriesReply).number
     follower.pass_ms(sent_ms_ago)
     follower.receive(replace(append("b", term, sequence=51), lease=(number, duration_ms)))
 
 
-# Who may serve
+# Lease validity
 
 
-def test_without_a_lease_nobody_serves() -> None:
-    """Nor does a leader that has not applied its no-op."""
+def test_node_without_a_lease_may_not_serve_reads() -> None:
+    """A leader has no lease before it has applied its no-op."""
     assert not any(map(may_serve, (following(), Replica(**LEASE), leader_of(AGREED, **LEASE))))
 
 
-def test_a_lease_is_counted_from_when_the_answer_was_sent_that_earned_it() -> None:
-    """Goal: counted from receipt it would outlive what the leader reckons with. A leader serves until a lease after
-    its last round that a quorum answered."""
+def test_lease_starts_when_the_reply_that_earned_it_was_sent() -> None:
+    """A lease that started on receipt of the grant would last longer than the leader assumes. The leader's own
+    lease starts with the last round that a quorum acknowledged."""
     follower, leader = following(), leading("b", "c")
     give(follower, 600, sent_ms_ago=100)
     request = heartbeat(leader, "b")
@@ -112,9 +115,8 @@ def test_a_lease_is_counted_from_when_the_answer_was_sent_that_earned_it() -> No
         assert not may_serve(replica) and leases.remaining_ms(replica.core, replica.now_ms) == 0
 
 
-def test_a_grant_for_a_reply_of_an_earlier_life_counts_for_nothing() -> None:
-    """Goal: the request was doubled on the way; the second life's reply to it is later than the one that the leader
-    dated the grant by."""
+def test_grant_for_a_reply_from_before_a_restart_is_ignored() -> None:
+    """The request was duplicated. The reply after the restart is later than the reply that the grant refers to."""
     first = following()
     first.receive(append("b", 1, sequence=50))
     number = first.one_sent(AppendEntriesReply).number
@@ -128,7 +130,7 @@ def test_a_grant_for_a_reply_of_an_earlier_life_counts_for_nothing() -> None:
 
 
 def test_a_lease_survives_a_change_of_leaders_and_ends_with_a_stall() -> None:
-    """Goal: the new leader waits it out."""
+    """The new leader waits for the lease to expire."""
     follower = following()
     give(follower, 600)
 
@@ -137,7 +139,7 @@ def test_a_lease_survives_a_change_of_leaders_and_ends_with_a_stall() -> None:
     assert not may_serve(follower.stall())
 
 
-def test_what_a_former_leader_knew_of_its_own_lease_says_nothing_of_the_one_it_is_given() -> None:
+def test_deposed_leader_forgets_its_own_lease_when_it_is_granted_one() -> None:
     deposed = leading("b", "c")
     assert leases.known_until_ms(deposed.core, deposed.now_ms) > deposed.now_ms + 100
 
@@ -157,12 +159,12 @@ def test_a_grant_names_the_reply_and_is_bounded_by_the_leaders_own_lease() -> No
 
     leader.receive(answer(request, applied=leader.core.applied_index, number=41))
 
-    # Of the 600 ms, 30 passed since the round was sent, and one may have in the clock's last tick.
+    # The round was sent 30 ms ago. One more millisecond is subtracted for the clock resolution.
     assert granted(leader, "b") == (41, 569)
 
 
-def test_a_leader_that_hears_one_of_four_peers_stops_renewing_that_ones_lease() -> None:
-    """Goal: the other three may have elected another; without the bound by Q its lease would run on and on."""
+def test_leader_without_a_quorum_stops_renewing_the_lease_of_a_reachable_peer() -> None:
+    """The other three nodes may have elected a new leader, so a grant must end with the leader's own lease."""
     leader = leading("b", "c", "d", "e", configuration=Configuration(("a", "b", "c", "d", "e"), lease_ms=600))
     last = []
 
@@ -182,7 +184,7 @@ def test_a_new_leader_grants_nothing_to_a_node_that_has_not_applied_its_no_op() 
     assert granted(leader, "c") == (0, 0)
 
 
-def test_a_lapsed_lease_is_given_anew_only_behind_what_was_answered_without_it() -> None:
+def test_expired_lease_is_renewed_only_after_the_node_applies_the_released_writes() -> None:
     leader = leading("b", "c")
     behind = leader.core.applied_index
     index = leader.propose(b"x")
@@ -197,8 +199,8 @@ def test_a_lapsed_lease_is_given_anew_only_behind_what_was_answered_without_it()
     assert granted(leader, "b")[1] > 0
 
 
-def test_a_node_that_answers_but_lags_is_given_no_lease() -> None:
-    """Goal: it is waited for no longer than a dead one, not for as long as it lags."""
+def test_node_that_replies_but_lags_gets_no_lease() -> None:
+    """Writes then wait no longer for a lagging node than for a dead node."""
     leader = leading("b", "c")
     behind = leader.core.applied_index
     leader.propose(b"x")
@@ -214,8 +216,8 @@ def test_a_node_that_answers_but_lags_is_given_no_lease() -> None:
     assert leases.is_done(leader.core, "b", behind + 1)
 
 
-def test_rounds_for_reads_do_not_keep_leases_from_a_node_that_applies_a_little_later() -> None:
-    """Two heartbeats are the measure of lag, however many rounds go out meanwhile."""
+def test_frequent_read_rounds_do_not_deny_leases_to_a_slightly_lagging_node() -> None:
+    """The allowed lag is two heartbeat intervals, independent of the number of rounds."""
     leader = leading("b", "c")
 
     for step in range(100):
@@ -229,8 +231,8 @@ def test_rounds_for_reads_do_not_keep_leases_from_a_node_that_applies_a_little_l
     assert leader.core.leases.may_serve_until_ms("b") - leader.now_ms > 500
 
 
-def test_a_node_of_a_configuration_that_is_not_committed_is_given_no_lease() -> None:
-    """Goal: the next leader may not know of it, and so could not wait for it."""
+def test_node_added_by_an_uncommitted_configuration_gets_no_lease() -> None:
+    """The next leader may not know the node and could not wait for its lease."""
     leader = leading("b", "c")
     behind = leader.core.applied_index
     leader.configure(changed(AGREED, add="d"))
@@ -243,9 +245,9 @@ def test_a_node_of_a_configuration_that_is_not_committed_is_given_no_lease() -> 
     assert granted(leader, "d")[1] > 0
 
 
-def test_a_lease_does_not_run_on_while_the_leader_looks_at_nothing() -> None:
-    """Goal: how long a removal can be unknown to a node that serves must not depend on heartbeats, which nodes may
-    be set differently for."""
+def test_lease_of_a_lagging_node_is_bounded_even_with_rare_heartbeats() -> None:
+    """A removed node may serve reads for a limited time. That limit must not depend on the heartbeat interval,
+    which can differ between nodes."""
     leader = leading("b", "c", heartbeat_ms=1_000)
     marked_ms = leader.now_ms
     leader.pass_ms(900)
@@ -257,12 +259,13 @@ def test_a_lease_does_not_run_on_while_the_leader_looks_at_nothing() -> None:
     assert leader.core.leases.may_serve_until_ms("b") <= marked_ms + 1_200 + 16
 
 
-# Nodes that are set differently
+# Nodes with different settings
 
 
 @pytest.mark.parametrize(("agreed_ms", "own_ms"), [(0, 600), (600, 1_200)], ids=["none yet", "shorter ones"])
-def test_a_leader_gives_no_longer_leases_than_the_group_has_agreed_upon(agreed_ms, own_ms) -> None:
-    """Goal: a leader after it would not wait for them. It has the group agree, and nobody counts as gone by that."""
+def test_leader_grants_no_lease_longer_than_the_agreed_length(agreed_ms, own_ms) -> None:
+    """The next leader would not wait for a longer lease. The leader first commits the new length in a configuration
+    entry, which does not count as a membership change."""
     leader = leading("b", "c", configuration=dataclasses.replace(AGREED, lease_ms=agreed_ms), lease_ms=own_ms)
     began_ms = leader.core.leases.members_changed_ms
     before, served = granted(leader, "b")[1], may_serve(leader)
@@ -277,14 +280,14 @@ def test_a_leader_gives_no_longer_leases_than_the_group_has_agreed_upon(agreed_m
     assert may_serve(leader)
 
 
-def test_a_new_leader_waits_out_what_the_group_agreed_upon_whatever_it_gives_itself() -> None:
+def test_new_leader_waits_for_the_agreed_lease_length_not_its_own_setting() -> None:
     leader = leader_of(AGREED, lease_ms=300, lease_drift_percent=5)
 
     assert leader.core.leases.may_serve_until_ms("unheard of") == leader.now_ms + LONGEST_MS
 
 
-def test_shorter_leases_are_agreed_upon_once_nothing_longer_can_run() -> None:
-    """Goal: what a node holds was given by an earlier leader; the one after this one must still wait for it."""
+def test_agreed_lease_length_shrinks_only_after_all_longer_leases_expire() -> None:
+    """A node may hold a lease from an earlier leader, and the next leader must still wait for that lease."""
     leader = leader_of(AGREED, check_quorum=False, lease_ms=300, lease_drift_percent=5)
     elected_ms = leader.now_ms
 
@@ -299,13 +302,13 @@ def test_shorter_leases_are_agreed_upon_once_nothing_longer_can_run() -> None:
     assert leader.core.configuration.lease_ms == 300
 
 
-def test_what_was_removed_may_be_unknown_for_as_long_as_the_group_agreed_upon() -> None:
+def test_time_until_a_node_notices_its_removal_depends_on_the_agreed_length() -> None:
     shorter = Replica(configuration=AGREED, lease_ms=300, lease_drift_percent=5)
 
     assert leases.removal_unknown_ms(shorter.core) == 3 * LONGEST_MS
 
 
-# Waiting
+# Waiting for lease holders
 
 
 def test_a_node_is_done_once_it_has_applied_the_entry_or_its_lease_is_over() -> None:
@@ -320,8 +323,8 @@ def test_a_node_is_done_once_it_has_applied_the_entry_or_its_lease_is_over() -> 
     assert leases.is_done(leader.core, "c", index)
 
 
-def test_a_server_under_the_id_of_one_that_was_removed_does_not_speak_for_it() -> None:
-    """Goal: the one that was removed does not know it and serves on by its lease, whatever the new one applies."""
+def test_re_added_id_does_not_end_the_wait_for_the_lease_of_the_removed_server() -> None:
+    """The removed server may not know of its removal, and serves reads until its lease expires."""
     leader = leading("b", "c")
     acknowledged(leader)
     until_ms = leader.core.leases.may_serve_until_ms("c")
@@ -349,9 +352,9 @@ def test_no_node_is_done_before_every_lease_of_an_earlier_leader_has_ended() -> 
 @pytest.mark.parametrize(
     ("peers", "left", "opens"), [("bc", False, True), ("b", False, False), ("bc", True, False)], ids=str
 )
-def test_answers_stay_shut_until_nobody_can_have_a_lease_of_an_earlier_leader(peers, left, opens) -> None:
-    """Every node has applied the no-op, and no member left lately: nobody hears from that one any more. Else the
-    longest lease has to be over."""
+def test_responses_are_withheld_until_no_lease_of_an_earlier_leader_can_remain(peers, left, opens) -> None:
+    """The wait ends early if all nodes have applied the no-op and no member was removed recently, because a removed
+    member no longer reports. Otherwise the longest possible lease must expire."""
     leader = leading(*peers)
     leader.core.leases.members_changed_ms = leader.now_ms - (0 if left else LONGEST_MS)
     for request in leader.sent(AppendEntries):
@@ -363,8 +366,8 @@ def test_answers_stay_shut_until_nobody_can_have_a_lease_of_an_earlier_leader(pe
     assert leases.is_open(leader.core)
 
 
-def test_a_server_that_is_removed_counts_as_one_that_left() -> None:
-    """Goal: also if it is added again at once, and a follower learns of both in one message."""
+def test_removing_a_server_is_recorded_as_a_membership_change() -> None:
+    """This also holds if the server is added again at once and a follower gets both entries in one message."""
     follower = follower_of("b", 1, configuration=AGREED, **LEASE)
     follower.pass_ms(5)
     without = changed(AGREED, remove="c")
@@ -378,10 +381,10 @@ def test_a_server_that_is_removed_counts_as_one_that_left() -> None:
     assert follower.core.leases.members_changed_ms == follower.now_ms
 
 
-# Releases
+# Releases of withheld responses
 
 
-def test_a_release_rides_on_every_message_until_a_newer_one() -> None:
+def test_every_message_carries_the_latest_release() -> None:
     leader = leading("b", "c")
 
     leader.core.publish_release((5, (3,)), frozenset({"b"}))
@@ -392,8 +395,9 @@ def test_a_release_rides_on_every_message_until_a_newer_one() -> None:
         assert (message.release, message.wants_applied) == ((5, (3,)), True)
 
 
-def test_a_release_that_nobody_waits_for_comes_with_the_next_message() -> None:
-    """Goal: a write costs two messages and two answers less where no client and no answer waits for a follower."""
+def test_release_gets_its_own_message_only_if_the_follower_needs_it() -> None:
+    """This saves two requests and two replies per write if no client waits at a follower and no response waits for
+    a follower."""
     leader = leading("b", "c")
 
     def told(index: int, *held: int, awaited: Collection[str] = ()) -> list[str]:
@@ -401,7 +405,7 @@ def test_a_release_that_nobody_waits_for_comes_with_the_next_message() -> None:
         leader.drain()
         return [message.to for message in leader.sent(AppendEntries)]
 
-    # Whoever waited under the leader before is not known.
+    # A new leader does not know which followers have waiting clients.
     assert told(9) == ["b", "c"]
     assert told(10) == []
     assert told(11, 11, awaited=["b"]) == ["b"]
@@ -410,8 +414,8 @@ def test_a_release_that_nobody_waits_for_comes_with_the_next_message() -> None:
     assert told(12, 11) == ["c"]
 
 
-def test_a_follower_answers_what_is_released_and_not_held() -> None:
-    """An older release that comes late takes nothing back."""
+def test_follower_treats_an_index_as_released_unless_it_is_listed_as_withheld() -> None:
+    """An older release that arrives late changes nothing."""
     follower = following()
 
     follower.receive(replace(append("b", 1, sequence=3), release=(5, (3,))))
@@ -420,7 +424,7 @@ def test_a_follower_answers_what_is_released_and_not_held() -> None:
     assert [follower.core.leases.is_released(index) for index in (2, 3, 5, 6)] == [True, False, True, False]
 
 
-def test_with_too_many_held_everything_behind_the_first_is() -> None:
+def test_too_many_withheld_indexes_withhold_everything_from_the_first_index_on() -> None:
     leader = leading("b", "c")
 
     leader.core.publish_release((5_000, tuple(range(1_000, 1_000 + HELD_MAX + 1))), frozenset())
@@ -429,7 +433,7 @@ def test_with_too_many_held_everything_behind_the_first_is() -> None:
     assert not leader.core.leases.is_released(4_999)
 
 
-def test_a_deposed_leader_releases_nothing_any_more() -> None:
+def test_deposed_leader_releases_nothing() -> None:
     leader = leading("b", "c")
     leader.core.publish_release((5, ()), frozenset())
 
@@ -438,7 +442,7 @@ def test_a_deposed_leader_releases_nothing_any_more() -> None:
     assert not leader.core.leases.is_released(1)
 
 
-def test_a_follower_that_is_waited_for_says_so_once_it_has_applied() -> None:
+def test_follower_reports_its_applied_index_when_the_leader_requests_it() -> None:
     follower = following()
 
     follower.receive(replace(append("b", 1, new=entries(1), sequence=2, commit=1), wants_applied=True))

@@ -1,4 +1,4 @@
-"""The log in memory: what each index means, what may replace what, and where two logs may meet."""
+"""Tests the in-memory log: its indexes, truncation, compaction and conflict hints."""
 
 from itertools import product
 
@@ -12,7 +12,7 @@ from tests.core.replica import THREE, entries, entry
 
 
 def make_log(*terms: int, snapshot: tuple[int, int] = (0, 0)) -> RaftLog:
-    """A recovered log: these terms behind a snapshot at (index, term)."""
+    """Returns a recovered log with entries of these terms after a snapshot at (index, term)."""
     meta = SnapshotMeta(snapshot[0], snapshot[1], 0, THREE)
     return RaftLog(meta, entries(*terms, first=snapshot[0] + 1))
 
@@ -21,8 +21,8 @@ def meta(index: int, term: int) -> SnapshotMeta:
     return SnapshotMeta(index, term, 0, THREE)
 
 
-def test_what_the_disk_held_is_durable_and_nothing_of_it_is_committed_yet() -> None:
-    """Paper Figure 2: the commit index starts anew; what a snapshot holds was committed."""
+def test_recovered_entries_are_durable_but_not_committed() -> None:
+    """Paper Figure 2: the commit index is volatile. It restarts at the snapshot's index."""
     log = make_log(1, 2, snapshot=(5, 1))
 
     assert (log.durable_index, log.submitted_index, log.last_index) == (7, 7, 7)
@@ -31,7 +31,7 @@ def test_what_the_disk_held_is_durable_and_nothing_of_it_is_committed_yet() -> N
 
 
 def test_entries_and_terms_are_known_from_the_compaction_point_on() -> None:
-    """The term of the last entry that is gone is kept: the next append's consistency check needs it (paper 7)."""
+    """The next consistency check needs the term of the last compacted entry (paper 7)."""
     log = make_log(2, 3, snapshot=(5, 1))
 
     assert [log.term_at(index) for index in range(4, 9)] == [None, 1, 2, 3, None]
@@ -39,9 +39,9 @@ def test_entries_and_terms_are_known_from_the_compaction_point_on() -> None:
     assert [log.entry(index).index for index in (6, 7)] == [6, 7]
 
 
-def test_what_would_damage_the_log_is_an_assertion() -> None:
-    """Only a bug of ours could ask for it. Committed entries never change (paper 5.4.3), and nothing older is
-    installed (known bug 41)."""
+def test_operation_that_would_corrupt_the_log_fails_an_assertion() -> None:
+    """Only a bug could cause these calls. Committed entries never change (paper 5.4.3), and an older snapshot is
+    never installed (known bug 41)."""
     log = make_log(1, 1, 1, snapshot=(5, 1))
     log.commit_to(7)
 
@@ -62,7 +62,7 @@ def test_what_would_damage_the_log_is_an_assertion() -> None:
 
 
 def test_up_to_date_compares_the_last_terms_and_only_then_the_lengths() -> None:
-    """Known bug 12: all pairs, against the paper's words (5.4.1)."""
+    """Known bug 12. Compares all pairs with the definition in paper 5.4.1."""
     pairs = [(index, term) for index, term in product(range(1, 5), range(1, 5))]
 
     for (own_index, own_term), (index, term) in product(pairs, pairs):
@@ -74,8 +74,8 @@ def test_up_to_date_compares_the_last_terms_and_only_then_the_lengths() -> None:
         assert log.is_up_to_date(index, term) is expected, (own_index, own_term, index, term)
 
 
-def test_appending_in_the_middle_replaces_all_that_follows() -> None:
-    """Paper 5.3: nothing of it stays durable, and the disk is told anew (known bug 27's neighbour)."""
+def test_appending_in_the_middle_replaces_all_later_entries() -> None:
+    """Paper 5.3, related to known bug 27: the replaced range is no longer durable and is written again."""
     log = make_log(1, 1)
     log.append(entries(1, 1, first=3))
     assert [e.index for e in log.take_unsubmitted()] == [3, 4]
@@ -87,8 +87,8 @@ def test_appending_in_the_middle_replaces_all_that_follows() -> None:
     assert [(e.index, e.term) for e in log.take_unsubmitted()] == [(2, 2)]
 
 
-def test_committed_entries_are_handed_out_once_and_in_order() -> None:
-    """Paper 5.3. The commit index never falls."""
+def test_committed_entries_are_returned_once_and_in_order() -> None:
+    """Paper 5.3. The commit index never decreases."""
     log = make_log(1, 1, 1)
     log.commit_to(3)
     assert not log.commit_to(1) and not log.commit_to(3)
@@ -113,7 +113,7 @@ def test_a_slice_holds_at_least_one_entry_and_stays_within_both_bounds() -> None
 
 
 def compacted(*, retain: int = 0, durable: int = 4) -> RaftLog:
-    """Four entries, of which a snapshot holds three."""
+    """Returns a log of four entries with a snapshot that covers the first three."""
     log = make_log()
     log.append(entries(1, 1, 2, 2))
     log.take_unsubmitted()
@@ -129,7 +129,7 @@ def compacted(*, retain: int = 0, durable: int = 4) -> RaftLog:
     [({}, 4), ({"retain": 2}, 2), ({"durable": 2}, 3)],
     ids=["all", "kept for followers a little behind", "not on disk yet"],
 )
-def test_compaction_forgets_what_the_snapshot_holds(options, first_index) -> None:
+def test_compaction_drops_the_entries_that_the_snapshot_covers(options, first_index) -> None:
     """An older snapshot changes nothing (known bug 41)."""
     log = compacted(**options)
 
@@ -159,8 +159,7 @@ def test_a_log_can_be_compacted_or_restored_to_its_very_end() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 9), st.integers(0, 300)), max_size=40))
 @settings(max_examples=200, deadline=None)
-def test_bytes_are_counted_as_if_they_were_added_up_anew(steps) -> None:
-    """However entries are appended, replaced and compacted away."""
+def test_byte_counts_match_a_recount_after_any_append_truncation_or_compaction(steps) -> None:
     log = RaftLog(meta(3, 1), entries(1, 1, first=4))
     for action, place, size in steps:
         if action == 0 and log.last_index > log.commit_index:
@@ -185,7 +184,7 @@ def test_bytes_are_counted_as_if_they_were_added_up_anew(steps) -> None:
         assert log.last_index + 1 - max(fitting) == first
 
 
-# Where two logs meet
+# Conflict hints
 
 
 TERMS = st.lists(st.integers(1, 4), max_size=12).map(sorted)
@@ -194,7 +193,6 @@ TERMS = st.lists(st.integers(1, 4), max_size=12).map(sorted)
 @settings(max_examples=50)
 @given(TERMS, st.integers(0, 14), st.integers(0, 5))
 def test_the_conflict_hint_is_the_highest_entry_of_at_most_that_term(terms, index, term) -> None:
-    """Against the definition."""
     log = make_log(*terms)
 
     expected = max(
@@ -208,9 +206,8 @@ def test_the_conflict_hint_is_the_highest_entry_of_at_most_that_term(terms, inde
 
 @settings(max_examples=50)
 @given(TERMS, TERMS)
-def test_two_hints_never_skip_the_point_where_the_logs_meet(own, leaders) -> None:
-    """Paper 5.3: the back-up may overshoot where they meet only downward. Here the follower hints and the leader
-    answers with the next probe, until the previous entry matches."""
+def test_conflict_hints_never_skip_the_last_matching_entry(own, leaders) -> None:
+    """Paper 5.3. The follower sends a hint and the leader sends the next probe, until the previous entry matches."""
     follower, leader = make_log(*own), make_log(*leaders)
     agree = next(
         (i for i in range(min(len(own), len(leaders)), 0, -1) if own[:i] == leaders[:i]),
@@ -229,7 +226,7 @@ def test_two_hints_never_skip_the_point_where_the_logs_meet(own, leaders) -> Non
 
 
 def test_a_hint_ends_at_the_compaction_point() -> None:
-    """Known bug 23: up to there everything is committed and agrees with every later leader."""
+    """Known bug 23: compacted entries are committed, so they match the log of every later leader."""
     log = make_log(3, 3, snapshot=(5, 2))
 
     assert log.conflict_hint(7, 2) == (5, 2)

@@ -1,4 +1,4 @@
-"""Configurations: their bytes, the history that a log implies, and changes by one server (thesis 4)."""
+"""Tests configurations: their encoding, their history in the log, and single-server changes (thesis 4)."""
 
 from dataclasses import replace
 
@@ -34,7 +34,7 @@ from tests.core.replica import (
 
 FOUR = Configuration(("a", "b", "c", "d"))
 LEARNING = Configuration(("a", "b", "c"), ("d",))
-#: With all that a configuration can say.
+#: A configuration with every field set.
 WHOLE = Configuration(
     ("a", "b"), ("c",), (("a", "[::1]:8000"), ("b", "host:8001")), (("b", "b1"),), life="life", lease_ms=600
 )
@@ -45,13 +45,12 @@ def configuration_entry(index: int, configuration: Configuration, term: int = 1)
     return entry(index, term, encode_configuration(configuration), EntryKind.CONFIGURATION)
 
 
-# Bytes
+# Encoding
 
 
 @settings(max_examples=50)
 @given(st.sets(NODE_IDS, max_size=9), st.sets(NODE_IDS, max_size=4))
-def test_a_configuration_survives_its_bytes(voters, learners) -> None:
-    """Round trip; nothing of a membership change may be lost on disk or on the wire."""
+def test_configuration_round_trips_through_its_encoding(voters, learners) -> None:
     configuration = Configuration(tuple(sorted(voters)), tuple(sorted(learners)))
 
     assert decode_configuration(encode_configuration(configuration)) == configuration
@@ -69,8 +68,9 @@ def test_a_configuration_survives_its_bytes(voters, learners) -> None:
     ],
     ids=str,
 )
-def test_the_encoding_stays_as_it_is(configuration, data) -> None:
-    """It is in logs that later versions read. What earlier ones cannot read is only there if it is needed."""
+def test_configuration_encoding_is_stable(configuration, data) -> None:
+    """Later releases read these bytes from the log. Fields that earlier releases cannot read are written only when
+    they are set."""
     assert encode_configuration(configuration) == data
     assert decode_configuration(data) == configuration
 
@@ -79,13 +79,13 @@ def test_the_encoding_stays_as_it_is(configuration, data) -> None:
     "data",
     [b"", b"a", b"a;b;c", b"a;;;;;x", b"a;;;;;6;", b"\xff;", "é;".encode(), b"a;;b=1=2;", b"a;;b;", b"a;;;b"],
 )
-def test_bytes_that_are_no_configuration_are_an_error(data) -> None:
+def test_invalid_configuration_bytes_raise_an_error(data) -> None:
     with pytest.raises(ValueError):
         decode_configuration(data)
     assert not is_readable(data)
 
 
-# One change
+# Single changes
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_bytes_that_are_no_configuration_are_an_error(data) -> None:
     ids=["new", "promoted", "voter removed", "learner removed", "leaves no binding behind"],
 )
 def test_a_server_is_added_as_a_learner_promoted_or_removed(before, change, after) -> None:
-    """Thesis 4.2.1. Added again under its id, a server may come with another disk."""
+    """Thesis 4.2.1. Removal drops the binding, because the server may rejoin with another disk."""
     assert changed(before, **change) == after
 
 
@@ -109,7 +109,7 @@ def test_a_server_is_added_as_a_learner_promoted_or_removed(before, change, afte
     [{"add": "a"}, {"remove": "x"}, {"remove": "a"}],
     ids=["votes already", "no member", "last voter"],
 )
-def test_a_change_that_changes_nothing_or_leaves_no_voter_is_refused(change) -> None:
+def test_change_that_has_no_effect_or_leaves_no_voter_is_rejected(change) -> None:
     with pytest.raises(ConfigurationRefused):
         changed(Configuration(("a",), ("l",)), **change)
 
@@ -117,7 +117,7 @@ def test_a_change_that_changes_nothing_or_leaves_no_voter_is_refused(change) -> 
 @settings(max_examples=50)
 @given(st.sets(NODE_IDS, min_size=1, max_size=7), NODE_IDS)
 def test_quorums_before_and_after_a_change_share_a_member(voters, id) -> None:
-    """Thesis 4.1: the reason why one server at a time needs no joint consensus."""
+    """Thesis 4.1: this is why single-server changes need no joint consensus."""
     before = Configuration(tuple(sorted(voters)))
     after = Configuration(tuple(sorted(voters | {id})))
 
@@ -126,7 +126,7 @@ def test_quorums_before_and_after_a_change_share_a_member(voters, id) -> None:
     assert smallest > len(set(before.voters) | set(after.voters))
 
 
-# What a leader accepts
+# Validation by the leader
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_quorums_before_and_after_a_change_share_a_member(voters, id) -> None:
     ],
     ids=["two removed", "two added", "one replaced", "out and in", "two promoted", "two learners", "nobody left"],
 )
-def test_more_than_one_server_at_a_time_is_refused(configuration) -> None:
+def test_change_of_more_than_one_server_is_rejected(configuration) -> None:
     """Thesis 4.1: two changes at once could make two majorities without a common member."""
     leader = settled_leader(Configuration(("a", "b", "c"), ("l", "m")))
 
@@ -162,15 +162,15 @@ def test_more_than_one_server_at_a_time_is_refused(configuration) -> None:
     ],
     ids=["both", "unsorted", "twice", "comma", "semicolon", "not ASCII", "nobody", "two addresses"],
 )
-def test_a_configuration_that_its_bytes_would_change_is_refused(configuration) -> None:
-    """What the leader would use and what the log would say must be the same."""
+def test_configuration_that_does_not_round_trip_is_rejected(configuration) -> None:
+    """The configuration that the leader uses must equal the configuration in the log."""
     with pytest.raises(ConfigurationRefused):
         settled_leader().configure(configuration)
 
 
-def test_a_change_waits_for_the_no_op_and_for_the_change_before_it() -> None:
-    """Thesis 4.1 and its correction (raft-dev 2015, known bug 82): also for one that an earlier leader left. A
-    follower changes nothing."""
+def test_change_waits_for_the_no_op_and_for_the_previous_change() -> None:
+    """Thesis 4.1 and its correction (raft-dev 2015, known bug 82). The previous change may come from an earlier
+    leader. A follower accepts no change."""
     leader = leader_of(disk=Disk(HardState(1), [configuration_entry(1, FOUR)]))
     assert leader.core.configuration == FOUR
     with pytest.raises(ConfigurationBusy):
@@ -184,11 +184,12 @@ def test_a_change_waits_for_the_no_op_and_for_the_change_before_it() -> None:
         follower_of().configure(FOUR)
 
 
-# What is in force
+# The active configuration
 
 
 def test_a_follower_uses_a_configuration_while_it_is_in_its_log() -> None:
-    """Thesis 4.1: committed or not, and over a restart. If the entry is replaced, the earlier one is back."""
+    """Thesis 4.1: the entry counts even if uncommitted, and after a restart. If the entry is replaced, the previous
+    configuration applies again."""
     follower = follower_of("b", 1)
 
     follower.receive(append("b", 1, new=[configuration_entry(1, FOUR)]))
@@ -199,9 +200,9 @@ def test_a_follower_uses_a_configuration_while_it_is_in_its_log() -> None:
     assert follower.core.configuration == THREE
 
 
-def test_the_history_knows_what_was_in_force_at_each_index() -> None:
-    """Known bug 46: a snapshot carries the configuration of its index, neither an older nor a newer one. What was
-    said by an entry that is gone stays."""
+def test_history_returns_the_configuration_at_each_index() -> None:
+    """Known bug 46: a snapshot must carry exactly the configuration at its index. A configuration stays known after
+    its entry is compacted."""
     history = ConfigurationHistory(0, THREE, [configuration_entry(2, FOUR), configuration_entry(5, LEARNING)])
     assert [history.at(index) for index in (1, 2, 4, 5)] == [THREE, FOUR, FOUR, LEARNING]
     assert (history.latest, history.latest_index) == (LEARNING, 5)
@@ -215,7 +216,7 @@ def test_the_history_knows_what_was_in_force_at_each_index() -> None:
 
 
 def test_a_majority_of_the_new_configuration_commits_the_change() -> None:
-    """Thesis 4.1: three of four. Clients are served meanwhile, and learners count nowhere (4.2.1)."""
+    """Thesis 4.1: the quorum is three of four. Commands are accepted during the change."""
     leader = settled_leader(LEARNING)
     leader.configure(FOUR)
     leader.propose(b"x")
@@ -232,12 +233,12 @@ def test_a_majority_of_the_new_configuration_commits_the_change() -> None:
 
 
 def ask_learner(leader: Replica, *, applied: int = 1) -> None:
-    """The learner d answers the next heartbeat."""
+    """Lets learner d acknowledge the next heartbeat."""
     leader.receive(*(acknowledge(request, applied=applied) for request in heartbeat(leader, "d")))
 
 
 def test_a_learner_is_promoted_once_it_has_caught_up() -> None:
-    """Thesis 4.2.1: it has applied something, and lacks few entries. It counts in no majority before."""
+    """Thesis 4.2.1: the learner must have applied an entry and lack only a few. Until then it counts in no quorum."""
     leader = settled_leader(LEARNING, learner_lag_max=3)
     ask_learner(leader, applied=0)
     for _ in range(4):
@@ -253,8 +254,8 @@ def test_a_learner_is_promoted_once_it_has_caught_up() -> None:
     assert leader.core.configuration == FOUR
 
 
-def test_a_promotion_waits_for_a_change_that_is_under_way() -> None:
-    """One change at a time, automatic ones included; the next acknowledgement tries again."""
+def test_promotion_waits_for_a_pending_change() -> None:
+    """Automatic changes also happen one at a time. The next acknowledgement retries the promotion."""
     leader = settled_leader(LEARNING)
     leader.configure(Configuration(("a", "b", "c"), ("d", "m")))
     requests = {request.to: request for request in leader.sent(AppendEntries)}
@@ -271,8 +272,8 @@ def test_a_promotion_waits_for_a_change_that_is_under_way() -> None:
 
 
 def test_a_removed_leader_steps_down_once_its_removal_is_committed() -> None:
-    """Thesis 4.2.2: it does not count itself. Its last messages tell the others at once, because nobody else could
-    before a new leader has committed something. It never campaigns again (known bug 14)."""
+    """Thesis 4.2.2: the leader does not count itself. Before it steps down, it sends the commit index, which the
+    peers would otherwise learn only from the next leader. It never campaigns again (known bug 14)."""
     leader = settled_leader(commit_notice_ms=40)
     leader.configure(Configuration(("b", "c")))
     removal = [request for request in leader.sent(AppendEntries) if request.entries]
@@ -289,8 +290,8 @@ def test_a_removed_leader_steps_down_once_its_removal_is_committed() -> None:
 
 @pytest.mark.parametrize("began", [Configuration(("a", "b")), Configuration()], ids=["founder", "joined"])
 def test_a_server_whose_removal_is_not_committed_still_campaigns(began) -> None:
-    """Thesis 4.2.2: its log may be the only one that can win. After a restart it knows nothing committed.
-    tests/scenarios/removed_leader_is_still_needed.txt has the whole way."""
+    """Thesis 4.2.2: its log may be the only log that can win. After a restart the server does not know the commit
+    index. tests/scenarios/removed_leader_is_still_needed.txt shows the full sequence."""
     log = [configuration_entry(1, Configuration(("a", "b"))), configuration_entry(2, Configuration(("b",)))]
     node = Replica(configuration=began, disk=Disk(HardState(1), log))
 
@@ -317,7 +318,7 @@ def test_any_configuration_is_reached_in_steps_of_one_server() -> None:
 
 
 def test_a_leader_can_be_elected_in_the_middle_of_a_change() -> None:
-    """Thesis 4.2.4: at every step of it, whoever crashes."""
+    """Thesis 4.2.4. The leader crashes at each step of the change."""
     for steps in range(8):
         cluster = elected()
         cluster.add("d", Configuration())

@@ -1,11 +1,11 @@
-"""One peer's progress alone: probe, replicate, snapshot, and what each answer does to it."""
+"""Tests `Progress`, the leader's view of one peer, in the states probe, replicate and snapshot."""
 
 from raft.core.progress import SEND_TIMES_MAX, Progress, ProgressState
 
 ROOM = {"messages_max": 3, "bytes_max": 100}
 
 
-#: The sequence of a message that is sent after all others of a test.
+#: A sequence number higher than that of all other messages in a test.
 NEXT = 1_000
 
 
@@ -20,8 +20,8 @@ def replicating(match_index: int = 10) -> Progress:
     return progress
 
 
-def test_a_new_peer_is_asked_once_where_the_logs_meet() -> None:
-    """Paper 5.3: nextIndex begins after the leader's last entry. An answer about index 0 proves nothing there."""
+def test_new_peer_gets_one_probe_at_a_time() -> None:
+    """Paper 5.3: nextIndex starts after the leader's last entry. A match at index 0 does not end the probing."""
     progress = probing()
     assert (progress.state, progress.next_index, progress.match_index) == (ProgressState.PROBE, 11, 0)
 
@@ -36,8 +36,8 @@ def test_a_new_peer_is_asked_once_where_the_logs_meet() -> None:
 
 
 def test_the_window_is_bounded_by_messages_and_by_bytes() -> None:
-    """Known bug 36. An acknowledgement frees everything up to it: it stands for earlier ones that were lost, and a
-    stale one moves nothing back (known bug 28)."""
+    """Known bug 36. Acknowledgements are cumulative, so a lost one is harmless. A stale acknowledgement does not
+    lower the match index (known bug 28)."""
     by_count, by_bytes = replicating(), replicating()
     for number in range(3):
         assert by_count.may_send_entries(**ROOM)
@@ -52,11 +52,11 @@ def test_the_window_is_bounded_by_messages_and_by_bytes() -> None:
     assert (by_count.match_index, by_count.next_index) == (12, 14)
 
 
-# Refusals and losses
+# Rejections and lost messages
 
 
-def test_a_refusal_while_replicating_starts_a_probe_at_the_last_proven_entry() -> None:
-    """Something on the way was lost. A refusal of what is proven is stale (known bug 29, CCF#3723)."""
+def test_rejection_while_replicating_starts_a_probe_at_the_match_index() -> None:
+    """A message was lost. A rejection at the match index is stale (known bug 29, CCF#3723)."""
     progress = replicating()
     progress.on_entries_sent(1, 12, 10)
 
@@ -68,8 +68,8 @@ def test_a_refusal_while_replicating_starts_a_probe_at_the_last_proven_entry() -
     assert progress.inflight_messages == 0
 
 
-def test_of_all_that_is_refused_after_a_loss_the_first_alone_counts() -> None:
-    """Else what is on its way is sent again for each, over and over on a long way."""
+def test_only_the_first_rejection_after_a_lost_message_counts() -> None:
+    """Otherwise each rejection would resend all entries in flight, endlessly on a link with high latency."""
     progress = replicating()
     for sequence in range(1, 6):
         progress.on_sent(sequence, 1_000)
@@ -85,7 +85,7 @@ def test_of_all_that_is_refused_after_a_loss_the_first_alone_counts() -> None:
     assert progress.next_index == 16
 
 
-def test_what_a_probe_carries_is_not_sent_again_where_a_heartbeat_is_answered_first() -> None:
+def test_entries_of_a_probe_are_not_resent_if_a_heartbeat_reply_arrives_first() -> None:
     progress = probing()
     progress.on_entries_sent(1, 15, 50)
 
@@ -95,7 +95,7 @@ def test_what_a_probe_carries_is_not_sent_again_where_a_heartbeat_is_answered_fi
     assert (progress.next_index, progress.inflight_bytes) == (16, 50)
 
 
-def test_where_the_connection_breaks_all_that_is_not_answered_goes_again() -> None:
+def test_unacknowledged_entries_are_resent_after_a_broken_connection() -> None:
     ahead, asked = replicating(), probing()
     for progress in (ahead, asked):
         progress.on_entries_sent(1, 15, 50)
@@ -106,8 +106,8 @@ def test_where_the_connection_breaks_all_that_is_not_answered_goes_again() -> No
         assert progress.inflight_bytes == 0
 
 
-def test_a_refusal_of_another_probe_than_the_last_is_stale() -> None:
-    """Known bug 29: it was sent before the probe that is out."""
+def test_rejection_of_an_earlier_probe_is_ignored() -> None:
+    """Known bug 29."""
     progress = probing(11)
     progress.on_refusal(NEXT, 10, 6)
     assert progress.next_index == 7
@@ -119,8 +119,8 @@ def test_a_refusal_of_another_probe_than_the_last_is_stale() -> None:
     assert progress.probe_sent
 
 
-def test_a_probe_always_goes_back_and_never_below_what_is_proven() -> None:
-    """Whatever a hint says, the search ends."""
+def test_probe_always_moves_back_but_never_below_the_match_index() -> None:
+    """The search therefore ends for any hint."""
     progress = probing(11)
     progress.on_refusal(NEXT, 10, 500)
     assert progress.next_index == 10
@@ -131,8 +131,8 @@ def test_a_probe_always_goes_back_and_never_below_what_is_proven() -> None:
     assert progress.next_index == 4
 
 
-def test_a_lost_message_is_asked_about_once_in_a_pause() -> None:
-    """Each answer that brings no news would otherwise lead to the next question."""
+def test_checks_for_lost_messages_are_rate_limited() -> None:
+    """Otherwise each reply without progress would trigger the next check."""
     progress = replicating()
 
     asked = [progress.take_loss_check(now_ms, 25) for now_ms in (1_000, 1_010, 1_024, 1_025, 1_049, 1_050)]
@@ -143,8 +143,8 @@ def test_a_lost_message_is_asked_about_once_in_a_pause() -> None:
 # Snapshots
 
 
-def test_a_peer_that_is_sent_a_snapshot_gets_no_entries_until_it_holds_it() -> None:
-    """Known bug 45: a later refusal, stale, must not push the peer back to it."""
+def test_peer_gets_no_entries_until_it_has_stored_the_snapshot() -> None:
+    """Known bug 45: a stale rejection must not return the peer to the snapshot state."""
     progress = probing()
     progress.become_snapshot(20)
 
@@ -158,9 +158,9 @@ def test_a_peer_that_is_sent_a_snapshot_gets_no_entries_until_it_holds_it() -> N
     assert not progress.on_refusal(NEXT, 10, 0)
 
 
-def test_how_a_snapshot_ended_decides_what_is_asked_next() -> None:
-    """After a failure at once; a delivered one is asked about after the next heartbeat, because its reply may take
-    its time, and may be lost (known bug 44). Without a snapshot under way nothing changes."""
+def test_result_of_a_snapshot_transfer_decides_when_to_probe() -> None:
+    """After a failed transfer the leader probes at once. After a delivery it waits for the next heartbeat, because
+    the reply may be slow or lost (known bug 44). A peer without a transfer is not affected."""
     failed, delivered, replicates = probing(), probing(), replicating()
     for progress in (failed, delivered):
         progress.become_snapshot(20)
@@ -182,8 +182,8 @@ def test_how_a_snapshot_ended_decides_what_is_asked_next() -> None:
 # Contact
 
 
-def test_contact_is_dated_from_the_request_and_not_from_its_answer() -> None:
-    """Known bug 69: what the answer proves is that the peer followed after the request was sent."""
+def test_time_of_contact_is_the_send_time_of_the_request() -> None:
+    """Known bug 69: a reply proves only that the peer was a follower at some time after the request was sent."""
     progress = probing()
     for sequence in (1, 2, 3):
         progress.on_sent(sequence, 1_000 + 100 * sequence)
@@ -195,7 +195,7 @@ def test_contact_is_dated_from_the_request_and_not_from_its_answer() -> None:
 
 
 def test_remembered_send_times_are_bounded() -> None:
-    """A peer that never answers costs no memory; its late answer to something forgotten proves less."""
+    """A silent peer must not use more and more memory. A reply to a forgotten request is not counted as contact."""
     progress = probing()
     for sequence in range(1, SEND_TIMES_MAX + 51):
         progress.on_sent(sequence, 1_000 + sequence)

@@ -1,4 +1,4 @@
-"""What a leader takes into its log, when it says no, and when an entry is committed (paper 5.3, 5.4.2)."""
+"""Tests which proposals a leader accepts and when an entry is committed (paper 5.3, 5.4.2)."""
 
 import pytest
 
@@ -21,9 +21,9 @@ from tests.core.replica import (
 )
 
 
-def test_a_batch_takes_consecutive_places_and_goes_out_in_one_message() -> None:
-    """Paper 5.3, without a timer: the batch is whatever came between two Readys. The driver places many clients'
-    commands by the first one's index."""
+def test_batch_gets_consecutive_indexes_and_is_sent_in_one_message() -> None:
+    """Paper 5.3. Batching uses no timer: a batch is everything proposed between two Readys. The driver derives the
+    index of each command from the first index."""
     leader = settled_leader()
 
     first = leader.core.propose((b"x", b"y"), leader.now_ms)
@@ -37,7 +37,7 @@ def test_a_batch_takes_consecutive_places_and_goes_out_in_one_message() -> None:
 
 
 def test_an_empty_batch_appends_nothing() -> None:
-    """A peer may forward none; that must not bring the leader down."""
+    """A peer may forward an empty batch, which must not crash the leader."""
     leader = settled_leader()
 
     leader.propose()
@@ -45,8 +45,8 @@ def test_an_empty_batch_appends_nothing() -> None:
     assert leader.core.log.last_index == 1
 
 
-def test_whoever_does_not_lead_refuses() -> None:
-    """Paper 5.1: a follower sends the client on; nothing was appended."""
+def test_follower_rejects_proposals() -> None:
+    """Paper 5.1."""
     follower = follower_of("b")
 
     for propose in (lambda: follower.propose(b"x"), lambda: follower.core.propose_advance(follower.now_ms)):
@@ -59,8 +59,8 @@ def test_whoever_does_not_lead_refuses() -> None:
 
 
 def test_the_uncommitted_tail_is_bounded() -> None:
-    """Known bug 35 (etcd#10167): proposals without a quorum must not eat the memory. A batch is refused as a whole:
-    half of it would be placed where its clients do not look."""
+    """Known bug 35 (etcd#10167): proposals without a quorum must not exhaust memory. A batch is rejected as a
+    whole, or some commands would be appended without their clients knowing."""
     leader = settled_leader(uncommitted_bytes_max=100)
     leader.propose(b"x" * 60)
 
@@ -83,8 +83,7 @@ def test_the_first_proposal_always_fits() -> None:
         leader.propose(b"x")
 
 
-def test_a_new_leader_counts_what_earlier_terms_left_uncommitted() -> None:
-    """The bound is on the log, not on one leadership."""
+def test_new_leader_counts_uncommitted_entries_of_earlier_terms() -> None:
     node = follower_of("b", 1, uncommitted_bytes_max=100)
     node.receive(append("b", 1, new=[entry(1, 1, b"x" * 50), entry(2, 1, b"x" * 50)]))
 
@@ -95,8 +94,8 @@ def test_a_new_leader_counts_what_earlier_terms_left_uncommitted() -> None:
         leader.propose(b"x")
 
 
-def test_a_deposed_leader_owes_nothing() -> None:
-    """The counter must not refuse a later leadership's writes."""
+def test_deposed_leader_resets_its_count_of_uncommitted_bytes() -> None:
+    """A stale count could reject writes when the node leads again."""
     leader = settled_leader(uncommitted_bytes_max=100)
     leader.propose(b"x" * 100)
 
@@ -126,8 +125,8 @@ def test_commit_needs_a_majority_of_the_voters_and_no_more(size) -> None:
     assert leader.core.log.commit_index == 1
 
 
-def test_only_entries_of_the_own_term_are_committed_by_counting() -> None:
-    """Paper 5.4.2 (known bug 21). A new leader's no-op commits all before it (known bug 39)."""
+def test_only_entries_of_the_current_term_are_committed_by_counting() -> None:
+    """Paper 5.4.2 (known bug 21). A new leader's no-op commits all earlier entries (known bug 39)."""
     leader = leader_of(FIVE, disk=Disk(HardState(1), entries(1)))
     noops = leader.sent(AppendEntries)
     assert leader.core.log.entry(2) == Entry(2, 2, 0, EntryKind.NOOP, b"")
@@ -140,8 +139,8 @@ def test_only_entries_of_the_own_term_are_committed_by_counting() -> None:
     assert [e.index for e in leader.applied] == [1, 2]
 
 
-def test_an_acknowledgement_of_another_term_counts_for_nothing() -> None:
-    """Known bugs 5 and 28: it was given to this node's earlier leadership, before it lost entries."""
+def test_acknowledgement_from_an_earlier_term_is_ignored() -> None:
+    """Known bugs 5 and 28: the acknowledged entries have been replaced since the node last led."""
     leader = settled_leader()
     leader.propose(b"lost")
     old = leader.sent(AppendEntries)
@@ -170,7 +169,7 @@ def test_the_leaders_own_copy_counts_only_once_it_is_durable() -> None:
 
 
 def test_a_quorum_without_the_leader_commits() -> None:
-    """Thesis 10.2.1: the leader may commit before its own disk has answered."""
+    """Thesis 10.2.1: the leader may commit before its own disk write completes."""
     leader = settled_leader()
     leader.disk_holds = True
     leader.propose(b"x")
@@ -181,7 +180,7 @@ def test_a_quorum_without_the_leader_commits() -> None:
     assert leader.commands == [b"x"]
 
 
-def test_committed_bytes_are_handed_out_in_portions() -> None:
+def test_committed_entries_are_returned_in_batches_of_limited_size() -> None:
     follower = follower_of("b", 1, committed_bytes_max=10)
     batch = [entry(index, 1, b"x" * 8) for index in (1, 2, 3)]
     follower.core.receive(append("b", 1, new=batch, commit=3), follower.now_ms)

@@ -1,5 +1,7 @@
-"""Majorities beside their definition, for every group up to seven (known bug 31: even sizes, the sorted prefix,
-majority less one)."""
+"""Compares the quorum functions with their definitions for groups of up to seven voters.
+
+Known bug 31 lists the usual mistakes: even group sizes, the wrong sorted prefix, and off-by-one majorities.
+"""
 
 from functools import cache
 from itertools import combinations, product
@@ -13,7 +15,7 @@ IDS = ("n1", "n2", "n3", "n4", "n5", "n6", "n7")
 
 @cache
 def majorities(voters: tuple[str, ...]) -> list[set[str]]:
-    """Every set of voters that is more than half of them."""
+    """Returns every set that contains more than half of the voters."""
     return [
         set(chosen)
         for size in range(len(voters) + 1)
@@ -23,12 +25,12 @@ def majorities(voters: tuple[str, ...]) -> list[set[str]]:
 
 
 def twin_quorum_value(values: dict[str, int], voters: tuple[str, ...]) -> int:
-    """Straight from the definition: the best that all members of some majority have reached."""
+    """Reference implementation: returns the highest value that all members of some majority have reached."""
     return max((min(values.get(v, 0) for v in chosen) for chosen in majorities(voters)), default=0)
 
 
 def twin_vote_result(votes: dict[str, bool], voters: tuple[str, ...]) -> VoteResult:
-    """Straight from the definition: some majority said yes; none can any more; or neither."""
+    """Reference implementation: a vote is won if a majority granted it, and lost if no majority can grant it."""
     if any(all(votes.get(v) is True for v in chosen) for chosen in majorities(voters)):
         return VoteResult.WON
     if any(all(votes.get(v) is not False for v in chosen) for chosen in majorities(voters)):
@@ -42,8 +44,8 @@ def test_quorum_size_is_the_smallest_majority(size) -> None:
 
 
 @pytest.mark.parametrize("size", range(8))
-def test_quorum_value_equals_its_twin(size) -> None:
-    """Every assignment of few values, unknown ones included."""
+def test_quorum_value_matches_the_reference_implementation(size) -> None:
+    """Tries every assignment of a few values, including missing values."""
     voters = IDS[:size]
     choices = (None, 1, 2, 3) if size <= 5 else (None, 1, 2)
 
@@ -53,8 +55,8 @@ def test_quorum_value_equals_its_twin(size) -> None:
 
 
 @pytest.mark.parametrize("size", range(8))
-def test_vote_result_equals_its_twin(size) -> None:
-    """Every assignment of yes, no and silence."""
+def test_vote_result_matches_the_reference_implementation(size) -> None:
+    """Tries every combination of granted, rejected and missing votes."""
     voters = IDS[:size]
 
     for picked in product((None, True, False), repeat=size):
@@ -63,7 +65,6 @@ def test_vote_result_equals_its_twin(size) -> None:
 
 
 def test_only_voters_count() -> None:
-    """A learner's or a stranger's answer moves nothing."""
     assert quorum_value({"n1": 3, "n2": 1, "x": 9, "y": 9}, ("n1", "n2", "n3")) == 1
     assert vote_result({"x": True, "y": True, "n1": True}, ("n1", "n2", "n3")) is VoteResult.PENDING
     assert vote_result({"x": False, "y": False, "n1": True}, ("n1", "n2", "n3")) is VoteResult.PENDING

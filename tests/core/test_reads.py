@@ -1,4 +1,4 @@
-"""Reads without a log entry: what is batched, what confirms a round, what refuses it (paper 8, thesis 6.4)."""
+"""Tests ReadIndex reads: batching, confirmation rounds and rejections (paper 8, thesis 6.4)."""
 
 import pytest
 from msgspec.structs import replace
@@ -23,8 +23,8 @@ from tests.core.replica import (
 # Rounds
 
 
-def test_reads_that_wait_together_share_one_round_of_a_quorum() -> None:
-    """Thesis 6.4, step 3. One follower counts once, however often it answers (known bug 67)."""
+def test_concurrent_reads_share_one_confirmation_round() -> None:
+    """Thesis 6.4, step 3. Repeated replies from one follower count once (known bug 67)."""
     leader = settled_leader(FIVE)
     for context in (1, 2):
         leader.core.read(context, leader.now_ms)
@@ -40,7 +40,7 @@ def test_reads_that_wait_together_share_one_round_of_a_quorum() -> None:
 
 
 def test_a_read_that_comes_during_a_round_waits_for_the_next() -> None:
-    """The round under way was sent before it: it proves nothing for this read."""
+    """The current round was sent before the read arrived, so it cannot confirm the read."""
     leader = settled_leader()
     leader.read(1)
     first_round = leader.sent(AppendEntries)
@@ -54,7 +54,7 @@ def test_a_read_that_comes_during_a_round_waits_for_the_next() -> None:
 
 
 def test_rounds_do_not_wait_for_each_other() -> None:
-    """Between distant nodes a read would else take two round trips: the rest of one round and its own."""
+    """Otherwise a read could take two round trips: the rest of the current round and its own round."""
     leader = settled_leader()
     leader.read(1)
     first_round = leader.sent(AppendEntries)
@@ -70,7 +70,7 @@ def test_rounds_do_not_wait_for_each_other() -> None:
     assert leader.read_states == [ReadState(1, 1), ReadState(2, 1)]
 
 
-def test_rounds_under_way_have_a_bound() -> None:
+def test_number_of_rounds_in_flight_is_limited() -> None:
     leader = settled_leader(heartbeat_ms=10_000, election_timeout_min_ms=20_000, election_timeout_max_ms=30_000)
     for context in range(ROUNDS_MAX + 2):
         leader.read(context)
@@ -85,8 +85,8 @@ def test_rounds_under_way_have_a_bound() -> None:
     assert [state.context for state in leader.read_states] == list(range(ROUNDS_MAX + 2))
 
 
-def test_an_answer_to_something_sent_before_the_read_confirms_nothing() -> None:
-    """Delayed heartbeat acknowledgements (known bug 67): only what was sent after the read came counts."""
+def test_reply_to_a_request_from_before_the_read_does_not_confirm_it() -> None:
+    """Known bug 67: delayed heartbeat acknowledgements."""
     leader = settled_leader()
     leader.propose(b"x")
     before = leader.sent(AppendEntries)
@@ -97,8 +97,8 @@ def test_an_answer_to_something_sent_before_the_read_confirms_nothing() -> None:
     assert leader.read_states == []
 
 
-def test_a_refusal_confirms_a_round_as_well_as_a_success() -> None:
-    """Whoever refuses for its log still follows in this term."""
+def test_rejected_append_also_confirms_a_round() -> None:
+    """A follower that rejects because of its log still accepts the leader of this term."""
     leader = leader_of()
     noop = leader.sent(AppendEntries, "b")[0]
     leader.receive(acknowledge(noop))
@@ -112,7 +112,7 @@ def test_a_refusal_confirms_a_round_as_well_as_a_success() -> None:
 
 
 def test_a_later_heartbeat_confirms_a_round_whose_own_messages_were_lost() -> None:
-    """Rounds are counted in sequences: any later answer proves more."""
+    """Rounds are identified by sequence numbers, and a reply confirms all earlier rounds."""
     leader = settled_leader()
     leader.read(1)
     leader.sent()
@@ -123,8 +123,8 @@ def test_a_later_heartbeat_confirms_a_round_whose_own_messages_were_lost() -> No
     assert leader.read_states == [ReadState(1, 1)]
 
 
-def test_an_answer_to_an_earlier_life_of_the_leader_confirms_nothing() -> None:
-    """The follower read the old request late and refused it in the term that the restarted leader leads now."""
+def test_reply_to_a_request_from_before_the_leaders_restart_confirms_nothing() -> None:
+    """The follower got the old request late, so its rejection carries the leader's new term."""
     leader = settled_leader()
     for _ in range(20):
         leader.pass_ms(50)
@@ -142,7 +142,7 @@ def test_an_answer_to_an_earlier_life_of_the_leader_confirms_nothing() -> None:
 
 
 def test_the_index_is_the_commit_index_when_the_round_began() -> None:
-    """Thesis 6.4, step 2: a bound from below; what commits during the round need not be waited for."""
+    """Thesis 6.4, step 2: the read need not wait for entries that are committed during the round."""
     leader = settled_leader()
     leader.read(1)
     round_sent = leader.sent(AppendEntries)
@@ -156,7 +156,7 @@ def test_the_index_is_the_commit_index_when_the_round_began() -> None:
 
 
 def test_reads_wait_for_the_no_op_of_the_term() -> None:
-    """Known bug 66 (etcd#7331): before it has committed in its term a leader does not know what is committed."""
+    """Known bug 66 (etcd#7331): a leader does not know the commit index before it commits an entry of its term."""
     leader = leader_of()
     noops = leader.sent(AppendEntries)
 
@@ -171,7 +171,7 @@ def test_reads_wait_for_the_no_op_of_the_term() -> None:
 
 
 def test_a_round_ends_when_the_voters_it_waited_for_are_removed() -> None:
-    """With the last other voter gone nobody is left to answer, and every later read would wait behind it."""
+    """Otherwise the round would never end and would block all later reads."""
     leader = settled_leader(Configuration(("a", "b")))
     leader.read(1)
 
@@ -181,10 +181,10 @@ def test_a_round_ends_when_the_voters_it_waited_for_are_removed() -> None:
     assert leader.read_states == [ReadState(1, 1), ReadState(2, 2)]
 
 
-# Questions of followers
+# Follower reads
 
 
-def test_a_follower_asks_its_leader_and_hands_out_the_answer() -> None:
+def test_follower_requests_the_read_index_from_its_leader() -> None:
     """Thesis 6.4: a follower serves the read once it has applied up to the index."""
     follower = follower_of("b", 3)
 
@@ -196,8 +196,8 @@ def test_a_follower_asks_its_leader_and_hands_out_the_answer() -> None:
     assert follower.read_states == [ReadState(9, 5)]
 
 
-def test_the_question_of_a_voter_is_its_acknowledgement() -> None:
-    """With the leader's it makes two of three, so nobody else has led since the read came."""
+def test_read_index_request_of_a_voter_counts_as_its_acknowledgement() -> None:
+    """The voter and the leader are a quorum of three nodes, so no other leader was elected before the read."""
     leader = settled_leader()
 
     leader.receive(ReadIndex("b", "a", leader.term, 8))
@@ -205,8 +205,8 @@ def test_the_question_of_a_voter_is_its_acknowledgement() -> None:
     assert leader.sent() == [ReadIndexReply("a", "b", leader.term, 8, 1)]
 
 
-def test_a_question_confirms_no_read_but_its_own() -> None:
-    """It may have been sent before the leader's own read came."""
+def test_read_index_request_confirms_no_other_read() -> None:
+    """The request may have been sent before the leader's own read arrived."""
     leader = settled_leader()
     leader.read(1)
 
@@ -218,7 +218,7 @@ def test_a_question_confirms_no_read_but_its_own() -> None:
 @pytest.mark.parametrize(
     ("configuration", "asker"), [(FIVE, "b"), (Configuration(("a", "b", "c"), ("l",)), "l")], ids=["five", "learner"]
 )
-def test_a_question_needs_a_round_where_asker_and_leader_are_no_quorum(configuration, asker) -> None:
+def test_read_index_request_needs_a_round_unless_sender_and_leader_are_a_quorum(configuration, asker) -> None:
     leader = settled_leader(configuration)
 
     leader.receive(ReadIndex(asker, "a", leader.term, 8))
@@ -229,11 +229,11 @@ def test_a_question_needs_a_round_where_asker_and_leader_are_no_quorum(configura
     assert leader.one_sent(ReadIndexReply).index == 1
 
 
-# Refusals
+# Rejections
 
 
-def test_whoever_waits_is_refused_when_the_leader_steps_down() -> None:
-    """Index 0 sends the reader on; silence would cost it its whole patience."""
+def test_pending_reads_are_rejected_when_the_leader_steps_down() -> None:
+    """Index 0 lets the reader retry at once instead of waiting for its timeout."""
     leader = settled_leader(FIVE)
     leader.read(1)
     leader.receive(ReadIndex("b", "a", leader.term, 77))
@@ -245,8 +245,8 @@ def test_whoever_waits_is_refused_when_the_leader_steps_down() -> None:
     assert leader.one_sent(ReadIndexReply).index == 0
 
 
-def test_who_knows_no_leader_or_asks_the_wrong_one_is_refused_at_once() -> None:
-    """Who follows a deposed leader learns the newer term before it asks again."""
+def test_read_is_rejected_at_once_without_a_leader_or_at_the_wrong_node() -> None:
+    """A follower with an outdated term learns the current term from the rejection."""
     lonely, follower, leader = Replica(), follower_of("b", 3), settled_leader()
 
     lonely.read(4)
@@ -258,8 +258,7 @@ def test_who_knows_no_leader_or_asks_the_wrong_one_is_refused_at_once() -> None:
     assert leader.one_sent(ReadIndexReply) == ReadIndexReply("a", "b", leader.term, 8, 0)
 
 
-def test_reads_beyond_the_limit_are_refused() -> None:
-    """`reads_waiting_max`: no queue without a bound."""
+def test_reads_beyond_the_limit_are_rejected() -> None:
     leader = settled_leader(reads_waiting_max=2)
 
     for context in (1, 2, 3):

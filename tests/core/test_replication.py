@@ -1,4 +1,4 @@
-"""Appends received and answered: what truncates, what commits, what is refused and with which hint (paper 5.3)."""
+"""Tests AppendEntries handling: truncation, commits, rejections and conflict hints (paper 5.3)."""
 
 import pytest
 from msgspec.structs import replace
@@ -22,15 +22,15 @@ from tests.core.replica import (
 
 
 def holding(*terms: int, term: int = 5, snapshot: SnapshotMeta | None = None) -> Replica:
-    """A follower of b in `term` whose log holds these terms."""
+    """Returns a follower of b in `term` whose log has entries of these terms."""
     first = 1 if snapshot is None else snapshot.index + 1
     return follower_of("b", term, disk=Disk(HardState(term), entries(*terms, first=first), snapshot))
 
 
-# What truncates
+# Truncation
 
 
-def test_a_conflicting_entry_and_all_behind_it_are_replaced() -> None:
+def test_conflicting_entry_and_all_later_entries_are_replaced() -> None:
     """Paper Figure 2, step 3."""
     follower = holding(1, 2, 2, 2)
 
@@ -39,8 +39,9 @@ def test_a_conflicting_entry_and_all_behind_it_are_replaced() -> None:
     assert follower.log_terms == [1, 4]
 
 
-def test_nothing_but_a_conflicting_entry_shortens_the_log() -> None:
-    """Known bug 22: reordered, repeated and refused messages do not (openraft 9540c904, hashicorp 0f31a01)."""
+def test_only_a_conflicting_entry_truncates_the_log() -> None:
+    """Known bug 22 (openraft 9540c904, hashicorp 0f31a01): reordered, repeated and rejected messages must not
+    truncate the log."""
     follower = holding(1, 2, 3)
 
     follower.receive(append("b", 5, (1, 1), entries(2, first=2)))
@@ -50,11 +51,12 @@ def test_nothing_but_a_conflicting_entry_shortens_the_log() -> None:
     assert [reply.match_index for reply in follower.sent(AppendEntriesReply)] == [2, 0, 0, 0]
 
 
-# What commits
+# Commits
 
 
-def test_a_leaders_write_needs_a_peer_before_anything_follows_from_it() -> None:
-    """Its driver then spares itself a turn. What the write says of the term has to be told at once: messages wait."""
+def test_leaders_disk_write_has_no_effect_until_a_peer_acknowledges_it() -> None:
+    """The driver can then skip a turn. A write of the hard state must be reported at once, because messages wait
+    for it."""
     leader = settled_leader()
     index = leader.propose(b"x")
     request = leader.sent(AppendEntries, "b")[-1]
@@ -67,16 +69,16 @@ def test_a_leaders_write_needs_a_peer_before_anything_follows_from_it() -> None:
     assert not leader.core.waits_for_peers(written)
 
 
-def test_a_leader_that_is_the_only_voter_waits_for_nobody() -> None:
+def test_single_voter_does_not_wait_for_peers() -> None:
     alone = leader_of(Configuration(("a",)))
     index = alone.propose(b"x")
 
     assert not alone.core.waits_for_peers(Persist(None, (alone.core.log.entry(index),)))
 
 
-def test_a_follower_commits_only_what_this_append_verified() -> None:
-    """Known bugs 24 and 25, etcd's lagging_commit: the tail may be a dead leader's. It is min(leaderCommit, last
-    entry verified), and not min(leaderCommit, last entry)."""
+def test_follower_commits_only_entries_that_the_append_verified() -> None:
+    """Known bugs 24 and 25, etcd's lagging_commit. The tail of the log may come from a dead leader, so the new
+    commit index is min(leaderCommit, last verified entry) and not min(leaderCommit, last entry)."""
     follower = holding(1, 1, 4, 4)
 
     follower.receive(append("b", 5, (2, 1), commit=99), append("b", 5, (1, 1), commit=1))
@@ -85,8 +87,8 @@ def test_a_follower_commits_only_what_this_append_verified() -> None:
     assert [e.index for e in follower.applied] == [1, 2]
 
 
-def test_a_commit_index_is_heard_of_although_the_entries_before_it_are_missing() -> None:
-    """How far behind it is, a node must know before it has been sent what it lacks."""
+def test_follower_records_the_leaders_commit_index_even_if_it_lacks_the_entries() -> None:
+    """A node must know how far behind it is before it has caught up."""
     follower = follower_of("b", 5)
 
     follower.receive(append("b", 5, (900, 5), commit=900))
@@ -95,10 +97,10 @@ def test_a_commit_index_is_heard_of_although_the_entries_before_it_are_missing()
     assert 0 == follower.core.status().commit_index
 
 
-# Compacted away
+# Compacted entries
 
 
-def test_a_previous_entry_that_is_compacted_is_no_conflict() -> None:
+def test_compacted_previous_entry_is_not_a_conflict() -> None:
     """Known bug 23: openraft#511 deleted the whole log."""
     follower = holding(2, 2, snapshot=SnapshotMeta(5, 1, 0, THREE))
 
@@ -108,7 +110,7 @@ def test_a_previous_entry_that_is_compacted_is_no_conflict() -> None:
     assert follower.one_sent(AppendEntriesReply).match_index == 8
 
 
-def test_an_append_that_lies_wholly_in_the_snapshot_is_acknowledged_as_far_as_it_goes() -> None:
+def test_append_covered_by_the_snapshot_is_acknowledged_up_to_its_last_entry() -> None:
     """Known bug 23: late messages after an install."""
     follower = holding(2, 2, snapshot=SnapshotMeta(5, 1, 0, THREE))
 
@@ -118,8 +120,8 @@ def test_an_append_that_lies_wholly_in_the_snapshot_is_acknowledged_as_far_as_it
     assert follower.one_sent(AppendEntriesReply).match_index == 3
 
 
-def test_the_entry_right_behind_the_snapshot_is_checked_against_the_snapshots_term() -> None:
-    """Paper 7: that is what the last included term is kept for."""
+def test_first_entry_after_the_snapshot_is_checked_against_the_snapshots_term() -> None:
+    """Paper 7: this is the purpose of the last included term."""
     follower = holding(snapshot=SnapshotMeta(5, 3, 0, THREE))
 
     follower.receive(append("b", 5, (5, 2), [entry(6, 5)]), append("b", 5, (5, 3), [entry(6, 5)]))
@@ -127,7 +129,7 @@ def test_the_entry_right_behind_the_snapshot_is_checked_against_the_snapshots_te
     assert [reply.success for reply in follower.sent(AppendEntriesReply)] == [False, True]
 
 
-# Refusals and back-up
+# Rejections and backtracking
 
 
 @pytest.mark.parametrize(
@@ -135,7 +137,7 @@ def test_the_entry_right_behind_the_snapshot_is_checked_against_the_snapshots_te
     [((1, 1), (9, 4), (2, 1)), ((1, 1, 4, 4, 4), (5, 2), (2, 1))],
     ids=["a short log", "a later term there"],
 )
-def test_a_refusal_names_the_last_entry_that_can_match(log, previous, hint) -> None:
+def test_rejection_names_the_last_entry_that_can_match(log, previous, hint) -> None:
     """Paper 5.3, thesis 4.2.1: one round instead of one for each entry."""
     follower = holding(*log)
 
@@ -152,7 +154,7 @@ def test_a_refusal_names_the_last_entry_that_can_match(log, previous, hint) -> N
     [((1, *[2] * 1000), (1, *[1] * 1000), 6), (range(1, 62, 2), (1, *range(2, 61, 2)), 62)],
     ids=["a thousand entries", "sixty alternating terms"],
 )
-def test_where_the_logs_meet_is_found_in_a_few_rounds(leaders, followers, rpcs_max) -> None:
+def test_last_matching_entry_is_found_in_a_few_rounds(leaders, followers, rpcs_max) -> None:
     """Known bugs 29 and 30 (openraft 6d53aa12, a livelock): every probe skips a term of one of the two logs."""
     leader = leader_of(disk=Disk(HardState(61), entries(*leaders)))
     follower = Replica("b", disk=Disk(HardState(61), entries(*followers)))
@@ -168,8 +170,8 @@ def test_where_the_logs_meet_is_found_in_a_few_rounds(leaders, followers, rpcs_m
     assert follower.disk.entries == leader.disk.entries
 
 
-def test_stale_refusals_do_not_rewind_a_peer_that_is_known_to_match() -> None:
-    """Known bug 29 (openraft fbbf37b1, CCF#3723): duplicated and late refusals."""
+def test_stale_rejections_do_not_rewind_a_peer_that_is_known_to_match() -> None:
+    """Known bug 29 (openraft fbbf37b1, CCF#3723): duplicated and late rejections."""
     leader = settled_leader()
     leader.propose(b"x")
     request = leader.one_sent(AppendEntries, "b")
@@ -183,8 +185,7 @@ def test_stale_refusals_do_not_rewind_a_peer_that_is_known_to_match() -> None:
     assert leader.sent(to="b") == []
 
 
-def test_a_refusal_that_overtakes_nothing_is_answered_with_one_probe() -> None:
-    """A duplicated refusal must not double the probes."""
+def test_duplicated_rejection_causes_only_one_probe() -> None:
     leader = leader_of(disk=Disk(HardState(1), entries(1, 1, 1, 1)))
     request = leader.sent(AppendEntries, "b")[0]
 
@@ -193,8 +194,7 @@ def test_a_refusal_that_overtakes_nothing_is_answered_with_one_probe() -> None:
     assert [p.prev_log_index for p in leader.sent(AppendEntries, "b")] == [2]
 
 
-def test_hints_that_lie_cannot_move_the_probe_below_what_is_proven_or_above_what_is_refused() -> None:
-    """Whatever a peer answers, the search goes down and ends."""
+def test_wrong_hints_keep_the_probe_between_the_match_and_the_rejected_index() -> None:
     leader = settled_leader()
     for _ in range(5):
         leader.propose(b"x")

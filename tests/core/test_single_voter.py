@@ -1,4 +1,4 @@
-"""A group of one voter: it elects itself, waits for its own disk, and grows (known bugs 4 and 17)."""
+"""Tests a group with a single voter: election, durable writes and adding a server (known bugs 4 and 17)."""
 
 import pytest
 
@@ -11,8 +11,8 @@ ALONE = Configuration(("a",))
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_it_elects_itself_once_its_vote_is_durable(pre_vote) -> None:
-    """Known bug 17 (openraft 86e2ccd0, 558e1b94): the term does not grow while the disk works, nor later."""
+def test_single_voter_becomes_leader_once_its_vote_is_durable(pre_vote) -> None:
+    """Known bug 17 (openraft 86e2ccd0, 558e1b94): the term must not rise during the disk write or afterwards."""
     node = Replica(configuration=ALONE, pre_vote=pre_vote)
     node.disk_holds = True
     node.time_out()
@@ -26,8 +26,8 @@ def test_it_elects_itself_once_its_vote_is_durable(pre_vote) -> None:
     assert (node.leads, node.term, node.core.state.elections, node.sent()) == (True, 1, 1, [])
 
 
-def test_it_writes_and_reads_alone_and_leads_again_after_a_crash_or_a_stall() -> None:
-    """Known bug 4 (etcd#14370): a write is committed once its disk has it."""
+def test_single_voter_serves_requests_and_leads_again_after_a_crash_or_stall() -> None:
+    """Known bug 4 (etcd#14370): a write is committed only when it is durable."""
     node = Replica(configuration=ALONE).time_out()
     node.disk_holds = True
     node.propose(b"x")
@@ -44,8 +44,8 @@ def test_it_writes_and_reads_alone_and_leads_again_after_a_crash_or_a_stall() ->
     assert (node.leads, node.term, node.commands) == (True, 3, [b"x"])
 
 
-def test_a_second_server_joins_it() -> None:
-    """Learner first, voter when it has caught up; from then on both are needed."""
+def test_second_server_joins_a_single_voter() -> None:
+    """The server starts as a learner. After its promotion, a commit needs both servers."""
     cluster = elected(ALONE)
     cluster.add("b", Configuration())
 

@@ -1,4 +1,4 @@
-"""Snapshots as the core sees them: when one is sent, installed, refused or kept beside the log (paper 7)."""
+"""Tests how the core sends, installs, rejects and takes snapshots (paper 7)."""
 
 import pytest
 
@@ -41,7 +41,7 @@ def holding(*terms: int, commit: int = 0) -> Replica:
 
 
 def compacted_leader(**options) -> Replica:
-    """A leader of a, b, c that has forgotten what b lacks: b holds 1, the log begins at 3."""
+    """Returns a leader whose log starts at index 3, while follower b has only index 1."""
     leader = settled_leader(**options)
     leader.propose(b"lost on its way to b")
     acknowledge_all(leader, "c")
@@ -51,17 +51,17 @@ def compacted_leader(**options) -> Replica:
 
 
 def offer(leader: Replica) -> InstallSnapshot:
-    """Let b be found to lack what is gone; the snapshot that it is sent."""
+    """Makes the leader probe b, and returns the snapshot message that it sends."""
     leader.lose("b")
     return leader.one_sent(InstallSnapshot, "b")
 
 
-# Received
+# Receiving
 
 
 @pytest.mark.parametrize("term", [1, 4])
 def test_a_snapshot_at_a_committed_index_is_acknowledged_and_not_installed(term) -> None:
-    """Known bugs 41 and 51 (hashicorp#248, openraft ac3e5a89): late and repeated messages set nothing back."""
+    """Known bugs 41 and 51 (hashicorp#248, openraft ac3e5a89): late or repeated messages must not roll back state."""
     follower = holding(1, 1, 1, commit=3)
 
     follower.receive(install(2, term), install(3, term))
@@ -70,7 +70,7 @@ def test_a_snapshot_at_a_committed_index_is_acknowledged_and_not_installed(term)
     assert [reply.match_index for reply in follower.sent(InstallSnapshotReply)] == [3, 3]
 
 
-def test_a_snapshot_of_a_prefix_of_the_log_keeps_what_follows() -> None:
+def test_snapshot_of_a_log_prefix_keeps_the_later_entries() -> None:
     """Paper 7: those entries are still valid; only the commit index moves."""
     follower = holding(1, 1, 1, 1)
 
@@ -82,7 +82,7 @@ def test_a_snapshot_of_a_prefix_of_the_log_keeps_what_follows() -> None:
 
 
 def test_a_snapshot_whose_last_entry_conflicts_replaces_the_whole_log() -> None:
-    """Known bug 42 (hashicorp#697). Appends go on after it; a late one changes nothing (known bug 43)."""
+    """Known bug 42 (hashicorp#697). Later appends succeed, and a delayed append changes nothing (known bug 43)."""
     follower = holding(1, 1, 4, 4)
 
     follower.receive(install(3, 2), append("b", 5, (1, 1), entries(3, 3, first=2)))
@@ -93,9 +93,9 @@ def test_a_snapshot_whose_last_entry_conflicts_replaces_the_whole_log() -> None:
     assert [e.index for e in follower.applied] == [4]
 
 
-def test_a_snapshot_brings_its_configuration() -> None:
-    """Known bug 46: the entries that said so are not in the log. An uncommitted change in the log that it replaces is
-    taken back (known bug 82)."""
+def test_installing_a_snapshot_installs_its_configuration() -> None:
+    """Known bug 46: the configuration entries are not in the log. An uncommitted change in the replaced log is
+    undone (known bug 82)."""
     change = entry(2, 1, encode_configuration(FIVE), EntryKind.CONFIGURATION)
     follower = follower_of("b", 5, disk=Disk(HardState(5), [entry(1, 1), change]))
     assert follower.core.configuration == FIVE
@@ -108,8 +108,8 @@ def test_a_snapshot_brings_its_configuration() -> None:
     assert (follower.core.log.commit_index, follower.core.applied_index) == (9, 9)
 
 
-def test_a_snapshot_of_an_older_term_is_refused_and_one_of_a_later_is_followed() -> None:
-    """Paper Figure 13, step 1. It counts as hearing the leader."""
+def test_snapshot_from_an_older_term_is_rejected_and_from_a_later_term_accepted() -> None:
+    """Paper Figure 13, step 1. An accepted snapshot counts as contact with the leader."""
     follower = holding(1)
     follower.now_ms += 300
 
@@ -121,8 +121,8 @@ def test_a_snapshot_of_an_older_term_is_refused_and_one_of_a_later_is_followed()
     assert follower.core.next_deadline_ms() >= follower.now_ms + 400
 
 
-def test_the_driver_is_told_whether_a_snapshot_is_worth_fetching() -> None:
-    """Known bug 41: not for one that would not be installed."""
+def test_would_install_reports_whether_a_snapshot_is_worth_fetching() -> None:
+    """Known bug 41."""
     follower = holding(1, 1, 1, commit=2)
 
     assert snapshotting.would_install(follower.core, install(3, 4))
@@ -130,11 +130,11 @@ def test_the_driver_is_told_whether_a_snapshot_is_worth_fetching() -> None:
     assert not snapshotting.would_install(follower.core, install(9, 4, in_term=4))
 
 
-# Sent
+# Sending
 
 
-def test_a_peer_that_needs_what_is_compacted_is_sent_the_snapshot() -> None:
-    """Paper 7; and no entries meanwhile, but heartbeats: storing it may take long (known bug 44)."""
+def test_peer_that_needs_compacted_entries_is_sent_the_snapshot() -> None:
+    """Paper 7. Storing the snapshot may take long, so the peer gets heartbeats, but no entries (known bug 44)."""
     leader = compacted_leader()
 
     snapshot = offer(leader)
@@ -148,8 +148,8 @@ def test_a_peer_that_needs_what_is_compacted_is_sent_the_snapshot() -> None:
     assert (request.prev_log_index, [e.index for e in request.entries]) == (2, [3])
 
 
-def test_an_acknowledged_append_may_end_a_snapshot_too() -> None:
-    """Known bug 45: etcd's snapshot_succeed_via_app_resp; the entries had arrived after all."""
+def test_acknowledged_append_can_end_the_snapshot_state() -> None:
+    """Known bug 45, etcd's snapshot_succeed_via_app_resp: the entries had arrived after all."""
     leader = compacted_leader()
     offer(leader)
 
@@ -158,7 +158,7 @@ def test_an_acknowledged_append_may_end_a_snapshot_too() -> None:
     assert leader.core.progress["b"].state is not ProgressState.SNAPSHOT
 
 
-def test_a_stale_refusal_does_not_bring_the_snapshot_back() -> None:
+def test_stale_rejection_does_not_cause_another_snapshot() -> None:
     """Known bug 45 (cockroach#106793)."""
     leader = compacted_leader()
     snapshot = offer(leader)
@@ -183,7 +183,7 @@ def test_a_snapshot_that_could_not_be_sent_is_sent_again() -> None:
 
 
 def test_a_lost_reply_to_a_snapshot_does_not_end_replication() -> None:
-    """Known bugs 37 and 44: the leader waits for nothing that can be lost."""
+    """Known bugs 37 and 44: the leader must never depend on a single reply."""
     leader = compacted_leader()
     offer(leader)
     leader.core.snapshot_sent("b", delivered=True, now_ms=leader.now_ms)
@@ -193,8 +193,8 @@ def test_a_lost_reply_to_a_snapshot_does_not_end_replication() -> None:
     assert leader.one_sent(AppendEntries, "b").prev_log_index == 2
 
 
-def test_a_report_about_a_peer_that_is_gone_is_ignored() -> None:
-    """It was removed, or this node leads no more, while the data was streaming."""
+def test_transfer_result_for_an_untracked_peer_is_ignored() -> None:
+    """During the transfer, the peer was removed or this node lost leadership."""
     leader = compacted_leader()
     offer(leader)
     leader.receive(append("c", leader.term + 1, (2, 1)))
@@ -205,8 +205,8 @@ def test_a_report_about_a_peer_that_is_gone_is_ignored() -> None:
     assert leader.core.progress == {}
 
 
-def test_an_acknowledged_snapshot_counts_as_a_copy() -> None:
-    """It is durable at the follower up to there (paper 5.3's matchIndex)."""
+def test_acknowledged_snapshot_counts_toward_the_commit_quorum() -> None:
+    """The follower has stored everything up to the snapshot's index (matchIndex in paper 5.3)."""
     leader = leader_of(FIVE, disk=Disk(HardState(1), entries(1, 1)))
     for request in leader.sent(AppendEntries)[:1]:
         leader.receive(acknowledge(request))
@@ -216,11 +216,11 @@ def test_an_acknowledged_snapshot_counts_as_a_copy() -> None:
     assert leader.core.log.commit_index == 3
 
 
-# Taken
+# Taking
 
 
-def test_compaction_goes_on_with_every_newer_snapshot() -> None:
-    """Known bug 48: the trigger is the driver's; here, that the core never refuses the next one."""
+def test_every_newer_snapshot_compacts_the_log() -> None:
+    """Known bug 48. The driver triggers snapshots, and the core must accept each of them."""
     leader = settled_leader()
 
     for number in range(2, 8):
@@ -230,8 +230,8 @@ def test_compaction_goes_on_with_every_newer_snapshot() -> None:
         assert leader.core.log.first_index == number + 1
 
 
-def test_an_own_snapshot_that_a_leaders_overtook_is_ignored() -> None:
-    """Known bug 41: it was being written while the newer one was installed."""
+def test_local_snapshot_is_ignored_if_a_newer_snapshot_was_installed() -> None:
+    """Known bug 41: the leader's snapshot arrived while the local snapshot was being written."""
     follower = holding(1, 1, commit=2)
     own = snapshotting.meta_at(follower.core, 2, 0)
     follower.receive(install(9, 4))
@@ -243,7 +243,7 @@ def test_an_own_snapshot_that_a_leaders_overtook_is_ignored() -> None:
 
 
 def test_a_snapshot_is_labelled_with_term_and_configuration_of_its_index() -> None:
-    """Paper 7; known bug 46: a later, uncommitted change is not in it."""
+    """Paper 7, known bug 46: the snapshot must not include a later, uncommitted change."""
     change = entry(3, 2, encode_configuration(FOUR), EntryKind.CONFIGURATION)
     follower = follower_of("b", 5, disk=Disk(HardState(5), [*entries(1, 1), change]))
     follower.receive(append("b", 5, (2, 1), commit=2))
@@ -252,7 +252,7 @@ def test_a_snapshot_is_labelled_with_term_and_configuration_of_its_index() -> No
 
 
 def test_a_server_that_knows_no_configuration_takes_no_snapshot() -> None:
-    """Known bug 46: a snapshot from before the entry that added this server would say that nobody votes."""
+    """Known bug 46: a snapshot from before the entry that added this server would have no voters."""
     added = entry(2, 1, encode_configuration(Configuration(("b",), ("a",))), EntryKind.CONFIGURATION)
     node = Replica(configuration=Configuration(), disk=Disk(HardState(1), [entry(1, 1), added]))
 
@@ -260,7 +260,7 @@ def test_a_server_that_knows_no_configuration_takes_no_snapshot() -> None:
 
 
 def test_a_state_machine_is_rebuilt_from_snapshot_and_log() -> None:
-    """Thesis 3.8: by applying the entries behind the latest snapshot again, each once."""
+    """Thesis 3.8: each entry after the latest snapshot is applied again, once."""
     disk = Disk(HardState(2), entries(1, 2, first=6), SnapshotMeta(5, 1, 0, FOUR))
     node = Replica(disk=disk)
     assert (node.core.applied_index, node.core.configuration) == (5, FOUR)

@@ -1,4 +1,4 @@
-"""Role, term, vote and leader: the table of legal moves, and the assertions that the paper implies."""
+"""Tests `ServerState` (role, term, vote and leader): the legal role transitions and the paper's invariants."""
 
 from itertools import product
 
@@ -9,7 +9,7 @@ from raft.core.types import NOBODY, HardState, Role
 
 
 def in_role(role: Role, term: int = 3) -> ServerState:
-    """A server in this role and term, by legal moves."""
+    """Returns a server that has reached this role and term by legal transitions."""
     state = ServerState("a", HardState(term - 1 if role in (Role.CANDIDATE, Role.LEADER) else term))
     if role is Role.PRE_CANDIDATE:
         state.become_pre_candidate()
@@ -31,8 +31,8 @@ MOVES = {
 
 
 @pytest.mark.parametrize(("before", "after"), list(product(Role, Role)))
-def test_every_move_is_legal_or_raises(before, after) -> None:
-    """Paper Figure 4, with the pre-candidate of thesis 9.6: the table is the whole truth."""
+def test_every_transition_is_legal_or_raises(before, after) -> None:
+    """Paper Figure 4, plus the pre-candidate of thesis 9.6."""
     state = in_role(before)
 
     if (before, after) in LEGAL_MOVES:
@@ -43,21 +43,21 @@ def test_every_move_is_legal_or_raises(before, after) -> None:
             MOVES[after](state)
 
 
-def test_the_table_of_moves_is_the_papers() -> None:
+def test_transition_table_matches_the_paper() -> None:
     """Paper Figure 4: only a candidate becomes leader, and a leader can only step down."""
     assert {before for before, after in LEGAL_MOVES if after is Role.LEADER} == {Role.CANDIDATE}
     assert {after for before, after in LEGAL_MOVES if before is Role.LEADER} == {Role.FOLLOWER}
 
 
-def test_an_illegal_move_tells_the_recent_history() -> None:
-    """A bug of ours must be readable from its message alone."""
+def test_error_of_an_illegal_transition_includes_the_recent_history() -> None:
+    """The message alone must be enough to understand the bug."""
     state = in_role(Role.LEADER)
 
     with pytest.raises(IllegalMove, match=r"LEADER to CANDIDATE.*CANDIDATE.*LEADER"):
         state.become_candidate()
 
 
-def test_what_the_paper_rules_out_is_an_assertion() -> None:
+def test_violating_an_invariant_of_the_paper_fails_an_assertion() -> None:
     """Paper 5.1, 5.2: terms never fall; one vote and one leader in a term (known bug 16); only followers vote."""
     voted, following = in_role(Role.FOLLOWER), in_role(Role.FOLLOWER)
     voted.grant_vote("b")
@@ -74,9 +74,9 @@ def test_what_the_paper_rules_out_is_an_assertion() -> None:
             wrong()
 
 
-def test_vote_and_leader_are_forgotten_with_the_term() -> None:
-    """A pre-candidate and a leader that steps down forget only the leader: one that believed in itself would refuse
-    all pre-votes (known bug 7, etcd#8334)."""
+def test_new_term_clears_the_vote_and_the_leader() -> None:
+    """A pre-candidate and a leader that steps down clear only the leader. A node that still recorded itself as
+    leader would reject all pre-votes (known bug 7, etcd#8334)."""
     state = in_role(Role.FOLLOWER)
     state.grant_vote("b")
     state.become_follower(3, "b")
