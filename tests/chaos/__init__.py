@@ -1,2 +1,1 @@
-"""Real clusters under real faults. Each module is a command with a verdict, not part of the test run: see the
-Makefile."""
+"""Chaos tests on real clusters. They are separate commands (see the Makefile) and are not run by pytest."""

@@ -1,4 +1,4 @@
-"""Nodes that fail: killed, stopped in order, frozen, cut off from the others, the leader as often as a follower."""
+"""Injects faults into nodes: kill, graceful stop, freeze and partition. Half of the faults hit a leader."""
 
 import asyncio
 import random
@@ -15,26 +15,26 @@ import aiohttp
 from bench.faults.networks import Networks, NoNamespaces
 from bench.nodes import Nodes
 
-#: Longer than a lease and an election.
+#: Longer than a lease plus an election.
 FAULT_S = 2.0
 CALM_S = 2.5
 
 
 class Faults:
-    """What happens to the nodes of one cluster, one thing after the other."""
+    """Injects faults into the nodes of one cluster, one fault at a time."""
 
     def __init__(self, nodes: Nodes, networks: Networks | None, chance: random.Random) -> None:
         self._nodes = nodes
         self._networks = networks
         self._random = chance
-        #: How often each came.
+        #: The number of injected faults of each kind.
         self.counts: Counter[str] = Counter()
 
     def sentence(self) -> str:
         return f"faults: {', '.join(f'{name} {count}' for name, count in sorted(self.counts.items()))}"
 
     async def run(self, until: float) -> None:
-        """Until this moment of `time.monotonic`, less what a fault takes."""
+        """Injects faults until shortly before the monotonic time `until`, so that the last fault ends in time."""
         faults = [self._kill, self._freeze, self._stop]
         if self._networks is not None:
             faults.append(self._cut)
@@ -59,7 +59,7 @@ class Faults:
         self._nodes.start(target)
 
     async def _stop(self, target: int) -> None:
-        """Told to stop, a leader hands over: leadership changes while its leases still run."""
+        """Restarts a node gracefully. A leader transfers leadership, so the leader changes while leases are valid."""
         self._nodes.signal(target, signal.SIGTERM)
         await asyncio.sleep(1.0)
         await asyncio.to_thread(self._nodes.kill, target)
@@ -77,7 +77,7 @@ class Faults:
         self._networks.heal()
 
     async def _leader(self) -> int | None:
-        """Who leads one of the groups."""
+        """Returns the index of the leader of a random group, or None if no node reports a leader."""
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=1)) as session:
             for host, port in self._nodes.addresses:
                 try:
@@ -93,7 +93,7 @@ class Faults:
 
 @contextmanager
 def faulty_nodes(first_port: int, groups: str) -> Iterator[tuple[Nodes, Networks | None]]:
-    """Three nodes that are ready, in networks that can be cut where this machine lets us make such."""
+    """Runs three ready nodes. If the host permits network namespaces, the nodes can also be partitioned."""
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mufakat-chaos-")))
         networks: Networks | None = None

@@ -1,14 +1,14 @@
-"""Programs that use the library while nodes are killed, stopped, frozen and cut off.
+"""Runs clients of the Python library while nodes are killed, stopped, frozen and partitioned.
 
     python -m tests.chaos.library [--seconds 120] [--seed n]            (`make chaos-library`)
 
-A real cluster of three nodes, each with all three services, and 20 programs, each with a client of its own. They
-lock, send and consume, and count in the cache. What must hold:
+Three real nodes host all three services. Twenty programs, each with its own client, take locks, send and consume
+messages, and increment cache counters. The run checks these invariants:
 
-- while a lock is held by its own account (`Held.safe`), nobody has worked under a later token;
-- each message that was sent is consumed, and each counter counts what was acknowledged, once;
-- no node serves a counter as it was before something that was acknowledged;
-- every call ends within its time, with an answer or an error of the library's own.
+- While `Held.safe` returns True for a lock, no program has worked under a higher fencing token.
+- Every sent message is consumed, and every acknowledged increment is counted exactly once.
+- A read of a counter includes all increments that were acknowledged before the read.
+- Every call ends within its timeout, with a result or an exception of the library.
 """
 
 from __future__ import annotations
@@ -30,34 +30,34 @@ PROGRAMS = 20
 LOCKS = 5
 COUNTERS = 10
 FIRST_PORT = 13_320
-#: Of each client's calls.
+#: The timeout of each client call.
 TIMEOUT_S = 10.0
 LOCK_WAIT_S = 5.0
-#: This process shares two processors with the nodes: a call may end so much later.
+#: Tolerance for late calls, because this process shares two processors with the nodes.
 LATE_S = 2.0
-#: What is still in the queue when the nodes are well again has so long to come.
+#: Time limit for emptying the queue after the faults have ended.
 DRAIN_S = 60.0
 
 
 class Chaos:
-    """One run, and what it has seen."""
+    """One chaos run and its observations."""
 
     def __init__(self, addresses: list[str], seed: int) -> None:
         self._addresses = addresses
         self._random = random.Random(seed)
         self._until = 0.0
-        #: The highest token under which somebody worked, by lock.
+        #: The highest fencing token under which a program has worked, by lock.
         self._tokens: Counter[str] = Counter()
         self._sent: set[int] = set()
         self._unknown_sent: set[int] = set()
         self._consumed: Counter[int] = Counter()
         self._numbers = 0
-        #: Counted for certain, and perhaps, by counter.
+        #: Acknowledged increments and increments with an unknown outcome, by counter.
         self._counted: Counter[str] = Counter()
         self._perhaps: Counter[str] = Counter()
         self.done: Counter[str] = Counter()
         self.slowest_s = 0.0
-        #: What must not be.
+        #: Descriptions of the violated invariants.
         self.wrong: list[str] = []
 
     async def run(self, faults: Faults, seconds: float) -> None:
@@ -79,7 +79,7 @@ class Chaos:
 
     @asynccontextmanager
     async def _call(self, what: str, longest_s: float) -> AsyncIterator[None]:
-        """A call that may fail in the library's own ways, in its time."""
+        """Checks that the enclosed call ends within `longest_s` and raises only exceptions of the library."""
         began = time.monotonic()
         try:
             yield
@@ -101,7 +101,7 @@ class Chaos:
         ):
             for _ in range(3):
                 await asyncio.sleep(chance.random() * 0.02)
-                # Between the two there is no await, as there is none between a check and an effect that is fenced.
+                # There is no await between the check and the update, as in correctly fenced code.
                 if held.safe():
                     if self._tokens[key] > held.token:
                         self.wrong.append(f"{held} is safe, and {self._tokens[key]} has worked already")
@@ -137,7 +137,7 @@ class Chaos:
             self._counted[key] += 1
 
     async def _drain(self, client: mufakat.Client) -> None:
-        """Consume what is left."""
+        """Consumes the remaining messages, and checks for lost or unexpected messages."""
         queue = client.queue("work")
         try:
             async with asyncio.timeout(DRAIN_S):

@@ -1,4 +1,4 @@
-"""Clusters for the tests of this folder: of real nodes, and of stand-ins for them (`stub_node.py`)."""
+"""Fixtures that start clusters of real nodes or of stub nodes (`stub_node.py`)."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,27 +11,27 @@ from tests.cluster.tools import STUB, Cluster, cluster_in, free_port_offset, run
 
 @pytest.fixture
 def surroundings(tmp_path: Path) -> Iterator[Surroundings]:
-    """A home whose nodes are stand-ins."""
+    """An empty cluster home directory that is set up to start stub nodes."""
     with cluster_in(tmp_path / "home", serve_command=STUB, detect=lambda: "this is a test") as made:
         yield made
 
 
 @pytest.fixture
 def request_combined() -> Request:
-    """Three nodes, on ports that are free."""
+    """A request for three local nodes on free ports."""
     return Request("combined", "local", free_port_offset("combined"))
 
 
 @pytest.fixture
 def stubs(surroundings: Surroundings, request_combined: Request) -> Surroundings:
-    """A home whose three nodes are stand-ins and run."""
+    """A cluster home directory with three running stub nodes."""
     up(surroundings, request_combined)
     return surroundings
 
 
 @pytest.fixture
 def combined(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes with all three services each; a new cluster for every test, for these tests end nodes."""
+    """Three nodes that each host all three groups. Every test gets a new cluster, because tests kill nodes."""
     with running_cluster(tmp_path / "home") as running:
         yield running
 

@@ -1,6 +1,6 @@
-"""A real node whose disk breaks when told: every sync fails with EIO once a file `broken` lies beside its data.
+"""Runs a real node whose syncs fail with EIO while a file named `broken` exists next to its data directory.
 
-For tests only; started in the place of `mufakat serve`.
+Tests start this module instead of `mufakat serve`.
 """
 
 import errno

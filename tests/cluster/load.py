@@ -1,4 +1,4 @@
-"""Clients that write while nodes die, and remember which writes were acknowledged."""
+"""Clients that write while nodes fail, and record which writes were acknowledged."""
 
 import http.client
 import itertools
@@ -10,26 +10,26 @@ from dataclasses import dataclass, field
 
 from tests.cluster.tools import ask, call
 
-#: As many lines as one request may name, and as many messages as one shows.
+#: Maximum number of keys in one `/cache/mget` request, and of messages in one `/queue/peek` response.
 LINES_MAX, MESSAGES_MAX = 1_000, 100
 
 
 @dataclass(slots=True)
 class Acknowledged:
-    """What the cluster promised to keep. Filled by several threads."""
+    """The writes that the cluster acknowledged. Several threads add to this object."""
 
-    #: Cache key to the value that was written.
+    #: The written value of each cache key.
     lines: dict[str, int] = field(default_factory=dict)
-    #: Values of messages that were put into the queue.
+    #: The values of the enqueued messages.
     messages: set[str] = field(default_factory=set)
-    #: When each write was acknowledged, by the monotonic clock.
+    #: The monotonic time of each acknowledgement.
     times: list[float] = field(default_factory=list)
 
 
 def write_once(port: int, name: str, number: int, done: Acknowledged) -> bool:
-    """Write one cache line and put one message through one node; True where both were acknowledged.
+    """Writes one cache line and enqueues one message through one node. Returns True if both were acknowledged.
 
-    Anything but an `ok` counts as unknown: it may have been done, and nothing is claimed about it.
+    Any response other than `ok` counts as an unknown outcome, and the write is not recorded.
     """
     key = f"{name}-{number}"
     if not _is_done(port, "/cache/put", {"key": key, "val": number}):
@@ -52,7 +52,7 @@ def _is_done(port: int, path: str, body: dict[str, object]) -> bool:
 
 @contextmanager
 def writers(ports: list[int], *, count: int = 4) -> Iterator[Acknowledged]:
-    """`count` clients that write one after the other through all nodes in turn until the block ends."""
+    """Runs `count` writer threads until the block ends. Each thread sends to the nodes in round-robin order."""
     done, stop = Acknowledged(), threading.Event()
 
     def write(client: int) -> None:
@@ -60,7 +60,7 @@ def writers(ports: list[int], *, count: int = 4) -> Iterator[Acknowledged]:
             if stop.is_set():
                 return
             if not write_once(ports[(client + number) % len(ports)], f"client{client}", number, done):
-                # A node that is away refuses at once; without a pause a client would do nothing but ask it.
+                # A stopped node refuses connections immediately. The pause avoids a busy loop.
                 stop.wait(0.02)
 
     threads = [threading.Thread(target=write, args=(client,), daemon=True) for client in range(count)]
@@ -76,7 +76,7 @@ def writers(ports: list[int], *, count: int = 4) -> Iterator[Acknowledged]:
 
 
 def missing_lines(port: int, done: Acknowledged) -> list[str]:
-    """The keys of acknowledged cache lines that a node does not give back as they were written."""
+    """Returns the acknowledged cache keys for which the node does not return the written value."""
     lines, missing = dict(done.lines), []
     for begin in range(0, len(lines), LINES_MAX):
         keys = [*lines][begin : begin + LINES_MAX]
@@ -86,7 +86,7 @@ def missing_lines(port: int, done: Acknowledged) -> list[str]:
 
 
 def missing_messages(port: int, done: Acknowledged) -> set[str]:
-    """The acknowledged messages that a node does not show as ready."""
+    """Returns the acknowledged messages that the node does not list as ready."""
     missing, after = set(done.messages), ""
     while True:
         told = ask(port, f"/queue/peek?queue=load&limit={MESSAGES_MAX}&after={after}")[1]

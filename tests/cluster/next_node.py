@@ -1,7 +1,7 @@
-"""A real node of the next release, where a file `next` lies beside its data; else of today's.
+"""Runs a real node that simulates the next release if a file named `next` exists next to its data directory.
 
-The next release knows one more version of the log, and an operation whose command came with it. For tests only;
-started in the place of `mufakat serve`.
+The simulated release supports one more log version, and adds an operation that needs this version. Tests start this
+module instead of `mufakat serve`.
 """
 
 import os
@@ -24,18 +24,18 @@ class TakeBody(Struct, forbid_unknown_fields=True):
 
 
 class Taken(Answer):
-    """Nobody had it."""
+    """The lock was free and has been acquired."""
 
     token: int
 
 
 async def take(call: Call, body: TakeBody) -> Taken:
-    """Take a lock for good."""
+    """Acquires a lock that never expires."""
     return Taken(token=(await call.replicate(Take(body.key)))["token"])
 
 
 def upgrade() -> None:
-    """Make this process one of the next release, before the table of operations is made."""
+    """Patches this process into the next release. Must run before the table of operations is built."""
     lock.answers("lock.take", post("/lock/take"), refuses=(*WRITE, *LATER), example={"key": "A"})(take)
     from services import app, catalogue
 

@@ -1,8 +1,8 @@
-"""Somebody who types what a page shows into a shell, and compares the answers with those on the page.
+"""Runs the shell commands of a documentation page and compares their output with the page.
 
-How a page is read: its blocks `sh` are typed from top to bottom, one command after the other. A block `json` is what
-the one before it answers. A word in capitals, such as MSG_ID, stands for what the last answer had in the field
-`msg_id`.
+The `sh` blocks run from top to bottom, one command at a time. A `json` block is the expected output of the `sh`
+block before it. An uppercase word is a placeholder: MSG_ID is replaced with the field `msg_id` of the latest
+response.
 """
 
 import json
@@ -15,17 +15,17 @@ from typing import Any
 
 ROOT = Path(__file__).parents[2]
 
-#: How long a command may take, in seconds: `make up` waits for up to 90.
+#: Timeout of one command. `make up` may wait for up to 90 seconds.
 COMMAND_SECONDS_MAX = 100.0
 
-#: Fields that have another value each time; only their type is compared. (`source`: a node that stood still for a
-#: moment asks the others before it answers from its memory again.)
+#: Fields that differ between runs, so only their type is compared. `source` varies because a node that was paused
+#: briefly contacts its peers before it serves local hits again.
 VARIES = {
     "age_s", "ago_s", "expires_in_s", "lease", "lease_expires_in_s", "msg_id", "next_due", "node", "receipt",
     "source", "token", "version",
 }  # fmt: skip
 
-#: A reader asks again where a leader has just died, as docs/clients.md says: with one key for all tries.
+#: Wraps curl to retry after a leader failure, with one idempotency key for all attempts (see docs/clients.md).
 CURL = """
 curl() {
     local told key=(-H "Idempotency-Key: $RANDOM-$RANDOM-$RANDOM")
@@ -42,14 +42,14 @@ END = "-- the end of a command --"
 
 
 def blocks_of(page: str) -> list[tuple[list[str], list[Any]]]:
-    """The commands of each block, and the answers that the page shows."""
+    """Returns the commands and the expected responses of each `sh` block of a page."""
     text = (ROOT / "docs" / page).read_text("utf-8")
     found = re.findall(r"^```sh\n(.*?)^```\n(?:\n```json\n(.*?)^```\n)?", text, re.MULTILINE | re.DOTALL)
     return [(re.split(r"(?<!\\)\n", typed.strip()), list(answers_in(shown))) for typed, shown in found]
 
 
 def answers_in(text: str) -> Iterator[Any]:
-    """The JSON objects of a text, one after the other."""
+    """Yields the JSON objects in a text."""
     decoder, place = json.JSONDecoder(), text.find("{")
     while place >= 0:
         answer, end = decoder.raw_decode(text, place)
@@ -58,9 +58,9 @@ def answers_in(text: str) -> Iterator[Any]:
 
 
 def is_like(shown: Any, told: Any, field: str = "") -> bool:
-    """Whether an answer is the one of the page, but for what varies."""
+    """Returns True if the actual response `told` matches the documented response `shown`, apart from `VARIES`."""
     if isinstance(shown, dict) and isinstance(told, dict):
-        # A request that had to be sent again may have this besides.
+        # The response to a retried request may have the extra field `replayed`.
         names = told.keys() - ({"replayed"} - shown.keys())
         return shown.keys() == names and all(is_like(shown[name], told[name], name) for name in names)
     if isinstance(shown, list) and isinstance(told, list):
@@ -71,14 +71,14 @@ def is_like(shown: Any, told: Any, field: str = "") -> bool:
 
 
 class Reader:
-    """One shell in the folder of the repository, with what it is to find in its environment. Use as a context.
+    """A bash process in the repository root that runs documentation pages. Use it as a context manager.
 
-    `ports` are those of the cluster, by the ports that the pages name.
+    `ports` maps the ports in the documentation to the ports of the test cluster.
     """
 
     def __init__(self, environ: Mapping[str, str], ports: Mapping[str, str]) -> None:
         self.ports = ports
-        #: By field, in capitals, what the last answer had there.
+        #: Placeholder values: the latest value of each response field, by uppercase field name.
         self._known: dict[str, str] = {}
         self._shell = subprocess.Popen(
             ["bash"],
@@ -94,10 +94,10 @@ class Reader:
         self._shell.communicate()
 
     def read(self, page: str, begin: int = 0) -> None:
-        """Types all of a page, or from a block on.
+        """Runs the blocks of a page, starting at index `begin`.
 
         Raises:
-            AssertionError: an answer is another one than the page shows.
+            AssertionError: a response differs from the page.
         """
         for commands, shown in blocks_of(page)[begin:]:
             told: list[Any] = []
@@ -112,7 +112,7 @@ class Reader:
             assert alike, "\n".join([f"{page} says otherwise:", *commands, *map(json.dumps, told)])
 
     def type(self, typed: str) -> str:
-        """What the shell prints until the end of a command, whose status must be 0."""
+        """Runs a command, checks that its exit status is 0, and returns its output."""
         assert self._shell.stdin is not None and self._shell.stdout is not None
         timer = threading.Timer(COMMAND_SECONDS_MAX, self._shell.kill)
         timer.start()
@@ -130,6 +130,6 @@ class Reader:
             timer.cancel()
 
     def _filled(self, command: str) -> str:
-        """With this cluster's ports, and with what the reader is to put in."""
+        """Substitutes the test cluster's ports and the placeholder values into a command."""
         command = re.sub(r"\b8\d\d\d\b", lambda port: self.ports[port[0]], command)
         return re.sub(r"\b[A-Z][A-Z_]+\b", lambda word: self._known.get(word[0], word[0]), command)

@@ -1,9 +1,8 @@
-"""Playing a list of recorded steps against a cluster, as a person at a shell would.
+"""Replays a list of recorded HTTP requests against a cluster, like a user at a shell.
 
-A step names what is sent and what the answer must hold. Where no node answers, or one says that the cluster is not
-able right now (5xx), the step is sent again until its time is over: a person presses the key again. A wrong answer
-is never repeated. What changes something carries an Idempotency-Key, the one thing that was not recorded: a message
-that was delivered in an answer that got lost would not come a second time.
+Each step has a request and an expected response. After a connection error or a 5xx response, the step is retried
+until its timeout. A wrong response fails at once. POST requests get an Idempotency-Key, which the recording did not
+have. Without the key, a retry would not receive a message that was delivered in a lost response.
 """
 
 import http.client
@@ -13,7 +12,7 @@ import uuid
 from dataclasses import dataclass, field
 from typing import Any
 
-#: What Windows PowerShell sends along with every request.
+#: The headers that Windows PowerShell sends with every request.
 HEADERS = {
     "User-Agent": "Mozilla/5.0 (Windows NT; Windows NT 10.0; en-US) WindowsPowerShell/5.1",
     "Connection": "Keep-Alive",
@@ -25,24 +24,24 @@ FORM = "application/x-www-form-urlencoded"
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One request and what must come back."""
+    """A request and its expected response."""
 
     port: int
     path: str
-    #: What the answer must hold: of an object these keys, of a text these parts.
+    #: The expected fields of a JSON response, or the expected substrings of a text response.
     expect: dict[str, Any] | tuple[str, ...]
-    #: None makes it a GET, () a POST without a body, anything else a POST of that as JSON.
+    #: None sends a GET, () sends a POST without a body, and any other value is posted as JSON.
     body: Any = None
-    #: Fields of the answer that later bodies use as "$name".
+    #: Maps a name to a response field. Later bodies refer to the field's value as "$name".
     save: dict[str, str] = field(default_factory=dict)
     within_seconds: float = 20.0
 
 
 def play(steps: list[Step], *, port_offset: int) -> None:
-    """Send every step in turn.
+    """Sends the steps in order.
 
     Raises:
-        AssertionError: an answer was not as expected, or none came in time.
+        AssertionError: a response was wrong or did not arrive in time.
     """
     saved: dict[str, Any] = {}
     for number, step in enumerate(steps, 1):
@@ -90,10 +89,10 @@ def _send(
 
 
 def check_holds(answer: Any, expect: Any, where: str) -> None:
-    """Check that `answer` holds all of `expect`: a type, a test function, a value, or an object of these.
+    """Checks `answer` against `expect`, which is a predicate, a value, or a dict of predicates and values.
 
     Raises:
-        AssertionError: it does not; the message says where.
+        AssertionError: the response does not match. The message names the field.
     """
     if isinstance(expect, dict):
         assert isinstance(answer, dict), f"{where}: {answer!r} is no object"

@@ -1,12 +1,16 @@
-"""A stand-in for a node, so that what starts and stops nodes can be tested without them.
+"""A stub node for testing the code that starts and stops nodes.
 
-It reads the same environment, holds its data directory and answers the same questions about itself as a real one.
-"Leader" is the first node of its cluster that accepts connections; its term grows with every node before it that does
-not. A file beside its data folder changes what it does: with `unready` it is not ready, with `refuse` it ends at once
-with a message, with `hang` it does not stop when asked, with `late` it takes a while until it says who it is, and
-until it has ended.
+Like a real node, the stub reads the environment, locks its data directory and serves status requests. The "leader"
+is the first node of the cluster that accepts connections. Its term is its position in the node list, counted from
+1.
 
-Without a cluster's id it is a node of the release fc3f489: it does not hold its directory, and says less.
+Marker files next to the data directory change the stub's behaviour:
+- `unready`: it reports that it is not ready.
+- `refuse`: it exits at once with an error message.
+- `hang`: it ignores SIGTERM.
+- `late`: it starts and stops slowly.
+
+Without a cluster id, the stub imitates release fc3f489: it does not lock its directory and reports fewer fields.
 """
 
 import json
@@ -27,7 +31,7 @@ IS_EARLIER = "MUFAKAT_CLUSTER_ID" not in os.environ
 CLUSTER = [part.partition("=")[::2] for part in os.environ["MUFAKAT_CLUSTER"].split(",")]
 PORTS = {node_id: int(address.rpartition(":")[2]) for node_id, address in CLUSTER}
 REDIS_PORT = os.environ.get("MUFAKAT_REDIS_PORT", "0")
-#: What is late is so by this.
+#: The delay of startup and shutdown if the marker file `late` exists.
 LATE_SECONDS = 1.0
 
 
@@ -92,7 +96,7 @@ class Answers(BaseHTTPRequestHandler):
 
 
 class Server(ThreadingHTTPServer):
-    #: With the usual 5, a handful of probes at once waits a second for the system to try again.
+    #: With the default backlog of 5, concurrent probes wait one second for a TCP retransmission.
     request_queue_size = 64
 
 

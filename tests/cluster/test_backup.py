@@ -1,4 +1,4 @@
-"""Backup of a cluster that runs, restore into one that never did, by the commands."""
+"""Tests the commands that back up a running cluster and restore the backup into a new cluster."""
 
 import re
 import shutil
@@ -27,8 +27,8 @@ def written(cluster: Cluster) -> Acknowledged:
     return done
 
 
-def test_a_group_that_was_lost_begins_anew_from_its_backup(combined, tmp_path):
-    """All that was acknowledged before the backup is there, and no token is given a second time."""
+def test_lost_group_is_restored_from_its_backup(combined, tmp_path):
+    """All writes acknowledged before the backup are restored, and no fencing token is issued twice."""
     done = written(combined)
     _, before = ask(combined.ports()[0], "/lock/acquire", {"key": "a", "client_id": "me"})
     for group in ("queue", "lock"):
@@ -54,7 +54,7 @@ def test_a_group_that_was_lost_begins_anew_from_its_backup(combined, tmp_path):
 
 
 def check_refusals(cluster: Cluster, file: Path) -> None:
-    """A backup that cannot be had leaves the old file, and none replaces anything."""
+    """Checks that a failed backup keeps the old file, and that a restore never overwrites existing data."""
     before = file.read_bytes()
     with pytest.raises(UsageError, match="carries the group 'locks'"):
         take_backup(cluster.surroundings, "locks", file)
@@ -71,8 +71,11 @@ def check_refusals(cluster: Cluster, file: Path) -> None:
     assert file.read_bytes() == before
 
 
-def test_a_backup_restored_twice_gives_no_number_twice_and_an_old_disk_is_refused(combined, tmp_path):
-    """Tokens, message ids and versions of two lives differ; a disk of the first among those of the second is told."""
+def test_second_restore_reuses_no_numbers_and_rejects_an_old_disk(combined, tmp_path):
+    """Each restore creates a new group identity, with different tokens, message ids and versions.
+
+    A node that has data from the first restore reports the mismatch after the second restore.
+    """
     surroundings = combined.surroundings
     files = {group: tmp_path / f"{group}.backup" for group in ("lock", "queue", "cache")}
     for group, file in files.items():
@@ -94,7 +97,7 @@ def test_a_backup_restored_twice_gives_no_number_twice_and_an_old_disk_is_refuse
         shutil.move(home / "node3" / "data" / "queue", old_disk)
         shutil.rmtree(home)
 
-    # Not `up`, which waits until all are ready.
+    # Avoid `up`, because it waits until all nodes are ready.
     surroundings.home.keep(replace(surroundings.home.cluster(), state=UP))
     surroundings.require_backend().start_all()
     numbers.append(numbers_given(combined))
@@ -110,13 +113,13 @@ def test_a_backup_restored_twice_gives_no_number_twice_and_an_old_disk_is_refuse
 
 
 def are_alike(ports: list[int], group: str) -> bool:
-    """Whether all have applied the same entries and hold the same."""
+    """Returns True if all nodes have the same applied index and the same state hash."""
     states = [ask(port, f"/admin/hash?group={group}")[1] for port in ports]
     return len({(state["applied_index"], state["hash"]) for state in states}) == 1
 
 
 def not_ready(cluster: Cluster, node: str) -> dict[str, str] | None:
-    """Why, by group, once `/readyz` and `/status` agree that the node is of another life."""
+    """Returns the node's reasons by group if `/readyz` and `/status` both report a wrong group identity."""
     try:
         (status, readiness), (_, told) = call(cluster.port(node), "/readyz"), call(cluster.port(node), "/status")
     except OSError:
@@ -126,7 +129,7 @@ def not_ready(cluster: Cluster, node: str) -> dict[str, str] | None:
 
 
 def numbers_given(cluster: Cluster) -> dict[str, int]:
-    """The next number of each kind that a client gets, once a node answers."""
+    """Waits for the first node, then returns a new token, message id, receipt and cache version."""
     port = cluster.ports()[0]
     wait_until(lambda: not is_port_free("127.0.0.1", port))
     _, locked = ask(port, "/lock/acquire", {"key": "twice", "client_id": "me"})
@@ -141,8 +144,8 @@ def numbers_given(cluster: Cluster) -> dict[str, int]:
     }
 
 
-def test_one_node_can_be_restored_by_its_folder(tmp_path, capsys):
-    """For containers and supervisors of one's own."""
+def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):
+    """Operators need this if they run nodes in their own containers or under their own supervisor."""
     file, cluster = backup_in(tmp_path, "lock"), "n1=127.0.0.1:8001,n2=127.0.0.1:8002"
 
     restore_node(file, tmp_path / "n1", cluster)

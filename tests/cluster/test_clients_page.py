@@ -1,4 +1,4 @@
-"""docs/clients.md: its program in JavaScript does everything once, although a leader is killed."""
+"""Tests that the JavaScript client in docs/clients.md applies each request once when a leader is killed."""
 
 import subprocess
 from shutil import which
@@ -26,7 +26,7 @@ process.exit(0);
 
 
 @pytest.mark.skipif(not which("node"), reason="Node.js is not here")
-def test_the_program_in_javascript_does_everything_once(combined, tmp_path):
+def test_javascript_client_applies_each_request_exactly_once(combined, tmp_path):
     use = USE
     for number, port in enumerate(combined.ports()):
         use = use.replace(f":{8000 + number}", f":{port}")

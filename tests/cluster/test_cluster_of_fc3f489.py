@@ -1,6 +1,6 @@
-"""The release fc3f489 has started a cluster, and today's commands are there since (services/cluster/earlier.py).
+"""Tests the current commands on a cluster that release fc3f489 started (services/cluster/earlier.py).
 
-Its folder is made here as that release leaves it, and its nodes are stand-ins (`stub_node.py`).
+The tests build the home directory in the layout of that release and use stub nodes (`stub_node.py`).
 """
 
 import json
@@ -30,7 +30,7 @@ NODES = ("node1", "node2", "node3")
 
 
 def start(home: Path, node: Node, settings: Mapping[str, str]) -> int:
-    """A node as that release starts it; returns its process id."""
+    """Starts a node in the same way as release fc3f489, and returns its process id."""
     folder = home / "combined" / node.id
     (folder / "data" / "lock").mkdir(parents=True)
     (folder / "data" / "lock" / "0000000000000001.wal").touch()
@@ -51,7 +51,7 @@ def start(home: Path, node: Node, settings: Mapping[str, str]) -> int:
 
 @pytest.fixture
 def offset(surroundings: Surroundings) -> int:
-    """How far the ports of that cluster are moved. It runs, and is ended after the test."""
+    """Starts a cluster in the layout of fc3f489 and returns its port offset."""
     offset, home = free_port_offset("combined"), surroundings.home.root
     nodes = COMBINED.shifted(offset).nodes
     home.mkdir(mode=0o700)
@@ -65,8 +65,8 @@ def offset(surroundings: Surroundings) -> int:
     return offset
 
 
-def test_commands_that_only_look_leave_its_files_as_they_are(surroundings, offset):
-    """They ask its nodes with the token of the environment, as the commands of that release."""
+def test_read_only_commands_do_not_change_the_old_cluster_file(surroundings, offset):
+    """Like the commands of fc3f489, they take the access token from the environment."""
     home = surroundings.home
     before = home.cluster_path.read_bytes()
 
@@ -82,7 +82,7 @@ def test_commands_that_only_look_leave_its_files_as_they_are(surroundings, offse
     assert before == home.cluster_path.read_bytes()
 
 
-def test_commands_that_need_streams_say_that_its_nodes_have_none(surroundings, offset):
+def test_commands_that_need_streams_report_that_old_nodes_lack_them(surroundings, offset):
     program = Path(sys.executable).with_name("mufakat")
     environ = {"MUFAKAT_HOME": str(surroundings.home.root)}
 
@@ -92,13 +92,16 @@ def test_commands_that_need_streams_say_that_its_nodes_have_none(surroundings, o
     assert "No node can be asked" in told.stderr and "it is of an earlier release that has no streams" in told.stderr
 
 
-def test_down_ends_it_and_up_goes_on_with_it(surroundings, offset, capsys):
-    """With its ports, its topology and what it stored. Its settings came from the environment of each command; those
-    of the first `up` of today's program are kept."""
+def test_down_stops_the_old_cluster_and_up_resumes_it(surroundings, offset, capsys):
+    """The cluster keeps its ports, topology and data.
+
+    Release fc3f489 read settings from the environment of each command. The first `up` of the current release stores
+    them.
+    """
     home = surroundings.home
     down(surroundings, wipe=False)
     assert f"The cluster is down (combined, local mode, ports moved by {offset})." in capsys.readouterr().out
-    # The system uses ids again.
+    # The operating system reuses process ids.
     note = home.root / "combined" / "node1" / "pid.json"
     note.write_text(json.dumps({"pid": os.getpid(), "started": "of another process"}))
     assert running(home) == []
@@ -113,8 +116,8 @@ def test_down_ends_it_and_up_goes_on_with_it(surroundings, offset, capsys):
         up(replace(surroundings, environ={"MUFAKAT_SNAPSHOT_ENTRIES": "800"}), Request())
 
 
-def test_it_is_upgraded_node_by_node(surroundings, offset):
-    """Nodes of both releases are one cluster meanwhile."""
+def test_old_cluster_can_be_upgraded_node_by_node(surroundings, offset):
+    """During the upgrade, nodes of both releases form one cluster."""
     for node_id in NODES:
         stop_nodes(surroundings, [node_id])
         assert states(surroundings) == {**dict.fromkeys(NODES, "running"), node_id: "stopped"}
@@ -126,8 +129,8 @@ def test_it_is_upgraded_node_by_node(surroundings, offset):
     assert not list(surroundings.home.root.glob("*/*/pid.json"))
 
 
-def test_up_starts_all_its_nodes_after_a_reboot(surroundings, offset):
-    """Their notes are still there, and name processes that are gone."""
+def test_up_starts_all_nodes_of_the_old_cluster_after_a_reboot(surroundings, offset):
+    """The pid files still exist, but their processes have exited."""
     kill_nodes(surroundings, ["node1"])
     assert states(surroundings)["node1"] == "dead"
     kill_nodes(surroundings, ["node2", "node3"])
@@ -146,8 +149,8 @@ def test_up_starts_all_its_nodes_after_a_reboot(surroundings, offset):
         ({"msg_id": None, "payload": None}, False),
     ],
 )
-def test_an_answer_of_its_nodes_says_whether_there_is_anything(answer, is_there, monkeypatch):
-    """`mufakat cache get` and `queue receive` look at `ok`, which these answers do not have."""
+def test_ok_field_is_derived_for_responses_of_old_nodes(answer, is_there, monkeypatch):
+    """`mufakat cache get` and `queue receive` need the field `ok`, which these fc3f489 responses lack."""
     monkeypatch.setattr(asking.Cluster, "run", lambda *_: answer)
 
     assert {"ok": is_there, **answer} == asking.Cluster((), None).ask("cache.get")

@@ -1,4 +1,4 @@
-"""Real nodes whose disks fail or come back damaged. `tests/node/test_disk_faults.py` has those that fill up."""
+"""Tests real nodes with failing or corrupted disks. For full disks, see `tests/node/test_disk_faults.py`."""
 
 import json
 import sys
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def log_lines(cluster: Cluster, node_id: str) -> list[dict[str, Any]]:
-    """The node's log, a line each."""
+    """Returns the decoded JSON records among the last 200 lines of the node's log."""
     lines = cluster.backend.log_tail(cluster.backend.topology.node(node_id), 200)
     return [json.loads(line) for line in lines if line.startswith("{")]
 
@@ -31,7 +31,7 @@ def data_folder(cluster: Cluster, node_id: str, group: str) -> Path:
 
 
 def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
-    """Until the node itself has on disk what is committed: the disks of the others may have been enough for that."""
+    """Waits until this node has all committed entries on disk. A commit only needs the disks of a majority."""
 
     def is_on_disk() -> bool:
         standing = call(cluster.port(node_id), "/status")[1]["groups"][group]
@@ -41,8 +41,7 @@ def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
 
 
 def damage_log(folder: Path) -> None:
-    """Flip a bit in one of the first entries of the oldest segment: with intact ones behind it, no power loss does
-    that."""
+    """Flips a bit in an early entry of the oldest segment. Intact entries follow, so this is not a torn write."""
     segment = min(folder.glob("*.wal"))
     content = bytearray(segment.read_bytes())
     at = content.index(b"MR", 150)
@@ -56,8 +55,8 @@ def reasons(cluster: Cluster, node_id: str) -> dict[str, str]:
     return answer["reasons"] if status == 503 else {}
 
 
-def test_a_failed_sync_ends_the_process_with_a_clear_last_line_and_a_restart_recovers(tmp_path):
-    """Exit code 1, what failed and what to do; nothing acknowledged is lost."""
+def test_failed_sync_exits_with_a_clear_error_and_restart_recovers(tmp_path):
+    """The last log record names the error and the remedy. No acknowledged write is lost."""
     command = (sys.executable, "-m", "tests.cluster.faulty_node")
     environ = {"PYTHONPATH": str(Path(__file__).parents[2])}
     with running_cluster(tmp_path / "home", environ, serve_command=command) as cluster:
@@ -80,9 +79,11 @@ def test_a_failed_sync_ends_the_process_with_a_clear_last_line_and_a_restart_rec
         assert missing_messages(cluster.port(victim), done) == set()
 
 
-def test_a_node_with_a_damaged_log_takes_no_part_in_that_group_until_it_is_repaired(combined, monkeypatch):
-    """Known bug 58: it may have lost what it promised, so it must not vote, lead or serve there. A repair puts the
-    damaged files aside, and the others heal the node."""
+def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined, monkeypatch):
+    """Known bug 58: the node may have lost votes or entries, so it must not vote, lead or serve in that group.
+
+    A repair moves the corrupt files aside, and the node catches up from its peers.
+    """
     with pytest.raises(ClusterError, match="Nothing is damaged"):
         repair_node(combined.surroundings, "node1")
     with writers(combined.ports()) as done:
@@ -105,7 +106,7 @@ def test_a_node_with_a_damaged_log_takes_no_part_in_that_group_until_it_is_repai
     assert set(call(port, "/health")[1]["groups"]) == {"lock", "queue"}
     assert ".wal: damaged at byte" in critical[-1]["problem"] and "repair" in critical[-1]["advice"]
 
-    # A repair that was broken off is done by asking again: the group has taken the node in anew.
+    # An interrupted repair can be run again, although the group has already re-added the node.
     real = Calls.ask
 
     def broken(calls: Calls, node: Node, path: str, *rest: Any) -> Any:
@@ -127,8 +128,8 @@ def test_a_node_with_a_damaged_log_takes_no_part_in_that_group_until_it_is_repai
     assert len(set(hashes_at_one_index(combined, "cache"))) == 1
 
 
-def test_a_repair_is_refused_where_the_others_are_too_few(combined):
-    """What only the damaged node may hold is not given up without an operator's decision."""
+def test_repair_is_rejected_without_a_majority_of_healthy_voters(combined):
+    """The damaged node may have the only copy of some entries. Only an operator may decide to discard them."""
     assert ask(combined.port("node1"), "/lock/acquire", {"key": "a", "client_id": "me"})[1]["ok"] is True
     wait_on_disk(combined, "node1", "lock")
     kill_nodes(combined.surroundings, ["node1", "node2"])
@@ -142,8 +143,8 @@ def test_a_repair_is_refused_where_the_others_are_too_few(combined):
 
 
 def hashes_at_one_index(cluster: Cluster, group: str) -> list[str]:
-    """Each node's hash of its state, at a moment when all have applied the same entries: a leader may add one at any
-    time."""
+    """Returns the state hashes of all nodes at the same applied index. Retries, because the leader may append
+    entries at any time."""
 
     def told() -> list[str]:
         answers = [ask(port, f"/admin/hash?group={group}")[1] for port in cluster.ports()]

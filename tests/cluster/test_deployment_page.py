@@ -1,6 +1,6 @@
-"""docs/deployment.md: nodes with the settings that it shows become a cluster. Its machines are addresses of this one.
+"""Tests that nodes with the settings in docs/deployment.md form a cluster. Loopback addresses replace the hosts.
 
-They ask for tokens, so they also answer what docs/security.md shows.
+These nodes require access tokens, so the examples of docs/security.md also run against them.
 """
 
 import contextlib
@@ -29,23 +29,23 @@ ROOT = Path(__file__).parents[2]
 SETTINGS = "".join(programs_of("deployment.md", "ini"))
 SYSTEMD = ROOT / "docker" / "systemd"
 UNIT = (SYSTEMD / "mufakat.service").read_text("utf-8")
-#: Of 10; a service without any restriction has 9.6.
+#: Limit for the `systemd-analyze security` score (0 to 10). An unrestricted service scores 9.6.
 EXPOSURE_MAX = 1.5
 
 
 def settings_of(number: int, port: int, folder: Path) -> Path:
-    """/etc/mufakat.env of one machine."""
+    """Writes the /etc/mufakat.env of one host into `folder` and returns its path."""
     text = SETTINGS.replace("MUFAKAT_NODE_ID=node1", f"MUFAKAT_NODE_ID=node{number}")
     text = text.replace("MUFAKAT_LISTEN_HOST=10.0.0.1", f"MUFAKAT_LISTEN_HOST=10.0.0.{number}")
     file = folder / f"{number}.env"
-    # As far from the clients' port as on the page.
+    # Keep the documented distance between the Redis port and the client port.
     text = text.replace("6380", str(port - 8000 + 6380))
     file.write_text(text.replace("10.0.0.", "127.0.0.").replace(":8000", f":{port}"))
     return file
 
 
 def started_by_systemd(settings: Path) -> tuple[list[str], dict[str, str]]:
-    """The command and the environment that the unit gives a node."""
+    """Returns the command and the environment with which the systemd unit starts a node."""
     assert "LoadCredential=settings:/etc/mufakat.env\n" in UNIT
     unit = UNIT.replace("${CREDENTIALS_DIRECTORY}/settings", str(settings))
     unit = unit.replace("/var/lib/mufakat", str(settings.with_suffix("")))
@@ -55,7 +55,7 @@ def started_by_systemd(settings: Path) -> tuple[list[str], dict[str, str]]:
 
 
 def back_up(settings: Path) -> None:
-    """What cron does each night on this machine."""
+    """Runs the nightly backup script with the settings of one host."""
     script = (SYSTEMD / "mufakat-backup").read_text("utf-8")
     for there, here in {
         "/var/backups/mufakat": str(settings.with_name("backups")),
@@ -69,7 +69,7 @@ def back_up(settings: Path) -> None:
 
 
 def is_healthy(environ: dict[str, str]) -> bool:
-    """What the check in the Dockerfile says of the node that such a container has."""
+    """Runs the health check of the Dockerfile in the given environment."""
     image = (ROOT / "docker" / "Dockerfile").read_text("utf-8")
     (check,) = re.findall(r"^ +CMD (\[.*\])$", image, re.MULTILINE)
     _, *arguments = json.loads(check)
@@ -77,7 +77,7 @@ def is_healthy(environ: dict[str, str]) -> bool:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
-def test_systemd_finds_no_mistake_in_the_unit_and_little_that_it_may_do(tmp_path):
+def test_systemd_unit_is_valid_and_has_a_low_exposure_score(tmp_path):
     unit = tmp_path / "mufakat.service"
     unit.write_text(UNIT.replace("/opt/mufakat/bin/mufakat", sys.executable).replace("User=mufakat", "User=daemon"))
 
@@ -91,13 +91,13 @@ def test_systemd_finds_no_mistake_in_the_unit_and_little_that_it_may_do(tmp_path
     assert judged.returncode == 0, judged.stdout
 
 
-def test_systemd_tries_again_while_the_address_of_the_machine_is_not_there():
-    """At a boot it may come later than the service, and nobody is there to start the node again."""
+def test_systemd_restarts_the_node_if_its_address_is_not_available():
+    """During boot, the address may be assigned after the service starts."""
     assert f"RestartForceExitStatus={CANNOT_LISTEN_CODE}\n" in UNIT
 
 
-def test_the_file_of_settings_wins_over_the_unit(tmp_path, monkeypatch):
-    """As with `EnvironmentFile=`. Else a node would find no data where the file names another directory."""
+def test_settings_file_overrides_the_unit_environment(tmp_path, monkeypatch):
+    """`EnvironmentFile=` has the same precedence. Otherwise a node would ignore the data directory in the file."""
     monkeypatch.setenv("MUFAKAT_DATA_DIR", "/var/lib/mufakat")
     file = tmp_path / "mufakat.env"
     file.write_text("MUFAKAT_DATA_DIR=/data\n")
@@ -115,11 +115,11 @@ def test_the_file_of_settings_wins_over_the_unit(tmp_path, monkeypatch):
         ({"MUFAKAT_LISTEN_HOST": "10.0.0.1", "MUFAKAT_CLUSTER": "node1=db1:8001"}, "db1:8001"),
     ],
 )
-def test_a_backup_asks_the_node_where_it_listens(environ, address):
+def test_backup_connects_to_the_address_of_the_local_node(environ, address):
     assert own_address(environ) == address
 
 
-def test_the_container_for_one_machine_has_the_settings_of_the_page_and_few_rights():
+def test_single_host_container_uses_documented_settings_and_few_privileges():
     composed = yaml.safe_load((ROOT / "docker" / "docker-compose.host.yml").read_text("utf-8"))
 
     (node,) = composed["services"].values()
@@ -131,10 +131,10 @@ def test_the_container_for_one_machine_has_the_settings_of_the_page_and_few_righ
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="this machine has one loopback address only")
-def test_nodes_with_the_settings_of_the_page_are_a_cluster_that_asks_for_tokens(tmp_path):
+def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
     port = free_node_port()
     with contextlib.ExitStack() as nodes:
-        for number in (1, 2):  # The page says that two are enough to begin.
+        for number in (1, 2):  # According to the page, two nodes are enough to start.
             command, environ = started_by_systemd(settings_of(number, port, tmp_path))
             node = nodes.enter_context(subprocess.Popen(command, cwd=ROOT, env=environ, stderr=subprocess.DEVNULL))
             nodes.callback(node.kill)
@@ -149,5 +149,5 @@ def test_nodes_with_the_settings_of_the_page_are_a_cluster_that_asks_for_tokens(
 
         environ = {"PATH": os.environ["PATH"], "CLIENT_TOKEN": "and-this-as-well"}
         with Reader(environ, {"8000": str(port)}) as reader:
-            # (The first block starts another cluster with tokens.)
+            # Skip the first block, which starts another cluster with tokens.
             reader.read("security.md", begin=1)

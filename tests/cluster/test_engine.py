@@ -1,4 +1,4 @@
-"""services/cluster/engine.py and containers.py with a stand-in for `docker`: what is run, and what of it is shown."""
+"""Tests the commands and the output of services/cluster/engine.py and containers.py with a fake `docker`."""
 
 import os
 import re
@@ -18,8 +18,8 @@ from services.cluster.home import Home, Record, new_cluster
 from services.cluster.log_view import LogView
 from tests.cluster.tools import free_port_offset, wait_until
 
-#: Says much, and does as it is told by the files beside it: `code` has the exit code, `ps` the containers, `volume`
-#: the volumes, `run` what a command in a container finds. Notes in `called` what it was called with.
+#: A verbose fake `docker` that is controlled by files in its directory. `code` has the exit code, `ps` the
+#: containers, `volume` the volumes, and `run` the output of `docker run`. It appends its arguments to `called`.
 DOCKER = """#!{python}
 import json, os, sys, time
 from pathlib import Path
@@ -52,7 +52,7 @@ else:
 
 @pytest.fixture
 def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The folder of the stand-in, which is what `docker` calls from now on."""
+    """Installs the fake `docker` on the PATH and returns its directory."""
     folder = tmp_path / "bin"
     folder.mkdir()
     program = folder / "docker"
@@ -75,8 +75,8 @@ def backend(tmp_path: Path, docker: Path) -> DockerBackend:
     return DockerBackend(home, cluster, engine)
 
 
-def test_containers_see_the_certificates_that_the_cluster_here_uses(backend):
-    """Its settings name files of this machine, and compose shows their folder to every node."""
+def test_containers_get_the_certificates_of_the_cluster(backend):
+    """The settings contain host paths, and compose mounts their directory into every container."""
     settings = {"MUFAKAT_TLS_CERT": "/home/me/certs/{node}.pem", "MUFAKAT_TLS_CA": "/home/me/certs/ca.pem"}
     backend.cluster = replace(backend.cluster, settings=settings)
 
@@ -86,8 +86,8 @@ def test_containers_see_the_certificates_that_the_cluster_here_uses(backend):
     assert [environ[name] for name in settings] == ["/certs/{node}.pem", "/certs/ca.pem"]
 
 
-def test_containers_are_told_where_redis_clients_come_in(backend):
-    """Compose has to publish some port, so a cluster without them closes them inside."""
+def test_containers_get_their_redis_ports(backend):
+    """Compose must publish a port, so a cluster without Redis disables the listener inside the container."""
     first = 6380 + backend.cluster.record.port_offset
     names = ("MUFAKAT_CONTAINER_REDIS_PORT", "MUFAKAT_REDIS_PORT_NODE1", "MUFAKAT_REDIS_PORT_NODE3")
 
@@ -99,33 +99,33 @@ def test_containers_are_told_where_redis_clients_come_in(backend):
     assert ["0", "0", "0"] == [after[name] for name in names]
 
 
-def test_compose_shows_how_long_it_works_and_nothing_of_what_it_says(backend, tmp_path, capfd, monkeypatch):
-    """A build says hundreds of lines, of which nobody needs one where it works."""
+def test_compose_output_is_hidden_and_elapsed_time_is_shown(backend, tmp_path, capfd, monkeypatch):
+    """A successful build prints hundreds of lines that the user does not need."""
     monkeypatch.setattr(printing, "PROGRESS_SECONDS", 0.0)
     backend.start_all()
 
     output, errors = capfd.readouterr()
-    # A busy machine takes long enough for more than one.
+    # A busy host may print several progress lines.
     assert re.fullmatch(r"(Making the containers \(\d+ s\)\n)+", output), output
     assert errors == ""
     assert (tmp_path / "home" / "compose-up.log").read_text().splitlines()[-1] == "line 499"
 
 
-def test_a_container_is_stopped_in_words_that_every_engine_knows(backend, docker):
+def test_container_is_stopped_with_options_that_every_engine_supports(backend, docker):
     assert backend.stop(backend.topology.node("node1")) == set()
 
     assert "stop -t 15 container-of-node1\n" in (docker / "called").read_text()
 
 
-def test_a_node_without_a_container_can_be_dismissed(backend, docker):
-    """As after a command that was interrupted before it made one."""
+def test_node_without_a_container_can_be_dismissed(backend, docker):
+    """This happens if a command was interrupted before it created the container."""
     backend.dismiss(backend.topology.node("node3"))
 
     assert "stop" not in (docker / "called").read_text()
 
 
-def test_what_watches_the_nodes_ends_with_them(backend, monkeypatch):
-    """Compose leaves containers of a profile that is not named, and with them the network."""
+def test_monitoring_containers_stop_with_the_nodes(backend, monkeypatch):
+    """Unless their profile is named, compose leaves these containers and the network running."""
     profiles: list[str | None] = []
 
     def run_compose(*_: object, environ: dict[str, str], **__: object) -> int:
@@ -139,7 +139,7 @@ def test_what_watches_the_nodes_ends_with_them(backend, monkeypatch):
     assert profiles == [None, "monitoring"]
 
 
-def test_of_a_compose_that_fails_the_end_is_shown_and_where_the_rest_is(backend, docker, tmp_path, capfd):
+def test_failed_compose_shows_its_last_lines_and_the_log_path(backend, docker, tmp_path, capfd):
     (docker / "code").write_text("17")
 
     with pytest.raises(ClusterError, match="the lines above say why"):
@@ -150,9 +150,11 @@ def test_of_a_compose_that_fails_the_end_is_shown_and_where_the_rest_is(backend,
     assert str(tmp_path / "home" / "compose-up.log") in errors[-1]
 
 
-def test_a_new_cluster_does_not_begin_on_what_another_one_stored(backend, docker):
-    """Its nodes would end at once: the volumes carry the id of the cluster that they are of. Those of fc3f489 say
-    none, and after its `down` nothing is left that describes the cluster."""
+def test_new_cluster_rejects_the_volumes_of_another_cluster(backend, docker):
+    """The volumes store their cluster id, so the new nodes would exit at once.
+
+    Volumes of fc3f489 have no cluster id and are accepted. The `down` of that release leaves no cluster record.
+    """
     (docker / "ps").write_text("")
     (docker / "volume").write_text("mufakat_node1\nmufakat_node2\n")
     backend.prepare()
@@ -169,15 +171,15 @@ def test_a_new_cluster_does_not_begin_on_what_another_one_stored(backend, docker
     ("environ", "says"),
     [(["MUFAKAT_CLUSTER_ID=", "MUFAKAT_NODE_ID=node1"], True), (["MUFAKAT_NODE_ID=node1"], False)],
 )
-def test_containers_of_fc3f489_are_known_by_their_settings(backend, environ, says, monkeypatch):
-    """They do not say of which cluster they are. Who has started others with compose has to be told from them."""
+def test_containers_of_fc3f489_are_recognized_by_their_environment(backend, environ, says, monkeypatch):
+    """They report no cluster id, and must be distinguished from containers that a user started with compose."""
     monkeypatch.setattr(DockerBackend, "_containers", lambda _: {"node1": {"Config": {"Env": environ}}})
 
     assert backend.says_cluster(backend.topology.node("node1")) == says
 
 
-def test_a_finished_image_is_used_as_it_is(backend, docker):
-    """A machine without a way to any registry has one that was carried there."""
+def test_prebuilt_image_is_used_without_a_build(backend, docker):
+    """A host without access to a registry uses an image that was copied to it."""
     (docker / "ps").write_text("")
     home, cluster, engine = Home(docker.parent / "home"), backend.cluster, Engine("20.10", ("docker", "compose"))
 
@@ -188,7 +190,7 @@ def test_a_finished_image_is_used_as_it_is(backend, docker):
     assert " build" not in called
 
 
-def test_a_command_that_cannot_be_run_or_kept_is_one_sentence(tmp_path):
+def test_missing_program_or_unwritable_log_raises_cluster_error(tmp_path):
     with pytest.raises(ClusterError, match="`nowhere-to-be-found` cannot be run"):
         run_logged(("nowhere-to-be-found",), "Trying", log_path=tmp_path / "log")
     (tmp_path / "home").touch()
@@ -196,7 +198,7 @@ def test_a_command_that_cannot_be_run_or_kept_is_one_sentence(tmp_path):
         run_logged((sys.executable, "-c", ""), "Trying", log_path=tmp_path / "home" / "log")
 
 
-def test_a_command_that_is_followed_ends_with_whoever_follows(docker):
+def test_followed_command_is_killed_when_the_generator_is_closed(docker):
     lines = follow_docker("events")
     (pid,) = wait_until(lambda: next(lines))
 
@@ -206,8 +208,8 @@ def test_a_command_that_is_followed_ends_with_whoever_follows(docker):
         os.kill(int(pid), 0)
 
 
-def test_an_interrupted_command_is_ended(tmp_path):
-    """Ctrl-C during a build must not leave the build behind."""
+def test_interrupt_kills_the_child_process(tmp_path):
+    """Ctrl-C during a build must not leave the build running."""
     program = (
         "from pathlib import Path; from services.cluster.engine import run_logged; import sys; "
         "run_logged((sys.executable, '-c', 'import os, time; print(os.getpid(), flush=True); time.sleep(600)'), "
@@ -227,8 +229,8 @@ def test_an_interrupted_command_is_ended(tmp_path):
 
 
 @pytest.mark.parametrize("follow", [False, True])
-def test_logs_of_containers_are_one_log_by_time(backend, docker, follow, capfd):
-    """As those of processes; what the engine says beside them is shown, too."""
+def test_container_logs_are_merged_by_time(backend, docker, follow, capfd):
+    """The format is the same as for local processes. Output on stderr is also shown."""
     nodes = backend.topology.nodes[:2]
 
     backend.show_logs(nodes, follow=follow, lines=7, view=LogView(["node1", "node2"]))
@@ -241,6 +243,6 @@ def test_logs_of_containers_are_one_log_by_time(backend, docker, follow, capfd):
         "2026-11-27 23:11:01.000 node2  info      container-of-node2",
         "2026-11-27 23:11:02.000 node1  info      container-of-node1",
     ]
-    # Followed lines are in order as far as they come together.
+    # With `follow`, only lines that arrive together are sorted.
     assert follow or told == sorted(told)
     assert all("--tail 7" in call and ("--follow" in call) == follow for call in calls)

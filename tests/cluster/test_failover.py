@@ -1,6 +1,6 @@
-"""Real nodes that are killed under load: nothing that was acknowledged is lost, and the others go on soon.
+"""Kills real nodes under load, and checks that no acknowledged write is lost and that writes resume soon.
 
-(What clients, leaders and followers do in all kinds of faults is shown in a simulated world: tests/shell.)
+The simulation tests in tests/shell cover clients, leaders and followers under other faults.
 """
 
 import time
@@ -14,13 +14,13 @@ from tests.cluster.tools import kill_process_of, wait_until
 
 pytestmark = pytest.mark.cluster
 
-#: From the kill to the first write without the old leader. Generous, for busy machines; what is usual is measured by
-#: `make bench-failover`.
+#: Limit for the time from the kill to the next acknowledged write. It is generous to allow for busy hosts. `make
+#: bench-failover` measures the typical time.
 FIRST_WRITE_SECONDS_MAX = 10.0
 
 
-def test_a_leader_killed_under_load_loses_no_acknowledged_write(combined):
-    """An `ok` means that a majority has it on disk, whoever dies next."""
+def test_killing_the_leader_under_load_loses_no_acknowledged_write(combined):
+    """An `ok` response means that a majority has the write on disk."""
     victim = combined.leader("cache")
     with writers(combined.ports()) as done:
         wait_until(lambda: len(done.times) >= 50)
@@ -35,8 +35,7 @@ def test_a_leader_killed_under_load_loses_no_acknowledged_write(combined):
     assert missing_messages(survivor, done) == set()
 
 
-def test_all_nodes_killed_at_once_and_started_again_lose_nothing(combined):
-    """What is on the disks is enough; no node has to have survived."""
+def test_killing_and_restarting_all_nodes_loses_no_acknowledged_write(combined):
     with writers(combined.ports()) as done:
         wait_until(lambda: len(done.times) >= 50)
         for node in combined.backend.topology.nodes:

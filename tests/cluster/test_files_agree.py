@@ -1,4 +1,4 @@
-"""The compose files, the docs and the code say the same about nodes, ports and settings."""
+"""Tests that the compose files, the docs and the code agree on nodes, ports and settings."""
 
 import re
 from dataclasses import replace
@@ -19,7 +19,7 @@ COMPOSE_FILES = {"separated": "docker-compose.yml", "combined": "docker-compose.
 
 
 def compose_services(text: str) -> dict[str, str]:
-    """The text of each service of a compose file, by name, without what runs only if somebody asks for it."""
+    """Returns the text of each service in a compose file by name. Skips optional services, which have a profile."""
     body = text.partition("\nservices:\n")[2].partition("\nvolumes:\n")[0]
     parts = re.split(r"^  (\w+):\n", body, flags=re.MULTILINE)[1:]
     services = zip(parts[::2], parts[1::2], strict=True)
@@ -27,8 +27,8 @@ def compose_services(text: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_a_compose_file_has_the_nodes_of_its_topology(topology):
-    """The table in `topology.py` is written out once more in YAML, for those who have compose alone."""
+def test_compose_file_has_the_nodes_of_its_topology(topology):
+    """The YAML repeats the table in `topology.py` for users who run compose directly."""
     text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
 
     services = compose_services(text)
@@ -47,8 +47,8 @@ def test_a_compose_file_has_the_nodes_of_its_topology(topology):
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_a_compose_file_publishes_the_ports_for_redis(topology):
-    """Where `mufakat up` has them, and Redis's clients are told the same."""
+def test_compose_file_publishes_the_redis_ports(topology):
+    """The published ports and the addresses announced to Redis clients match those of `mufakat up`."""
     text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
     cluster = replace(new_cluster(), record=Record("docker", topology.name))
     services = compose_services(text)
@@ -64,16 +64,16 @@ def test_a_compose_file_publishes_the_ports_for_redis(topology):
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_one_service_builds_the_image_for_all(topology):
-    """Several builds of one image name at the same time get in each other's way."""
+def test_only_one_service_builds_the_image(topology):
+    """Concurrent builds of the same image name conflict."""
     services = compose_services((ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text())
 
     assert [name for name, text in services.items() if "build:" in text] == [topology.nodes[0].id]
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_what_the_engine_keeps_of_the_logs_is_bounded(topology):
-    """By itself an engine keeps all of them, until its disk is full."""
+def test_container_log_size_is_limited(topology):
+    """By default, the engine keeps all logs until its disk is full."""
     text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
     shared, services = text.partition("x-environment:")[0], compose_services(text)
 
@@ -82,8 +82,8 @@ def test_what_the_engine_keeps_of_the_logs_is_bounded(topology):
 
 
 @pytest.mark.parametrize("name", COMPOSE_FILES.values())
-def test_a_compose_file_hands_on_every_setting_of_a_cluster(name):
-    """A setting that `mufakat up` was given must not be lost on the way into the container."""
+def test_compose_file_passes_on_every_cluster_setting(name):
+    """Every setting given to `mufakat up` must reach the containers."""
     environment = (ROOT / "docker" / name).read_text().partition("x-environment:")[2].partition("\n\n")[0]
 
     handed_on = set(re.findall(r"^  (MUFAKAT_\w+):", environment, flags=re.MULTILINE))
@@ -93,8 +93,8 @@ def test_a_compose_file_hands_on_every_setting_of_a_cluster(name):
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_the_nodes_of_a_compose_file_know_where_each_group_is(topology):
-    """Whoever asks a node for another group's operation is told the published ports."""
+def test_compose_file_lists_the_client_addresses_of_each_group(topology):
+    """A node returns these published ports to a client that requests an operation of another group."""
     text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
     told = re.search(r'MUFAKAT_SITE: "(.*?)"', text, flags=re.DOTALL)
 
@@ -103,8 +103,8 @@ def test_the_nodes_of_a_compose_file_know_where_each_group_is(topology):
     assert re.sub(r"\\\n\s*", "", told[1] if told else "") == site
 
 
-def test_the_nodes_of_the_separated_topology_reach_each_other():
-    """One open port is enough to see the whole site."""
+def test_separated_topology_lists_the_addresses_of_all_nodes():
+    """The nodes can then reach each other, so one open port is enough to see all of them."""
     text = (ROOT / "docker" / COMPOSE_FILES["separated"]).read_text()
     told = re.search(r'MUFAKAT_SITE_NODES: "(.*?)"', text, flags=re.DOTALL)
 
@@ -113,8 +113,7 @@ def test_the_nodes_of_the_separated_topology_reach_each_other():
     assert re.sub(r"\\\n\s*", "", told[1] if told else "") == nodes
 
 
-def test_the_docs_tell_every_setting_with_its_default():
-    """A setting that nobody can find is not there."""
+def test_docs_list_every_setting_with_its_default():
     text = (ROOT / "docs" / "operations.md").read_text()
 
     rows = dict(re.findall(r"^\| `(MUFAKAT_\w+)` \| (.*) \|$", text, flags=re.MULTILINE))
@@ -125,8 +124,7 @@ def test_the_docs_tell_every_setting_with_its_default():
         assert rows[setting.variable] == expected
 
 
-def test_the_docs_tell_every_command():
-    """And nothing is told that is not there."""
+def test_docs_list_exactly_the_existing_commands():
     text = (ROOT / "docs" / "operations.md").read_text()
 
     told = set(re.findall(r"^\| `mufakat ([a-z-]+)", text, flags=re.MULTILINE))
@@ -134,8 +132,7 @@ def test_the_docs_tell_every_command():
     assert told == set(main.commands)
 
 
-def test_the_readme_names_ports_that_exist():
-    """Every address in the README belongs to a node of a topology."""
+def test_readme_only_mentions_ports_of_a_topology():
     ports = {node.client_port for topology in TOPOLOGIES.values() for node in topology.nodes}
 
     named = {int(port) for port in re.findall(r"127\.0\.0\.1:(\d+)", (ROOT / "README.md").read_text())}

@@ -1,4 +1,4 @@
-"""services/cluster/log_view.py and log_tail.py: the logs of several nodes as one that can be read."""
+"""Tests services/cluster/log_view.py and log_tail.py, which merge and format the logs of several nodes."""
 
 import io
 import json
@@ -23,15 +23,15 @@ def rendered(line: str, node_id: str = "node1", **options: bool) -> str:
 @pytest.mark.parametrize(
     ("logs", "shown"),
     [
-        # Also where one has whole seconds: `02Z` is before `02.5Z`.
+        # A timestamp without a fraction must sort correctly: `02Z` is before `02.5Z`.
         ({"a": [raw(2, "2"), raw(3, "4")], "b": [raw(1, "1"), raw(2.5, "3")]}, ["1", "2", "3", "4"]),
-        # A traceback of the interpreter belongs to what its node said last.
+        # A plain line, such as a traceback, stays after the previous record of its node.
         ({"a": [raw(1, "2"), "its end", raw(3, "4")], "b": ["1", raw(2, "3")]}, ["1", "2", "its end", "3", "4"]),
-        # A clock that was set back changes no order of one node.
+        # The lines of one node keep their order even if its clock was set back.
         ({"a": [raw(9, "2"), raw(1, "3")], "b": [raw(5, "1")]}, ["1", "2", "3"]),
     ],
 )
-def test_lines_of_all_nodes_stand_in_the_order_of_their_times(logs, shown):
+def test_lines_of_all_nodes_are_sorted_by_time(logs, shown):
     assert shown == [line.fields["event"] if line.fields else line.raw for line in by_time(logs)]
 
 
@@ -48,21 +48,21 @@ def test_lines_of_all_nodes_stand_in_the_order_of_their_times(logs, shown):
         ),
         ("Fatal Python error: {x}", f"{'':23} node1   Fatal Python error: {{x}}"),
         ("{broken", f"{'':23} node1   {{broken"),
-        # Names of queues stand in the log; an escape sequence in one must stay a text.
+        # Logs contain queue names, so terminal escape sequences must be escaped.
         (
             raw(1, "queue \x1b[2Jpurged", odd="a\x9bb"),
             '2026-11-27 23:11:01.000 node1   info      queue \\u001b[2Jpurged  odd="a\\u009bb"',
         ),
     ],
 )
-def test_a_line_reads_as_time_node_level_event_and_facts(line, shown):
+def test_line_shows_time_node_level_event_and_fields(line, shown):
     assert rendered(line) == shown
-    # As JSON it is an object with its node, and never coloured.
+    # JSON output includes the node and is never coloured.
     told = json.loads(rendered(line, as_json=True, colours=True))
     assert told["node"] == "node1" and told["event"]
 
 
-def test_with_colours_the_text_is_the_same():
+def test_colours_do_not_change_the_text():
     plain, painted = (rendered(raw(1, "x", level="error", a=1), colours=each) for each in (False, True))
 
     assert painted != plain == re.sub("\033\\[\\d*m", "", painted)
@@ -73,14 +73,14 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_colours_are_for_terminals_and_no_color_is_obeyed():
+def test_colours_need_a_terminal_and_respect_no_color():
     assert wants_colours(Terminal(), {})
     assert not wants_colours(io.StringIO(), {})
     assert not wants_colours(Terminal(), {"NO_COLOR": "1"})
     assert not wants_colours(Terminal(), {"TERM": "dumb"})
 
 
-def test_a_terminal_that_knows_few_letters_gets_the_rest_escaped():
+def test_characters_that_the_terminal_cannot_encode_are_escaped():
     output = io.BytesIO()
     stream = io.TextIOWrapper(output, encoding="ascii")
 
@@ -89,11 +89,11 @@ def test_a_terminal_that_knows_few_letters_gets_the_rest_escaped():
     assert b"who=J\\xfcrgen" in output.getvalue()
 
 
-# The file
+# Reading a log file
 
 
-def test_the_last_lines_are_those_of_the_older_file_too(tmp_path):
-    """Right after a roll-over the new file has next to nothing."""
+def test_last_lines_include_the_rotated_file(tmp_path):
+    """Right after a rotation, the new file is almost empty."""
     path = tmp_path / "node.log"
     path.with_name("node.log.1").write_text("1\n2\n3\n")
     path.write_text("4\n")
@@ -104,7 +104,7 @@ def test_the_last_lines_are_those_of_the_older_file_too(tmp_path):
     assert LogTail(tmp_path / "nowhere").last_lines(3) == []
 
 
-def test_as_many_lines_are_found_as_were_asked_for_and_no_half_one(tmp_path):
+def test_last_lines_returns_the_requested_number_of_complete_lines(tmp_path):
     path = tmp_path / "node.log"
     line = "x" * 1000
     path.write_text(f"{line}\n" * (6 * TAIL_BYTES // 1000))
@@ -115,7 +115,7 @@ def test_as_many_lines_are_found_as_were_asked_for_and_no_half_one(tmp_path):
         assert tail.new_lines() == []
 
 
-def test_what_is_added_is_given_once_in_whole_lines(tmp_path):
+def test_new_lines_returns_each_complete_line_once(tmp_path):
     path = tmp_path / "node.log"
     tail = LogTail(path)
     nothing = tail.last_lines(5) + tail.new_lines()
@@ -130,7 +130,7 @@ def test_what_is_added_is_given_once_in_whole_lines(tmp_path):
     assert found == [["a"], [], ["bc", "d"]]
 
 
-def test_a_roll_over_loses_no_line(tmp_path):
+def test_rotation_loses_no_line(tmp_path):
     path = tmp_path / "node.log"
     path.write_text("1\n")
     tail = LogTail(path)
@@ -149,7 +149,7 @@ def test_a_roll_over_loses_no_line(tmp_path):
     assert found == ["1", "2", "last words", "3", "4"]
 
 
-def test_a_file_that_was_emptied_is_read_from_its_beginning(tmp_path):
+def test_truncated_file_is_read_from_the_start(tmp_path):
     path = tmp_path / "node.log"
     path.write_text("1\n2\n")
     tail = LogTail(path)

@@ -1,4 +1,4 @@
-"""Real nodes that join, leave and lose their disks, by the command and over HTTP."""
+"""Tests membership changes and lost disks on real nodes, through the CLI and over HTTP."""
 
 import os
 import shutil
@@ -25,7 +25,7 @@ GROUPS = ("lock", "queue", "cache")
 
 
 def members(port: int) -> dict[str, str]:
-    """Id to role, in the group of locks."""
+    """Returns the role of each member of the lock group, by node id."""
     _, answer = call(port, "/admin/members?group=lock")
     return {member["id"]: member["role"] for member in answer["groups"]["lock"]["members"]}
 
@@ -35,21 +35,24 @@ def change(port: int, **body: dict[str, str]) -> tuple[int, Any]:
 
 
 def is_bound(port: int, node_id: str) -> bool:
-    """Whether each group knows the node's data directory: before that, a wiped node is taken in like a late one."""
+    """Returns True if every group has recorded the incarnation of the node's data directory.
+
+    Until then, a wiped node is accepted like a node that starts late.
+    """
     _, answer = call(port, "/admin/members")
     listed = [member for group in answer["groups"].values() for member in group["members"]]
     return all(member["bound"] for member in listed if member["id"] == node_id)
 
 
 def reasons(port: int) -> str:
-    """Why the node is not ready; empty where it is."""
+    """Returns the reasons why the node is not ready, or "" if it is ready."""
     status, answer = call(port, "/readyz")
     return "" if status == 200 else " ".join(answer["reasons"].values())
 
 
 @contextmanager
 def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
-    """A fourth node, started as an operator would: `mufakat serve` with MUFAKAT_JOIN."""
+    """Runs a fourth node in the way an operator would: `mufakat serve` with MUFAKAT_JOIN."""
     home = cluster.surroundings.home
     nodes = {node.id: node.client_port for node in cluster.backend.topology.nodes} | {"node4": port}
     environ = {
@@ -72,13 +75,13 @@ def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
         process.wait()
 
 
-def test_a_wiped_node_takes_no_part_until_it_was_removed_and_added(combined):
-    """By the command, as `/readyz` says (known bug 63)."""
+def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined):
+    """`/readyz` names the command that the operator must run (known bug 63)."""
     leader, home = combined.leader("lock"), combined.surroundings.home
     wiped = next(node.id for node in combined.backend.topology.nodes if node.id != leader)
     port = combined.port(wiped)
     wait_until(lambda: is_bound(combined.port(leader), wiped))
-    # A typo changes nothing.
+    # Invalid requests change nothing.
     assert [400, 400] == [
         change(port, add={"id": "node4", "address": "here"})[0], change(port, remove={"id": "a;b"})[0]
     ]  # fmt: skip
@@ -102,8 +105,8 @@ def test_a_wiped_node_takes_no_part_until_it_was_removed_and_added(combined):
     assert mufakat(home, "member", "list", "--group", "lock").output.count("voter") == 3
 
 
-def test_a_node_beyond_the_topology_is_one_of_the_cluster(combined, capsys):
-    """It is started here, seen, ended by `down`, started again by `up`; one that was removed is not waited for."""
+def test_added_node_is_managed_like_the_original_nodes(combined, capsys):
+    """`member add` starts the node, `down` stops it and `up` restarts it. `up` does not wait for a removed node."""
     surroundings, home = combined.surroundings, combined.surroundings.home
     request = Request("combined", "local", combined.port_offset)
 
@@ -133,8 +136,8 @@ def test_a_node_beyond_the_topology_is_one_of_the_cluster(combined, capsys):
     assert home.require_cluster().added_here() == ()
 
 
-def test_a_node_that_was_started_by_hand_and_added_is_found_and_ended(combined):
-    """Its data directory is its own choice."""
+def test_manually_started_member_is_found_and_stopped(combined):
+    """The operator chose the node's data directory, so the commands must discover it."""
     surroundings, port = combined.surroundings, max(combined.ports()) + 1
     home = surroundings.home
     with newcomer(combined, port):
@@ -144,7 +147,7 @@ def test_a_node_that_was_started_by_hand_and_added_is_found_and_ended(combined):
         assert mufakat(home, "member", "remove", "node5").exit_code == 0
         assert mufakat(home, "member", "add", "node4", f"127.0.0.1:{port}").exit_code == 0
         wait_until(lambda: set(seat(surroundings, "node4").memberships.values()) == {"voter"})
-        # It learns from its leader which cluster it is of, and keeps that.
+        # The node learns the cluster id from its leader and stores it.
         cluster, data_dir = home.require_cluster(), home.root / "node4"
         wait_until(lambda: kept_cluster(data_dir) == cluster.id)
         assert [node.data_dir for node in cluster.added_here()] == [str(data_dir)]

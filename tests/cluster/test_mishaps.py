@@ -1,8 +1,7 @@
-"""Mistakes and mishaps of operators: each ends in one sentence, or is harmless.
+"""Tests that operator mistakes and accidents are harmless or produce a short error message.
 
-No node runs that no command knows, and no command takes another's node for its own.
-
-With stand-ins for the nodes, but for the last test. Where a command is to be cut off, it is a process of its own.
+The commands must find every running node of their cluster, and must never act on a node of another cluster. All
+tests except the last use stub nodes. A command that a test interrupts runs in a subprocess.
 """
 
 import errno
@@ -41,8 +40,8 @@ from tests.cluster.tools import (
     wait_until,
 )
 
-#: A command in a process of its own, with stand-ins for nodes: its home, its port offset, and after how many started
-#: nodes it is cut off by which signal.
+#: A script that runs `up` with stub nodes and sends a signal to itself. Arguments: the home directory, the port
+#: offset, the number of nodes to start before the signal, the signal number, and the path of the stub.
 CUT_OFF = """
 import os, sys
 from pathlib import Path
@@ -70,7 +69,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def cut_off(surroundings, request: Request, after: int, number: signal.Signals) -> None:
-    """An `up` that ends by a signal after it has started so many nodes."""
+    """Runs an `up` that is ended by a signal when it has started `after` nodes."""
     arguments = (surroundings.home.root, request.port_offset, after, number.value, STUB[1])
     command = [sys.executable, "-c", CUT_OFF, *map(str, arguments)]
     assert subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode != 0
@@ -82,11 +81,11 @@ def folder_of(surroundings, node_id: str) -> Path:
     return found
 
 
-# Commands that are cut off, and records that are lost
+# Interrupted commands and lost cluster records
 
 
 @pytest.mark.parametrize(("after", "number"), [(1, signal.SIGKILL), (2, signal.SIGINT), (3, signal.SIGKILL)])
-def test_down_ends_what_an_interrupted_up_left_behind(surroundings, request_combined, after, number):
+def test_down_stops_the_nodes_of_an_interrupted_up(surroundings, request_combined, after, number):
     for node_id in ("node1", "node2", "node3"):
         (folder_of(surroundings, node_id) / "late").touch()
     cut_off(surroundings, request_combined, after, number)
@@ -96,7 +95,7 @@ def test_down_ends_what_an_interrupted_up_left_behind(surroundings, request_comb
     assert running(surroundings.home) == []
 
 
-def test_the_next_up_goes_on_with_an_interrupted_one(surroundings, request_combined, capsys):
+def test_up_completes_an_interrupted_up(surroundings, request_combined, capsys):
     cut_off(surroundings, request_combined, 2, signal.SIGKILL)
     shown = ["running", "running", "stopped"]
     wait_until(lambda: [*states(surroundings).values()] == shown)
@@ -108,7 +107,7 @@ def test_the_next_up_goes_on_with_an_interrupted_one(surroundings, request_combi
     assert "did not come to its end" in capsys.readouterr().out
 
 
-def test_up_ends_what_an_interrupted_down_left_running(stubs, request_combined, capsys):
+def test_up_restarts_the_nodes_left_by_an_interrupted_down(stubs, request_combined, capsys):
     before = stubs.require_backend().processes()["node1"].pid
     stubs.home.note_down()
 
@@ -119,8 +118,8 @@ def test_up_ends_what_an_interrupted_down_left_running(stubs, request_combined, 
 
 
 @pytest.mark.parametrize("command", ["up", "start"])
-def test_nodes_that_an_interrupted_command_is_ending_are_started_anew(stubs, request_combined, command):
-    """They were said to run already, and were down a moment later."""
+def test_nodes_that_are_shutting_down_are_restarted(stubs, request_combined, command):
+    """Regression: such nodes were reported as already running, and exited a moment later."""
     backend = stubs.require_backend()
     before = backend.processes()
     for node_id, process in before.items():
@@ -134,8 +133,8 @@ def test_nodes_that_an_interrupted_command_is_ending_are_started_anew(stubs, req
     assert before.keys() == {node_id for node_id, each in backend.processes().items() if each != before[node_id]}
 
 
-def test_whoever_starts_a_node_that_hangs_is_told_to_end_it_first(stubs, monkeypatch, capsys):
-    """It ran already, and `doctor` said to start it."""
+def test_starting_a_hung_node_advises_to_kill_it_first(stubs, monkeypatch, capsys):
+    """Regression: `doctor` advised starting the node, but `start` only reported that it was running."""
     monkeypatch.setattr(waiting, "STOP_GRACE_SECONDS", 0.1)
     pid = stubs.require_backend().processes()["node2"].pid
     os.kill(pid, signal.SIGSTOP)
@@ -150,7 +149,7 @@ def test_whoever_starts_a_node_that_hangs_is_told_to_end_it_first(stubs, monkeyp
 
 
 @pytest.mark.parametrize("record", [None, b"\xff{"])
-def test_down_finds_nodes_without_a_record_that_can_be_read(stubs, record):
+def test_down_finds_nodes_without_a_readable_cluster_record(stubs, record):
     if record is None:
         stubs.home.cluster_path.unlink()
         assert "but nodes run there (combined/node1, " in mufakat(stubs.home, "status").stderr
@@ -161,7 +160,7 @@ def test_down_finds_nodes_without_a_record_that_can_be_read(stubs, record):
 
     assert running(stubs.home) == []
     assert "combined/node1 ran here and was stopped" in told.output
-    # What is left to do is not to call `down`.
+    # The advice must not be to run `down` again.
     assert record is None or ("cannot be read" in told.stderr and "Delete it" in told.stderr)
     assert told.exit_code == (0 if record is None else 1)
 
@@ -176,7 +175,7 @@ def test_down_finds_nodes_without_a_record_that_can_be_read(stubs, record):
         b"\xff",
     ],
 )
-def test_a_damaged_record_is_one_sentence(surroundings, content):
+def test_corrupt_cluster_record_gives_a_short_error(surroundings, content):
     surroundings.home.create()
     surroundings.home.cluster_path.write_bytes(content)
 
@@ -186,8 +185,8 @@ def test_a_damaged_record_is_one_sentence(surroundings, content):
     assert result.exit_code == 1
 
 
-def test_a_home_whose_record_is_gone_goes_on_as_the_cluster_whose_data_it_holds(stubs, request_combined):
-    """The nodes would refuse to start as another one."""
+def test_up_without_a_cluster_record_takes_the_cluster_id_from_the_data(stubs, request_combined):
+    """The nodes would refuse to start with a new cluster id."""
     before = stubs.home.require_cluster()
     down(stubs, wipe=False)
     data = folder_of(stubs, "node1") / "data"
@@ -201,7 +200,7 @@ def test_a_home_whose_record_is_gone_goes_on_as_the_cluster_whose_data_it_holds(
     assert (before.id, before.record) == (after.id, after.record)
 
 
-def test_a_damaged_secret_is_one_sentence(surroundings):
+def test_corrupt_secret_gives_a_short_error(surroundings):
     surroundings.home.create()
     (surroundings.home.root / "cluster_secret").write_bytes(b"\xff\xff")
 
@@ -211,8 +210,8 @@ def test_a_damaged_secret_is_one_sentence(surroundings):
     assert result.exit_code == 1
 
 
-def test_a_secret_that_was_lost_while_nodes_run_is_not_replaced(stubs, request_combined):
-    """A node with another one would find nobody."""
+def test_lost_secret_is_not_replaced_while_nodes_run(stubs, request_combined):
+    """A node with a new secret could not connect to its peers."""
     stop_nodes(stubs, ["node1"])
     (stubs.home.root / "cluster_secret").unlink()
 
@@ -223,8 +222,8 @@ def test_a_secret_that_was_lost_while_nodes_run_is_not_replaced(stubs, request_c
     up(stubs, request_combined)
 
 
-def test_a_node_can_be_started_alone_where_the_cluster_is_down(stubs):
-    """As after the recovery of its disk."""
+def test_single_node_can_be_started_while_the_cluster_is_down(stubs):
+    """An operator does this after recovering the node's disk."""
     down(stubs, wipe=False)
 
     start_nodes(stubs, ["node2"])
@@ -233,11 +232,11 @@ def test_a_node_can_be_started_alone_where_the_cluster_is_down(stubs):
     assert [*states(stubs).values()] == ["stopped", "running", "stopped"]
 
 
-# Disks that are full or gone
+# Full or missing disks
 
 
-def test_a_cluster_is_taken_down_on_a_full_disk(stubs, monkeypatch):
-    """Nothing has to be written for it, and a node's note may fail."""
+def test_down_works_on_a_full_disk(stubs, monkeypatch):
+    """`down` needs no writes, and tolerates a failed update of a node's process file."""
     kill_nodes(stubs, ["node1"])
 
     def full(*_: object, **__: object) -> None:
@@ -251,7 +250,7 @@ def test_a_cluster_is_taken_down_on_a_full_disk(stubs, monkeypatch):
     assert (running(stubs.home), stubs.home.record()) == ([], None)
 
 
-def test_what_cannot_be_written_is_named(stubs, monkeypatch):
+def test_write_error_names_the_file(stubs, monkeypatch):
     before = stubs.home.cluster()
 
     def full(_: int) -> None:
@@ -267,8 +266,8 @@ def test_what_cannot_be_written_is_named(stubs, monkeypatch):
     assert not list(stubs.home.root.glob("*.new"))
 
 
-def test_a_data_directory_that_cannot_be_looked_into_stops_no_other(stubs):
-    """A dead mount, say. The others are shown and ended, and this one is named."""
+def test_unreadable_data_directory_does_not_affect_other_nodes(stubs):
+    """An example is a dead mount. The other nodes are shown and stopped, and the error names the directory."""
     backend, data = stubs.require_backend(), folder_of(stubs, "node1") / "data"
     kill_nodes(stubs, ["node1"])
     shutil.rmtree(data)
@@ -286,10 +285,10 @@ def test_a_data_directory_that_cannot_be_looked_into_stops_no_other(stubs):
 # Wiping
 
 
-def test_a_wipe_empties_what_links_lead_to_that_an_operator_may_set_and_nothing_else(
+def test_wipe_follows_only_links_to_topology_and_data_directories(
     surroundings, request_combined, tmp_path
 ):
-    """The data lies on another disk: that is what goes, and the settings with it."""
+    """Operators use such links to keep data on another disk. The wipe deletes that data and the settings."""
     big, bigger, precious = tmp_path / "big", tmp_path / "bigger", tmp_path / "precious"
     for folder in (big / "node2", bigger, precious):
         folder.mkdir(parents=True)
@@ -311,8 +310,8 @@ def test_a_wipe_empties_what_links_lead_to_that_an_operator_may_set_and_nothing_
     up(surroundings, request_combined)
 
 
-def test_a_wipe_that_leaves_something_says_so(stubs, monkeypatch):
-    """An immutable file, say."""
+def test_incomplete_wipe_reports_the_remaining_file(stubs, monkeypatch):
+    """An example is an immutable file."""
     stays = folder_of(stubs, "node1") / "data" / "stays"
     stays.touch()
     real = os.unlink
@@ -331,7 +330,7 @@ def test_a_wipe_that_leaves_something_says_so(stubs, monkeypatch):
     assert stays.exists()
 
 
-def test_settings_without_a_cluster_are_wiped_too(surroundings):
+def test_wipe_deletes_settings_even_if_no_cluster_was_started(surroundings):
     set_settings(surroundings, ["SNAPSHOT_ENTRIES=700"])
 
     down(surroundings, wipe=True)
@@ -339,11 +338,11 @@ def test_settings_without_a_cluster_are_wiped_too(surroundings):
     assert surroundings.home.cluster() is None
 
 
-# Copies, and other clusters
+# Copied home directories and other clusters
 
 
-def test_a_copied_home_does_not_touch_the_nodes_of_the_original(stubs, tmp_path):
-    """A copy of the folder holds no lock. What lies elsewhere is the original's."""
+def test_copied_home_does_not_affect_the_nodes_of_the_original(stubs, tmp_path):
+    """No process holds a lock in the copy. Data directories outside the home still belong to the original."""
     elsewhere = Node("node4", ("lock",), 20_000, data_dir=str(tmp_path / "node4"))
     stubs.home.keep(stubs.home.require_cluster().with_added_here((elsewhere,)))
     shutil.copytree(stubs.home.root, tmp_path / "copy")
@@ -359,8 +358,8 @@ def test_a_copied_home_does_not_touch_the_nodes_of_the_original(stubs, tmp_path)
     assert not (tmp_path / "copy" / "combined").exists()
 
 
-def test_a_copy_on_the_same_ports_is_not_taken_for_the_node(stubs, request_combined, tmp_path, monkeypatch):
-    """It has the same id, and it answers."""
+def test_copy_on_the_same_ports_is_not_mistaken_for_the_original_node(stubs, request_combined, tmp_path, monkeypatch):
+    """The copy responds on the same port with the same ids."""
     down(stubs, wipe=False)
     shutil.copytree(stubs.home.root, tmp_path / "home2")
     with cluster_in(tmp_path / "home2", serve_command=STUB) as copy:
@@ -371,10 +370,10 @@ def test_a_copy_on_the_same_ports_is_not_taken_for_the_node(stubs, request_combi
         assert "is a copy of node1 that runs on" in str(roster(backend).seat("node1").told)
 
 
-def test_another_cluster_on_the_same_ports_is_not_taken_for_ours_and_gets_no_token(
+def test_other_cluster_on_the_same_ports_is_detected_and_gets_no_token(
     stubs, request_combined, tmp_path, monkeypatch
 ):
-    """Whoever answers says which cluster it is of. Where there are tokens, that is asked first, without one."""
+    """Nodes report their cluster id. If tokens are configured, commands first request the id without a token."""
     asked: list[tuple[str, bool]] = []
     real = access.Access.headers.fget
     monkeypatch.setattr(access.Access, "headers", property(lambda self: asked.append(self.token) or real(self)))
@@ -393,8 +392,8 @@ def test_another_cluster_on_the_same_ports_is_not_taken_for_ours_and_gets_no_tok
     assert set(asked) == {None}
 
 
-def test_a_home_may_be_named_by_the_way_to_it(tmp_path, request_combined):
-    """`MUFAKAT_HOME=../cluster`: its nodes name the same folder in fewer words."""
+def test_home_path_may_contain_parent_references(tmp_path, request_combined):
+    """With `MUFAKAT_HOME=../cluster`, the nodes report the same directory under its normalized path."""
     (tmp_path / "here").mkdir()
     with cluster_in(tmp_path / "here" / ".." / "home", serve_command=STUB) as surroundings:
         found = roster(up(surroundings, request_combined))
@@ -405,7 +404,7 @@ def test_a_home_may_be_named_by_the_way_to_it(tmp_path, request_combined):
 # Members
 
 
-def test_what_is_no_member_is_refused_before_anything_is_written(stubs):
+def test_invalid_member_id_or_address_is_rejected_before_any_write(stubs):
     for member in ("../evil", "node 4", ""):
         told = mufakat(stubs.home, "member", "add", member)
         assert "is no node id" in told.output and told.exit_code == 2
@@ -417,14 +416,14 @@ def test_what_is_no_member_is_refused_before_anything_is_written(stubs):
     assert stubs.home.require_cluster().added_here() == ()
 
 
-def test_a_node_is_not_added_to_a_group_that_it_does_not_carry(surroundings):
+def test_node_cannot_be_added_to_a_group_that_it_does_not_host(surroundings):
     surroundings.home.keep(replace(new_cluster(), record=Record("local", "separated"), state=UP))
 
     with pytest.raises(UsageError, match="queue1 carries queue, not 'lock'"):
         add_member(surroundings, Whom(group="lock"), "queue1", "127.0.0.1:9000")
 
 
-def test_added_nodes_move_with_the_others_and_wait_for_their_topology():
+def test_added_nodes_follow_the_port_offset_and_belong_to_one_topology():
     cluster = replace(new_cluster(), record=Record("local", "combined", 1_000))
     cluster = cluster.with_added_here((Node("node4", ("lock", "queue", "cache"), 8_010),))
 
@@ -436,8 +435,8 @@ def test_added_nodes_move_with_the_others_and_wait_for_their_topology():
 # With real nodes
 
 
-def test_empty_disks_begin_no_group_beside_one_that_holds_it(combined):
-    """Two of three are a majority. What the third holds would be gone."""
+def test_nodes_with_empty_disks_do_not_bootstrap_an_existing_group(combined):
+    """Two empty nodes are a majority of three, so they would overwrite the data of the third node."""
     surroundings, home = combined.surroundings, combined.surroundings.home
     assert ask(combined.ports()[0], "/lock/acquire", {"key": "A", "client_id": "ana"})[1]["ok"] is True
     down(surroundings, wipe=False)

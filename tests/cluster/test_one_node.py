@@ -1,4 +1,4 @@
-"""One real node with its settings: its ports, its files, and whose it is."""
+"""Tests a single real node: its ports, files, signals and cluster id."""
 
 import http.client
 import json
@@ -20,12 +20,12 @@ resource = pytest.importorskip("resource")
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 SECRET = "only for these tests"
-#: Files and sockets of the node that has few.
+#: A low limit for the number of open files and sockets.
 FEW_DESCRIPTORS = 150
 
 
 class Node:
-    """A node of one, with a port for peers."""
+    """The process of a single-node cluster that also has a peer port."""
 
     def __init__(
         self, folder: Path, prepare: Callable[[], object] | None = None, *, port: int = 0, **settings: str
@@ -39,7 +39,7 @@ class Node:
             "MUFAKAT_CLUSTER_SECRET": SECRET,
             "MUFAKAT_DATA_DIR": str(folder / "data"),
             "MUFAKAT_LOG_FORMAT": "json",
-            # A machine that stands still costs a lone node its office for an election; its clients wait for that.
+            # If the host pauses, even a single node steps down. Let requests wait for the next election.
             "MUFAKAT_LEADER_WAIT_MS": "20000",
             "MUFAKAT_REQUEST_TIMEOUT_MS": "20000",
             **{f"MUFAKAT_{name.upper()}": value for name, value in settings.items()},
@@ -57,7 +57,7 @@ class Node:
 
 
 def exchange(port: int, sent: bytes) -> tuple[str, dict[str, str], Any]:
-    """Send these bytes; the first line, the headers and the decoded body of what is answered."""
+    """Sends raw bytes. Returns the status line, the headers and the decoded body of the response."""
     with socket.create_connection(("127.0.0.1", port), timeout=10) as connection:
         connection.sendall(sent)
         answer = http.client.HTTPResponse(connection)
@@ -67,8 +67,8 @@ def exchange(port: int, sent: bytes) -> tuple[str, dict[str, str], Any]:
     return f"{version} {answer.status}", dict(answer.getheaders()), json.loads(body)
 
 
-def test_the_ports_are_behind_our_listener_and_its_bounds_are_those_of_the_settings(tmp_path):
-    """For clients and for peers. (What the listener does is shown in tests/common/test_listener.py.)"""
+def test_ports_use_our_listener_with_the_configured_limits(tmp_path):
+    """This covers the client port and the peer port. tests/common/test_listener.py tests the listener itself."""
     node = Node(tmp_path, connections_max="3", header_timeout_ms="5000", body_timeout_ms="400")
     lock = b"POST /lock/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
     silent: list[socket.socket] = []
@@ -96,8 +96,7 @@ def test_the_ports_are_behind_our_listener_and_its_bounds_are_those_of_the_setti
         node.process.wait()
 
 
-def test_a_node_keeps_its_clusters_id_and_does_not_start_with_another(tmp_path):
-    """The data of one cluster is never served as another's."""
+def test_node_stores_its_cluster_id_and_refuses_to_start_with_another(tmp_path):
     port = 0
     for settings in ({"cluster_id": "c-1"}, {}):
         node = Node(tmp_path, port=port, **settings)
@@ -119,8 +118,8 @@ def test_a_node_keeps_its_clusters_id_and_does_not_start_with_another(tmp_path):
     assert "Traceback" not in log
 
 
-def test_sighup_lets_a_node_begin_its_log_anew(tmp_path):
-    """`logrotate` renames it, and then sends the signal."""
+def test_sighup_reopens_the_log_file(tmp_path):
+    """`logrotate` renames the file and then sends SIGHUP."""
     log, renamed = tmp_path / "log", tmp_path / "renamed"
     node = Node(tmp_path, log_file=str(log))
     try:
@@ -139,8 +138,8 @@ def test_sighup_lets_a_node_begin_its_log_anew(tmp_path):
         node.process.wait()
 
 
-def test_sighup_ends_a_node_whose_terminal_is_gone_and_no_other(tmp_path):
-    """Who closes a window leaves no node behind."""
+def test_sighup_stops_a_node_only_if_its_terminal_was_closed(tmp_path):
+    """Closing a terminal window must not leave a node running."""
     ours, its = os.openpty()
     node = Node(tmp_path, lambda: os.dup2(its, 0))
     os.close(its)
@@ -160,7 +159,7 @@ def test_sighup_ends_a_node_whose_terminal_is_gone_and_no_other(tmp_path):
 
 
 def put(connection: http.client.HTTPConnection, key: str, value: str) -> int:
-    """The status of a write on a connection that is there already."""
+    """Writes a cache key over an existing connection and returns the HTTP status."""
     body = json.dumps({"key": key, "val": value})
     connection.request("POST", "/cache/put", body, {"Content-Type": "application/json"})
     answer = connection.getresponse()
@@ -169,7 +168,7 @@ def put(connection: http.client.HTTPConnection, key: str, value: str) -> int:
 
 
 def has_spoken(connection: socket.socket) -> bool:
-    """Whether the other side has sent something or closed."""
+    """Returns True if the peer has sent data or closed the connection."""
     connection.setblocking(False)
     try:
         connection.recv(1)
@@ -180,9 +179,11 @@ def has_spoken(connection: socket.socket) -> bool:
     return True
 
 
-def test_a_node_keeps_descriptors_for_itself(tmp_path):
-    """Goal: 146 silent connections at `ulimit -n 150` ended a leader, with advice about its disk. It turns clients
-    away, says why, and answers who asks how it is."""
+def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
+    """Regression: 146 idle connections at `ulimit -n 150` stopped a leader with advice about its disk.
+
+    The node must reject extra clients, log the reason, and still respond to health checks.
+    """
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     few = (FEW_DESCRIPTORS, FEW_DESCRIPTORS)
     node = Node(tmp_path, lambda: resource.setrlimit(resource.RLIMIT_NOFILE, few), wal_segment_bytes="65536")
@@ -195,7 +196,7 @@ def test_a_node_keeps_descriptors_for_itself(tmp_path):
             silent.append(socket.create_connection(("127.0.0.1", node.port), timeout=10))
         wait_until(lambda: sum(map(has_spoken, silent)) > FEW_DESCRIPTORS)
 
-        # Every few of these need a new file.
+        # Every few writes need a new log segment.
         written = [put(writer, f"key{number}", "x" * 20_000) for number in range(20)]
         status, _ = call(node.port, "/livez")
         descriptors = len(os.listdir(f"/proc/{node.process.pid}/fd"))

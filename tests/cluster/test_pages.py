@@ -1,4 +1,4 @@
-"""What the quickstarts and the guides show is typed, from top to bottom, on a cluster that `make up` starts."""
+"""Runs the examples of the quickstart and the guides on a cluster started by `make up`."""
 
 import os
 from collections.abc import Iterator
@@ -15,7 +15,8 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
-    """Sits at a machine with three nodes in the place of nine: they start sooner, and answer alike."""
+    """A shell with a running cluster. Three nodes replace the documented nine, because they start faster and return
+    the same responses."""
     home, offset = tmp_path_factory.mktemp("home"), free_port_offset("combined")
     environ = {"MUFAKAT_HOME": str(home), "TOPOLOGY": "combined", "MODE": "local", "PORT_OFFSET": str(offset)}
     nodes = TOPOLOGIES["combined"].shifted(offset).nodes
@@ -32,7 +33,7 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
         kill_nodes_of(Home(home))
 
 
-# The last page ends the cluster.
+# The last page stops the cluster.
 @pytest.mark.parametrize("page", ["locks.md", "queues.md", "cache.md", "quickstart.md"])
-def test_what_a_page_shows_is_what_happens(page, reader):
+def test_page_examples_produce_the_documented_output(page, reader):
     reader.read(page)

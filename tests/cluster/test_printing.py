@@ -1,12 +1,12 @@
-"""What the commands print while somebody waits."""
+"""Tests the progress output of the commands."""
 
 
 from services.cluster import printing
 from services.cluster.printing import ProgressLine
 
 
-def test_away_from_a_terminal_only_a_long_wait_leaves_a_line(capsys, monkeypatch):
-    """What a script writes down is to be worth reading."""
+def test_without_a_terminal_only_long_waits_print_progress(capsys, monkeypatch):
+    """This keeps the logs of scripts short."""
     progress = ProgressLine()
     progress.update("1 of 3 nodes ready", share=1 / 3)
     assert "" == capsys.readouterr().out
@@ -18,7 +18,7 @@ def test_away_from_a_terminal_only_a_long_wait_leaves_a_line(capsys, monkeypatch
     assert "2 of 3 nodes ready\n" == capsys.readouterr().out
 
 
-def test_on_a_terminal_a_bar_is_shown_and_removed(capsys, monkeypatch):
+def test_terminal_shows_a_progress_bar_and_clears_it(capsys, monkeypatch):
     monkeypatch.setenv("TTY_COMPATIBLE", "1")
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     progress = ProgressLine()

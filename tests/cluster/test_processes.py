@@ -1,4 +1,4 @@
-"""The processes of nodes: how commands find them, and take no other for them. With stand-ins for the nodes."""
+"""Tests that commands find the processes of nodes and never act on other processes. Uses stub nodes."""
 
 import json
 import os
@@ -29,8 +29,8 @@ def data_of(surroundings, node_id):
 
 
 @pytest.mark.parametrize("arguments", [["up", "--mode", "local"], ["serve"]])
-def test_a_system_that_runs_no_node_as_a_process_says_what_does(arguments, tmp_path, monkeypatch):
-    """Windows has no such locks."""
+def test_platform_without_fcntl_recommends_docker_compose(arguments, tmp_path, monkeypatch):
+    """Windows does not have these file locks."""
     monkeypatch.setattr(process_file, "fcntl", None)
 
     said = mufakat(Home(tmp_path), *arguments)
@@ -38,7 +38,7 @@ def test_a_system_that_runs_no_node_as_a_process_says_what_does(arguments, tmp_p
     assert (1, 1) == (said.exit_code, len(said.stderr.splitlines())) and "docker compose up" in said.stderr
 
 
-def test_a_start_beside_a_running_node_is_refused_by_its_lock(stubs):
+def test_file_lock_prevents_starting_a_running_node_again(stubs):
     backend = stubs.require_backend()
 
     with pytest.raises(InTheWay, match="node1 runs already"):
@@ -46,8 +46,8 @@ def test_a_start_beside_a_running_node_is_refused_by_its_lock(stubs):
 
 
 @pytest.mark.parametrize("note", ["no note", '{{"node": "node1", "pid": {pid}, "started": "of another"}}'])
-def test_a_process_is_found_by_the_file_that_it_holds_where_its_note_is_damaged(stubs, monkeypatch, note):
-    """Who only reads the file, or has the id of the note, is not taken for the node: it would be killed."""
+def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatch, note):
+    """A process that only reads the file, or that has the recorded pid, must not be killed as the node."""
     monkeypatch.setattr("services.cluster.processes.NAME_SECONDS_MAX", 1.0)
     path = data_of(stubs, "node1") / PROCESS_NAME
     pid = stubs.require_backend().processes()["node1"].pid
@@ -63,8 +63,8 @@ def test_a_process_is_found_by_the_file_that_it_holds_where_its_note_is_damaged(
         reader.kill()
 
 
-def test_a_process_id_that_was_used_again_is_not_taken_for_the_node(stubs):
-    """`kill` must never hit a stranger."""
+def test_reused_pid_is_not_mistaken_for_the_node(stubs):
+    """`kill` must never signal an unrelated process."""
     backend = stubs.require_backend()
     kill_nodes(stubs, ["node1"])
     path = data_of(stubs, "node1") / PROCESS_NAME
@@ -75,7 +75,7 @@ def test_a_process_id_that_was_used_again_is_not_taken_for_the_node(stubs):
     assert backend.processes()["node1"].state == "dead"
 
 
-def test_a_node_that_never_came_to_its_first_line_is_dead_not_stopped(stubs):
+def test_node_that_exits_before_writing_its_process_file_is_dead_not_stopped(stubs):
     stop_nodes(stubs, ["node1"])
 
     reserve(data_of(stubs, "node1")).close()
@@ -83,8 +83,11 @@ def test_a_node_that_never_came_to_its_first_line_is_dead_not_stopped(stubs):
     assert stubs.require_backend().processes()["node1"] == NodeProcess(None, "dead")
 
 
-def test_a_start_mark_is_that_of_a_living_process_and_stays(monkeypatch):
-    """One that has ended has none, reaped or not. Without /proc, `ps` tells the time, in the zone of whoever asks."""
+def test_start_mark_is_stable_and_exists_only_for_a_live_process(monkeypatch):
+    """An exited process has no start mark, even as a zombie.
+
+    Without /proc, the mark is the start time from `ps`. It must not depend on the caller's time zone or locale.
+    """
     child = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     mark = start_mark(child.pid)
     assert mark and start_mark(child.pid) == mark
@@ -101,8 +104,8 @@ def test_a_start_mark_is_that_of_a_living_process_and_stays(monkeypatch):
     assert len(marks) == 1 and None not in marks
 
 
-def test_an_interrupt_while_a_command_is_being_imported_shows_no_traceback():
-    """Ctrl-C right after Enter: what is being imported then is nobody's business."""
+def test_interrupt_during_imports_shows_no_traceback():
+    """This happens if the user presses Ctrl-C right after Enter."""
     program = (
         "import builtins, os, signal\n"
         "real = builtins.__import__\n"
@@ -119,10 +122,10 @@ def test_an_interrupt_while_a_command_is_being_imported_shows_no_traceback():
     assert (done.returncode, done.stderr) == (-signal.SIGINT, "")
 
 
-# The lock
+# The lock on the process file
 
 
-def test_a_process_file_is_held_by_one_and_tells_who_ended_without_a_word(tmp_path):
+def test_process_file_is_exclusive_and_keeps_the_record_after_a_crash(tmp_path):
     first = take_process(str(tmp_path))
     first.note("node1")
     with pytest.raises(DataDirectoryInUse):
@@ -141,15 +144,15 @@ def test_a_process_file_is_held_by_one_and_tells_who_ended_without_a_word(tmp_pa
 
 
 @pytest.mark.parametrize("inherited", ["", "no number", "0", "9999"])
-def test_a_number_that_is_not_that_lock_is_no_lock(tmp_path, inherited):
-    """The variable may have been left over from another process."""
+def test_invalid_inherited_descriptor_is_ignored(tmp_path, inherited):
+    """The environment variable may be left over from another process."""
     taken = take_process(str(tmp_path), inherited)
 
     assert look(tmp_path).is_held
     taken.close()
 
 
-def test_a_deleted_directory_is_noticed(tmp_path):
+def test_deleted_data_directory_is_detected(tmp_path):
     taken = take_process(str(tmp_path / "data"))
     assert taken.is_in_place()
 

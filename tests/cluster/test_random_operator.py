@@ -1,4 +1,4 @@
-"""A few rounds of random commands, the same for every run; and that its judge finds what is untrue."""
+"""Runs a few rounds of the random operator (tests/chaos/operator) with fixed seeds, and tests its checker."""
 
 import subprocess
 import sys
@@ -15,14 +15,14 @@ from tests.cluster.tools import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: Seeds and their rounds: in less than a minute, data that is deleted while its node runs, a cluster.json that is
-#: lost, and another cluster on the same ports.
+#: Pairs of seed and number of rounds. In under a minute, they cover data deleted under a running node, a lost
+#: cluster.json, and another cluster on the same ports.
 SEEDS = ((11, 1), (12, 2))
 
 
 @pytest.mark.parametrize(("seed", "rounds"), SEEDS)
-def test_what_commands_say_is_so_and_no_acknowledged_write_is_gone(seed, rounds, tmp_path):
-    """Each round is a disaster, some commands and a healing; the number of rounds bounds it, not the time."""
+def test_command_output_is_true_and_no_acknowledged_write_is_lost(seed, rounds, tmp_path):
+    """A round consists of a disaster, some commands and a healing step. The run has no time limit."""
     world = run(seed, tmp_path, rounds_max=rounds)
 
     assert world.counts["healings"] == rounds + 1
@@ -31,7 +31,7 @@ def test_what_commands_say_is_so_and_no_acknowledged_write_is_gone(seed, rounds,
 
 @pytest.fixture
 def stray(tmp_path: Path) -> Iterator[World]:
-    """A home in which a process runs that looks like node1 and that no command has started."""
+    """A home directory with a process that looks like node1 but was not started by a command."""
     world = World(tmp_path, 1, check_command)
     environ = {"MUFAKAT_DATA_DIR": str(world.data_dir("node1"))}
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE, env=environ) as process:
@@ -54,16 +54,15 @@ def stray(tmp_path: Path) -> Iterator[World]:
         "All 3 nodes are ready (1.0 s).",
     ],
 )
-def test_a_command_that_says_what_is_not_so_is_found(stray, said, monkeypatch):
-    """Rule 3; the process runs, and nothing else does."""
+def test_checker_detects_false_command_output(stray, said, monkeypatch):
+    """Tests rule 3. Only the stray process is running."""
     monkeypatch.setattr(judge, "STILL_READY_SECONDS_MAX", 0.1)
 
     with pytest.raises(Fault, match="rule 3"):
         check_command(stray, Command(("test",), 0, said + "\n", "", 0.1))
 
 
-def test_a_node_that_status_does_not_show_is_found(stray, monkeypatch):
-    """Rule 2."""
+def test_checker_detects_a_node_missing_from_status(stray, monkeypatch):
     monkeypatch.setattr(judge, "SEEN_SECONDS_MAX", 0.5)
 
     with pytest.raises(Fault, match="rule 2: no cluster is up by `status`"):
@@ -74,14 +73,12 @@ def test_a_node_that_status_does_not_show_is_found(stray, monkeypatch):
     ("code", "err", "rule"),
     [(1, "Traceback (most recent", "rule 4"), (1, "", "rule 3"), (5, "No.", "rule 3"), (-9, "", "rule 3")],
 )
-def test_an_end_that_no_command_may_have_is_found(tmp_path, code, err, rule):
-    """Rules 3 and 4."""
+def test_checker_detects_an_invalid_exit_of_a_command(tmp_path, code, err, rule):
     with pytest.raises(Fault, match=rule):
         check_command(World(tmp_path, 1, check_command), Command(("stop",), code, "", err, 0.1))
 
 
-def test_a_traceback_in_the_log_of_a_node_is_found_once(tmp_path):
-    """Rule 4."""
+def test_checker_reports_a_traceback_in_a_node_log_once(tmp_path):
     world = World(tmp_path, 1, check_command)
     log = world.data_dir("node1").with_name("node.log")
     log.parent.mkdir(parents=True)

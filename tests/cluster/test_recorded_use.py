@@ -1,4 +1,4 @@
-"""Two ways in which people use a cluster from a shell, step by step, as they were recorded and made ours."""
+"""Replays two shell sessions that were adapted from recordings of real use."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def at_least_one(value: object) -> bool:
     return isinstance(value, int) and value >= 1
 
 
-#: Locks on node1-3, queues on queue1-3, the cache on cache1-3; the short vocabulary.
+#: Locks on node1-3, queues on queue1-3, the cache on cache1-3. Uses the short route and field names.
 SEPARATED_USE = [
     Step(8000, "/health", {"ok": True, "id": "node1", "role": is_role, "term": is_term}),
     Step(8101, "/health", {"ok": True, "id": "queue2", "role": is_role, "term": is_term}),
@@ -64,7 +64,7 @@ SEPARATED_USE = [
     ),
 ]
 
-#: node1-3 with all services; the long vocabulary. This part comes before node2 is stopped...
+#: node1-3 host all services. Uses the long route and field names. These steps run before node2 is stopped.
 COMBINED_USE = [
     *(Step(8000 + number, "/health", {"status": "ok", "node": f"node{number}"}) for number in (1, 2, 3)),
     Step(8001, "/lock/acquire", {"ok": True}, {"name": "crane", "mode": "exclusive", "owner": "ana"}),
@@ -101,26 +101,26 @@ COMBINED_USE = [
     ),
 ]
 
-#: ... this one while it is away ...
+#: These steps run while node2 is stopped.
 WHILE_NODE2_IS_AWAY = [
     Step(8001, "/queue/push", {"ok": True}, {"queue": "all", "payload": {"value": "one of us is away"}}),
     Step(8001, "/queue/pop", {"ok": True, "item": {"value": "one of us is away"}}, {"queue": "all"}),
 ]
 
-#: ... and this one after it was started again.
+#: These steps run after node2 has restarted.
 AFTER_NODE2_IS_BACK = [
     Step(8002, "/health", {"status": "ok", "node": "node2"}),
     Step(8002, "/cache/read?key=wind", {"ok": True, "value": {"value": 11}}),
 ]
 
 
-def test_the_recorded_use_of_separate_roles_works(separated):
-    """One lock, one message, one cache line, each on nodes of its own, and the metrics that a dashboard reads."""
+def test_recorded_session_works_on_the_separated_topology(separated):
+    """The session uses a lock, a message and a cache line, and reads the metrics that a dashboard needs."""
     play(SEPARATED_USE, port_offset=separated.port_offset)
 
 
-def test_the_recorded_use_of_combined_nodes_works(combined):
-    """The same through any node, with one node stopped and started again on the way."""
+def test_recorded_session_works_on_the_combined_topology(combined):
+    """The session uses all three nodes, and one node is stopped and restarted."""
     play(COMBINED_USE, port_offset=combined.port_offset)
     stop_nodes(combined.surroundings, ["node2"])
     play(WHILE_NODE2_IS_AWAY, port_offset=combined.port_offset)

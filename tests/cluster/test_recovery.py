@@ -1,4 +1,4 @@
-"""A majority of the disks is lost for good: real nodes go on from the one that is left."""
+"""Tests the recovery of real nodes from one disk after a majority of the disks is permanently lost."""
 
 import shutil
 from pathlib import Path
@@ -20,7 +20,7 @@ NODES = ("node1", "node2", "node3")
 
 
 def command(cluster: Cluster, *arguments: str) -> str:
-    """The output of `mufakat` for this cluster, once it has done what was asked."""
+    """Runs a `mufakat` command on the cluster, checks that it succeeds, and returns its output."""
     environ = {"MUFAKAT_HOME": str(cluster.surroundings.home.root)}
     result = CliRunner().invoke(main, arguments, env=environ, catch_exceptions=False)
     assert result.exit_code == 0, result.output
@@ -32,14 +32,14 @@ def data_of(cluster: Cluster, node_id: str) -> Path:
 
 
 def take_in(cluster: Cluster, node_id: str) -> None:
-    """As an operator does: start it with nothing, then make it a member."""
+    """Starts a node with an empty disk, adds it as a member, and waits until it is ready."""
     start_nodes(cluster.surroundings, [node_id])
     command(cluster, "member", "add", node_id, f"127.0.0.1:{cluster.port(node_id)}")
     wait_ready(cluster.backend, [cluster.backend.topology.node(node_id)])
 
 
-def test_two_of_three_disks_are_lost_and_the_third_goes_on_with_all_that_it_held(combined, tmp_path):
-    """It serves alone, takes the others in again with empty disks, and refuses one that comes back as it was."""
+def test_cluster_recovers_all_data_from_the_last_of_three_disks(combined, tmp_path):
+    """The survivor serves alone, accepts nodes with empty disks, and rejects a node that has its old data."""
     _, before = ask(combined.port("node1"), "/lock/acquire", {"key": "a", "client_id": "me"})
     with writers(combined.ports()) as done:
         wait_until(lambda: len(done.times) >= 50)

@@ -1,4 +1,4 @@
-"""services/cluster/redis_ports.py: where a cluster serves Redis's clients, with stand-ins for its nodes."""
+"""Tests how services/cluster/redis_ports.py assigns Redis ports. Uses stub nodes."""
 
 import json
 import socket
@@ -27,7 +27,7 @@ def ports(cluster: Cluster) -> dict[str, int]:
 
 
 def served(surroundings: Surroundings) -> list[str | None]:
-    """Where each node says that it serves Redis's clients."""
+    """Returns the Redis address that each node reports."""
     return [seat.answer.redis for seat in roster(surroundings.require_backend()).seats if seat.answer]
 
 
@@ -36,18 +36,18 @@ def served(surroundings: Surroundings) -> list[str | None]:
     [
         (cluster(), 6380),
         (cluster(offset=1000), 7380),
-        # Who names a port means that one.
+        # The port offset does not apply to an explicit port.
         (cluster(offset=1000, MUFAKAT_REDIS_PORT="7_000"), 7000),
     ],
 )
-def test_each_node_with_the_cache_has_the_next_port(made, first):
+def test_cache_nodes_get_consecutive_ports(made, first):
     assert {"cache1": first, "cache2": first + 1, "cache3": first + 2} == ports(made)
     site = redis_site(made, lambda node, port: f"{node.id}:{port}")
     assert f"cache1=cache1:{first},cache2=cache2:{first + 1},cache3=cache3:{first + 2}" == site
 
 
-def test_an_added_node_keeps_its_port_when_another_one_goes():
-    """Programs know it by that."""
+def test_added_node_keeps_its_port_when_another_node_is_removed():
+    """Clients are configured with that port."""
     added = [Node(f"node{number}", ("lock", "queue", "cache"), 8000 + number) for number in (4, 5)]
     by_hand = Node("node9", ("cache",), 9000, data_dir="/somewhere")
 
@@ -60,14 +60,14 @@ def test_an_added_node_keeps_its_port_when_another_one_goes():
 @pytest.mark.parametrize(
     ("port", "why"), [("8101", "8101 is a port of queue2 already"), ("65534", "65536 is not from 1 to 65535")]
 )
-def test_ports_that_cannot_be_right_are_refused(port, why):
+def test_conflicting_or_out_of_range_ports_are_rejected(port, why):
     with pytest.raises(UsageError, match=why):
         with_free_redis_ports(cluster(MUFAKAT_REDIS_PORT=port), "127.0.0.1")
 
 
 @pytest.mark.cluster
-def test_a_taken_port_keeps_no_cluster_from_starting(surroundings, request_combined, capsys):
-    """A Redis of this machine may have it. A client that another node sent there would write into that one."""
+def test_cluster_starts_without_redis_if_a_redis_port_is_in_use(surroundings, request_combined, capsys):
+    """A real Redis may own the port. A client that a node redirected to that port would write to the wrong server."""
     first = 6380 + request_combined.port_offset
     with socket.create_server(("127.0.0.1", first + 1)):
         backend = up(surroundings, request_combined)
@@ -76,7 +76,7 @@ def test_a_taken_port_keeps_no_cluster_from_starting(surroundings, request_combi
         assert f"another program has port {first + 1} on 127.0.0.1" in capsys.readouterr().out
         assert "redis://" not in status_text(backend, roster(backend))
 
-    # It is free again: not for a single node, which the others would not know of.
+    # The port is free again. Restarting one node does not enable Redis, because its peers would not know.
     stop_nodes(surroundings, ["node1"])
     start_nodes(surroundings, ["node1"])
     assert [None] * 3 == served(surroundings)
@@ -88,7 +88,7 @@ def test_a_taken_port_keeps_no_cluster_from_starting(surroundings, request_combi
 
 
 @pytest.mark.cluster
-def test_a_setting_of_the_cluster_moves_the_ports_or_closes_them(stubs):
+def test_cluster_setting_changes_or_disables_the_redis_ports(stubs):
     first = 6380 + free_port_offset("combined")
 
     for port, expected in ((str(first), [f"127.0.0.1:{first + number}" for number in range(3)]), ("0", [None] * 3)):
@@ -100,8 +100,8 @@ def test_a_setting_of_the_cluster_moves_the_ports_or_closes_them(stubs):
 
 
 @pytest.mark.cluster
-def test_a_cluster_of_an_earlier_release_gets_the_ports(stubs, request_combined):
-    """Its cluster.json says nothing of them."""
+def test_cluster_of_an_older_release_gets_redis_ports(stubs, request_combined):
+    """Its cluster.json has no field about Redis."""
     down(stubs, wipe=False)
     path = stubs.home.cluster_path
     content = json.loads(path.read_text())

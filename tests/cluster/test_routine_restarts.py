@@ -1,5 +1,4 @@
-"""Each node of a cluster is restarted once, in good order, under programs that are not to notice; and that the judge
-of this finds what is untrue."""
+"""Tests that a graceful rolling restart does not affect client programs, and tests the checker of this run."""
 
 
 import pytest
@@ -11,14 +10,14 @@ from tests.chaos.upgrade.senders import IN_PROCESS
 
 @pytest.mark.cluster
 @pytest.mark.long
-def test_a_routine_restart_disturbs_no_program(tmp_path):
-    """`make chaos-upgrade` does it longer, and with Celery, taskiq and `mufakat queue run`."""
+def test_rolling_restart_does_not_affect_clients(tmp_path):
+    """`make chaos-upgrade` runs longer, and adds Celery, taskiq and `mufakat queue run`."""
     judge = campaign(tmp_path, seed=1, rounds=1, queues=IN_PROCESS)
 
     assert judge.is_good, judge.report()
 
 
-def test_a_job_that_is_begun_twice_is_found():
+def test_checker_detects_a_job_that_starts_twice():
     judge = Judge()
     job = judge.new_job("some")
 
@@ -30,8 +29,8 @@ def test_a_job_that_is_begun_twice_is_found():
     assert f"1  {AGAIN} (0)" in judge.report()
 
 
-def test_a_wait_counts_while_somebody_is_there_to_end_it():
-    """Else a program that is started again would seem to be slow."""
+def test_message_wait_counts_only_while_a_consumer_is_running():
+    """Otherwise a consumer that is being restarted would appear slow."""
     judge = Judge()
     first, second, third = (judge.new_job("some") for _ in range(3))
     for job in (first, second, third):
@@ -46,7 +45,7 @@ def test_a_wait_counts_while_somebody_is_there_to_end_it():
     assert f"1.50 s  the longest wait for {MESSAGE}" in judge.report()
 
 
-def test_a_body_inside_another_one_is_found():
+def test_checker_detects_overlapping_critical_sections():
     judge = Judge()
 
     with judge.locked("some", 1, 0.0), judge.locked("some", 2, 0.0):
@@ -55,8 +54,8 @@ def test_a_body_inside_another_one_is_found():
     assert f"1  {OVERLAPS} (0)" in judge.report()
 
 
-def test_a_token_that_does_not_rise_is_found():
-    """Their bodies need not overlap here: what they write elsewhere may."""
+def test_checker_detects_a_fencing_token_that_does_not_increase():
+    """The critical sections do not overlap here, but their writes to an external system could."""
     judge = Judge()
 
     for token in (2, 1):

@@ -1,4 +1,4 @@
-"""`mufakat scale`: a cluster gets nodes and gives them back while clients write."""
+"""Tests `mufakat scale`, which adds and removes nodes while clients write."""
 
 import pytest
 
@@ -15,8 +15,8 @@ from tests.cluster.tools import running, wait_until
 
 
 @pytest.mark.cluster
-def test_a_cluster_that_grows_and_shrinks_loses_no_acknowledged_write(combined):
-    """The fourth node counts in majorities while it is there, and may have led."""
+def test_scaling_up_and_down_loses_no_acknowledged_write(combined):
+    """While it is a member, the fourth node counts in quorums and may become the leader."""
     with writers(combined.ports(), count=2) as done:
         scale(combined.surroundings, "queue", 4)
         grown = combined.surroundings.require_backend().processes()
@@ -34,8 +34,8 @@ def test_a_cluster_that_grows_and_shrinks_loses_no_acknowledged_write(combined):
 
 
 @pytest.mark.cluster
-def test_a_node_that_an_interrupted_command_left_behind_is_ended(combined, monkeypatch):
-    """It runs and is no member: not yet, or not any more."""
+def test_node_left_by_an_interrupted_scale_is_stopped(combined, monkeypatch):
+    """The node is running, but was not added yet or was already removed."""
     surroundings = combined.surroundings
 
     def interrupt(*_: object, **__: object) -> None:
@@ -58,8 +58,8 @@ def test_a_node_that_an_interrupted_command_left_behind_is_ended(combined, monke
 
 
 @pytest.mark.cluster
-def test_a_node_that_is_a_member_of_some_groups_only_is_no_half_of_one(combined):
-    """As an interrupted command leaves it: it would count in the majorities of the others for ever."""
+def test_scaling_down_removes_a_node_that_is_in_only_some_groups(combined):
+    """An interrupted command can leave such a node. It would count in the quorums of those groups forever."""
     surroundings = combined.surroundings
     scale(surroundings, "queue", 4)
     members._change(surroundings, Whom(group="queue"), "node4", "remove")
@@ -71,8 +71,8 @@ def test_a_node_that_is_a_member_of_some_groups_only_is_no_half_of_one(combined)
     assert [len(now.members(group)) for group in ("lock", "queue", "cache")] == [3, 3, 3]
 
 
-def test_an_added_container_is_like_the_others(tmp_path):
-    """It has what the compose file says about all, a port and a volume of its own, and joins the founders."""
+def test_added_container_is_configured_like_the_others(tmp_path):
+    """The container gets the shared compose settings, its own port and volume, and the addresses of its peers."""
     added = Node("queue4", ("queue",), 8103)
     topology = TOPOLOGIES["separated"].with_added((added,)).shifted(1000)
 
@@ -87,7 +87,7 @@ def test_an_added_container_is_like_the_others(tmp_path):
     assert "REDIS" not in services
 
 
-def test_an_added_container_with_the_cache_has_a_port_for_redis(tmp_path):
+def test_added_cache_container_has_a_redis_port(tmp_path):
     topology = TOPOLOGIES["separated"].with_added((Node("cache4", ("cache",), 8203),))
 
     _, written = compose_files(Home(tmp_path), topology, 0)

@@ -1,4 +1,4 @@
-"""Settings belong to the cluster, not to the shell: what is kept, what is refused, what can be changed."""
+"""Tests how a cluster stores, validates and changes its settings, independently of the caller's shell."""
 
 import json
 import sys
@@ -29,24 +29,24 @@ Shell = Callable[..., Surroundings]
 
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
-    """The same home from a shell with these variables."""
+    """A function that returns the surroundings of one home directory with extra environment variables."""
     with cluster_in(tmp_path / "home", serve_command=STUB, detect=lambda: "this is a test") as made:
         yield lambda **variables: replace(made, environ={**made.environ, **variables})
 
 
 def environ_of(shell: Surroundings, node_id: str) -> dict[str, str]:
-    """The environment that a node's process has now."""
+    """Returns the environment of a node's running process."""
     pid = shell.require_backend().processes()[node_id].pid
     pairs = Path(f"/proc/{pid}/environ").read_text().split("\0")
     return dict(pair.split("=", 1) for pair in pairs if "=" in pair)
 
 
-def test_nodes_have_the_settings_of_the_cluster_whichever_shell_starts_them(shell, request_combined):
-    """Else one would run without authentication, and nothing would say so."""
+def test_nodes_get_the_cluster_settings_from_any_shell(shell, request_combined):
+    """Otherwise a node could silently run without authentication."""
     up(shell(MUFAKAT_AUTH_TOKENS=TOKENS, MUFAKAT_SNAPSHOT_ENTRIES="5000"), request_combined)
     stop_nodes(shell(), ["node1"])
 
-    # The same, said in another way, is no difference.
+    # Another spelling of the same value is not a conflict.
     start_nodes(shell(MUFAKAT_SNAPSHOT_ENTRIES="5_000", MUFAKAT_LOG_LEVEL="INFO"), ["node1"])
     started = environ_of(shell(), "node1")
     down(shell(), wipe=False)
@@ -56,13 +56,13 @@ def test_nodes_have_the_settings_of_the_cluster_whichever_shell_starts_them(shel
         assert (environ["MUFAKAT_AUTH_TOKENS"], environ["MUFAKAT_SNAPSHOT_ENTRIES"]) == (TOKENS, "5000")
 
 
-def test_a_misspelt_variable_is_refused(shell, request_combined):
+def test_misspelt_variable_is_rejected(shell, request_combined):
     with pytest.raises(UsageError, match=r"^mufakat_auth_tokens: .* perhaps you mean MUFAKAT_AUTH_TOKENS\.$"):
         up(shell(mufakat_auth_tokens=TOKENS), request_combined)
 
 
 @pytest.mark.parametrize("command", ["up", "start", "up after down"])
-def test_a_variable_that_says_something_else_is_refused_with_both_origins(shell, request_combined, command):
+def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, request_combined, command):
     up(shell(MUFAKAT_SNAPSHOT_ENTRIES="500"), request_combined)
     other = shell(MUFAKAT_SNAPSHOT_ENTRIES="600", MUFAKAT_CACHE_LEASE_MS="700")
     if command == "up after down":
@@ -80,7 +80,7 @@ def test_a_variable_that_says_something_else_is_refused_with_both_origins(shell,
     assert "`mufakat config set MUFAKAT_CACHE_LEASE_MS`" in text
 
 
-def test_secrets_are_not_shown_by_a_refusal_nor_by_the_list(shell, request_combined):
+def test_secrets_are_hidden_in_errors_and_in_the_settings_list(shell, request_combined):
     up(shell(MUFAKAT_AUTH_TOKENS=TOKENS), request_combined)
 
     with pytest.raises(InTheWay) as raised:
@@ -94,8 +94,8 @@ def test_secrets_are_not_shown_by_a_refusal_nor_by_the_list(shell, request_combi
     assert "MUFAKAT_AUTH_TOKENS is (set; not shown) in this shell's environment" in str(raised.value)
 
 
-def test_the_first_up_takes_a_secret_and_no_other_replaces_it(shell, request_combined):
-    """What differs for each node reaches none: with MUFAKAT_JOIN all of them would wait for a cluster."""
+def test_first_up_stores_the_secret_and_later_commands_cannot_replace_it(shell, request_combined):
+    """Per-node variables are not passed on. With MUFAKAT_JOIN, all nodes would wait for an existing cluster."""
     secret = "the secret of the cluster"
     up(shell(MUFAKAT_CLUSTER_SECRET=secret, MUFAKAT_JOIN="true", MUFAKAT_NODE_ID="node7"), request_combined)
     stop_nodes(shell(), ["node1"])
@@ -110,7 +110,7 @@ def test_the_first_up_takes_a_secret_and_no_other_replaces_it(shell, request_com
         assert ("MUFAKAT_JOIN" in environ, environ["MUFAKAT_NODE_ID"]) == (False, node_id)
 
 
-def test_config_set_changes_what_a_node_has_from_its_next_start_on(shell, request_combined, capsys):
+def test_config_set_takes_effect_at_the_next_start_of_a_node(shell, request_combined, capsys):
     up(shell(MUFAKAT_SNAPSHOT_ENTRIES="500"), request_combined)
 
     set_settings(shell(MUFAKAT_AUTH_TOKENS=TOKENS), ["snapshot-entries=700", "MUFAKAT_AUTH_TOKENS"])
@@ -123,10 +123,10 @@ def test_config_set_changes_what_a_node_has_from_its_next_start_on(shell, reques
     assert (environ["MUFAKAT_SNAPSHOT_ENTRIES"], environ["MUFAKAT_AUTH_TOKENS"]) == ("700", TOKENS)
 
 
-def test_who_brings_tls_to_a_cluster_that_runs_is_not_told_to_restart_one_node_after_the_other(
+def test_switching_peer_tls_advises_a_full_restart_unless_tls_is_optional(
     shell, request_combined, capsys
 ):
-    """The first one would wait for the others in vain."""
+    """In a rolling restart, the first node could not connect to its peers."""
     up(shell(), request_combined)
     names = [f"MUFAKAT_PEER_TLS_{each}" for each in ("CERT", "KEY", "CA")]
     certificates = [f"{name}=/some/file" for name in names]
@@ -139,7 +139,7 @@ def test_who_brings_tls_to_a_cluster_that_runs_is_not_told_to_restart_one_node_a
     assert "one after another" in capsys.readouterr().out
 
 
-def test_an_empty_value_goes_back_to_the_default(shell):
+def test_empty_value_restores_the_default(shell):
     set_settings(shell(), ["SNAPSHOT_ENTRIES=700"])
     set_settings(shell(), ["SNAPSHOT_ENTRIES="])
 
@@ -164,15 +164,18 @@ def test_an_empty_value_goes_back_to_the_default(shell):
         (["CLUSTER_SECRET=a secret of the cluster", "CLUSTER_ID=no id!"], "MUFAKAT_CLUSTER_ID: "),
     ],
 )
-def test_what_cannot_be_right_is_not_kept(shell, assignments, sentence):
+def test_invalid_settings_are_not_stored(shell, assignments, sentence):
     with pytest.raises(UsageError, match=sentence):
         set_settings(shell(), assignments)
 
     assert (shell().home.cluster(), shell().home.kept_secret()) == (None, "")
 
 
-def test_the_secret_and_the_id_are_changed_while_the_cluster_is_down_only(shell, request_combined):
-    """A home was lost, and the data lies in containers: its nodes refuse to start as another cluster."""
+def test_secret_and_cluster_id_can_only_change_while_the_cluster_is_down(shell, request_combined):
+    """Setting them is needed if the home directory is lost but container volumes still hold the data.
+
+    The nodes would refuse to start with a new cluster id.
+    """
     up(shell(), request_combined)
     for assignment in ("CLUSTER_SECRET=another secret of the cluster", "CLUSTER_ID=the-one-of-before"):
         with pytest.raises(InTheWay, match="mufakat down"):
@@ -188,7 +191,7 @@ def test_the_secret_and_the_id_are_changed_while_the_cluster_is_down_only(shell,
     assert environ["MUFAKAT_CLUSTER_ID"] == "the-one-of-before"
 
 
-def test_status_tells_the_authentication_that_the_nodes_have(shell, request_combined):
+def test_status_shows_the_authentication_of_the_running_nodes(shell, request_combined):
     backend = up(shell(), request_combined)
     set_settings(shell(), ["AUTH_TOKENS=admin:abcdefgh1"])
 
@@ -198,15 +201,15 @@ def test_status_tells_the_authentication_that_the_nodes_have(shell, request_comb
     assert "Whoever reaches a port may do anything" in shown
 
 
-def test_every_setting_is_either_each_nodes_own_or_the_clusters():
-    """A name that is listed and is no setting any more is found here."""
+def test_every_setting_is_either_per_node_or_cluster_wide():
+    """The test also finds listed names that are no longer settings."""
     settings = {setting.variable for setting in SETTINGS}
 
     assert settings >= OWN_VARIABLES
     assert settings - OWN_VARIABLES - set(SHARED) == {"MUFAKAT_CLUSTER_ID", "MUFAKAT_CLUSTER_SECRET"}
 
 
-def test_advice_can_be_copied_from_a_folder_whose_name_has_a_space(tmp_path, monkeypatch):
+def test_suggested_command_quotes_a_path_with_a_space(tmp_path, monkeypatch):
     program = tmp_path / "my programs" / "mufakat"
     monkeypatch.setattr(sys, "argv", [str(program)])
     monkeypatch.chdir(tmp_path)
@@ -217,7 +220,7 @@ def test_advice_can_be_copied_from_a_folder_whose_name_has_a_space(tmp_path, mon
     assert result.exit_code == 4
 
 
-def test_a_home_that_cannot_be_one_is_told_in_a_sentence(tmp_path):
+def test_unusable_home_path_gives_a_short_error(tmp_path):
     (tmp_path / "file").touch()
 
     for path, exit_code in ((tmp_path / "file", 2), (tmp_path / "file" / "home", 1)):

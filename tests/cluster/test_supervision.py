@@ -1,4 +1,4 @@
-"""What `mufakat up` and its kin do, with stand-ins for the nodes."""
+"""Tests `mufakat up` and the related commands with stub nodes."""
 
 import json
 import os
@@ -32,15 +32,15 @@ NODES = ["node1", "node2", "node3"]
 
 
 def make_file(surroundings, node_id: str, name: str) -> Path:
-    """Put one of the files that the stand-in obeys where it looks for them."""
+    """Creates a marker file that controls a stub node (see `stub_node.py`)."""
     folder = surroundings.home.root / "combined" / node_id
     folder.mkdir(parents=True, exist_ok=True)
     (folder / name).touch()
     return folder / name
 
 
-def test_up_starts_every_node_and_tells_how_they_are(surroundings, request_combined):
-    """The format of the JSON is a contract."""
+def test_up_starts_every_node_and_status_reports_them(surroundings, request_combined):
+    """The JSON format is a public interface."""
     backend = up(surroundings, request_combined)
 
     found, address = roster(backend), f"127.0.0.1:{8001 + request_combined.port_offset}"
@@ -56,8 +56,8 @@ def test_up_starts_every_node_and_tells_how_they_are(surroundings, request_combi
     assert f"http://{address}/lock/acquire" in next_steps(backend)
 
 
-def test_a_further_up_starts_nothing_that_somebody_has_ended(stubs, request_combined, capsys):
-    """But all of them: then the machine was switched off."""
+def test_second_up_does_not_restart_killed_nodes(stubs, request_combined, capsys):
+    """The exception is a cluster in which all nodes are dead, which indicates that the host was switched off."""
     before = stubs.require_backend().processes()
     assert before == up(stubs, request_combined).processes()
     assert "is up already" in capsys.readouterr().out
@@ -74,7 +74,7 @@ def test_a_further_up_starts_nothing_that_somebody_has_ended(stubs, request_comb
     assert {"running"} == set(states(stubs).values())
 
 
-def test_a_taken_port_is_named_and_nothing_is_started(surroundings, request_combined, tmp_path):
+def test_port_in_use_is_reported_and_no_node_is_started(surroundings, request_combined, tmp_path):
     port = 8002 + request_combined.port_offset
     with socket.create_server(("127.0.0.1", port)), pytest.raises(InTheWay) as raised:
         up(surroundings, request_combined)
@@ -88,14 +88,14 @@ def test_a_taken_port_is_named_and_nothing_is_started(surroundings, request_comb
     assert surroundings.home.record() is None
 
 
-def test_a_node_that_ends_while_starting_is_told_with_its_last_lines(surroundings, request_combined):
+def test_node_that_exits_during_startup_is_reported_with_its_last_log_lines(surroundings, request_combined):
     make_file(surroundings, "node3", "refuse")
 
     with pytest.raises(ClusterError, match=r"node3 ended while starting(.|\n)*the stub was told to refuse"):
         up(surroundings, request_combined)
 
 
-def test_a_wait_for_nodes_that_never_get_ready_ends_with_their_reason(stubs):
+def test_readiness_timeout_reports_the_reason_of_the_node(stubs):
     backend = stubs.require_backend()
     make_file(stubs, "node2", "unready")
 
@@ -107,19 +107,19 @@ def test_a_wait_for_nodes_that_never_get_ready_ends_with_their_reason(stubs):
     ("variable", "text", "told"),
     [
         ("MUFAKAT_LOG_LEVLE", "debug", "MUFAKAT_LOG_LEVLE"),
-        # The commands could not ask the nodes anything, and `up` would wait in vain.
+        # Without an admin token, the commands could not query the nodes and `up` would time out.
         ("MUFAKAT_AUTH_TOKENS", "client:abcdefgh1", "one must be admin:token"),
     ],
 )
-def test_a_wrong_variable_stops_up_before_anything_starts(surroundings, request_combined, variable, text, told):
+def test_invalid_variable_fails_up_before_any_node_starts(surroundings, request_combined, variable, text, told):
     with pytest.raises(UsageError, match=told):
         up(replace(surroundings, environ={**surroundings.environ, variable: text}), request_combined)
 
     assert surroundings.home.record() is None
 
 
-def test_single_nodes_are_ended_and_started_again(stubs, capsys):
-    """Whoever killed one, and however: it stays down, and the status tells the two apart."""
+def test_single_nodes_can_be_stopped_and_restarted(stubs, capsys):
+    """A stopped or killed node stays down, and the status distinguishes the two cases."""
     os.kill(stubs.require_backend().processes()["node1"].pid or 0, signal.SIGKILL)
     stop_nodes(stubs, ["node2"])
     wait_until(lambda: states(stubs)["node1"] == "dead")
@@ -138,8 +138,8 @@ def test_single_nodes_are_ended_and_started_again(stubs, capsys):
     assert {"running"} == set(states(stubs).values())
 
 
-def test_kill_leader_kills_it_and_names_the_next(stubs, capsys, monkeypatch):
-    """Right after the last leader was killed there may be none for a moment; that is waited for."""
+def test_kill_leader_kills_the_leader_and_reports_the_new_one(stubs, capsys, monkeypatch):
+    """The command waits if there is no leader yet, for example right after the previous kill."""
     looks, real = [], Roster.leaders
 
     def none_at_first(*arguments):
@@ -156,7 +156,7 @@ def test_kill_leader_kills_it_and_names_the_next(stubs, capsys, monkeypatch):
     assert "node2 leads queue now at term 2" in printed
 
 
-def test_kill_leader_is_refused_where_there_can_be_none(stubs):
+def test_kill_leader_fails_for_an_unknown_group_or_a_dead_cluster(stubs):
     with pytest.raises(UsageError, match=r"'locks'.*lock, queue, cache"):
         kill_leader(stubs, "locks")
     kill_nodes(stubs, NODES)
@@ -165,8 +165,8 @@ def test_kill_leader_is_refused_where_there_can_be_none(stubs):
         kill_leader(stubs, "lock")
 
 
-def test_what_is_kept_is_for_its_owner_alone(stubs):
-    """Other users of the machine must not be able to speak to the nodes as a node."""
+def test_home_directory_is_accessible_only_to_its_owner(stubs):
+    """Other users of the host must not be able to impersonate a node."""
     root = stubs.home.root
 
     modes = [stat.S_IMODE(path.stat().st_mode) for path in (root, root / "cluster_secret", root / "cluster.json")]
@@ -175,7 +175,7 @@ def test_what_is_kept_is_for_its_owner_alone(stubs):
     assert len((root / "cluster_secret").read_text()) > 16
 
 
-def test_down_keeps_what_the_nodes_stored_and_a_wipe_does_not(stubs, capsys):
+def test_down_keeps_the_data_and_wipe_deletes_it(stubs, capsys):
     kept = make_file(stubs, "node1", "anything")
 
     down(stubs, wipe=False)
@@ -190,13 +190,12 @@ def test_down_keeps_what_the_nodes_stored_and_a_wipe_does_not(stubs, capsys):
         down(stubs, wipe=True)
 
 
-def test_two_commands_at_once_do_not_start_nodes_twice(surroundings, request_combined):
+def test_concurrent_commands_do_not_start_nodes_twice(surroundings, request_combined):
     with surroundings.home.exclusive(), pytest.raises(InTheWay, match="Another mufakat command"):
         up(surroundings, request_combined)
 
 
-def test_nodes_that_do_not_stop_are_waited_for_all_at_once(surroundings, request_combined, monkeypatch, capsys):
-    """Three that hang take as long as one."""
+def test_hung_nodes_share_one_grace_period(surroundings, request_combined, monkeypatch, capsys):
     graces: list[float] = []
     real = processes.Process.wait_end
     monkeypatch.setattr(
@@ -213,14 +212,14 @@ def test_nodes_that_do_not_stop_are_waited_for_all_at_once(surroundings, request
     assert "node2 did not stop within" in capsys.readouterr().out
 
 
-def test_status_names_the_versions_of_the_program_where_they_differ(stubs, monkeypatch):
+def test_status_lists_the_program_versions_if_they_differ(stubs, monkeypatch):
     def shown() -> str:
         backend = stubs.require_backend()
         return status_text(backend, roster(backend))
 
     one = shown()
     assert ", version stub, " in one.splitlines()[0]
-    # As after `git pull`: the nodes go on with what they were started with.
+    # After `git pull`, for example, the nodes still run the version with which they started.
     assert f"This program is {VERSION}. A node has that from its next start on." in one
     monkeypatch.setattr(status, "VERSION", "stub")
     assert 1 == shown().count("stub")
@@ -237,7 +236,7 @@ def test_status_names_the_versions_of_the_program_where_they_differ(stubs, monke
 
 
 def following(surroundings) -> "subprocess.Popen[str]":
-    """`mufakat logs --follow` of that cluster."""
+    """Starts `mufakat logs --follow` for the cluster."""
     return subprocess.Popen(
         [sys.executable, "-m", "services.cli", "logs", "--follow"],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -245,8 +244,8 @@ def following(surroundings) -> "subprocess.Popen[str]":
     )  # fmt: skip
 
 
-def test_followed_logs_go_on_over_a_roll_over_and_end_quietly_when_interrupted(stubs):
-    """Ctrl-C is how one leaves; it is no accident."""
+def test_logs_follow_survives_rotation_and_exits_quietly_on_interrupt(stubs):
+    """Ctrl-C is the normal way to end this command."""
     log = stubs.home.root / "combined" / "node2" / "node.log"
 
     with following(stubs) as process:
@@ -262,8 +261,8 @@ def test_followed_logs_go_on_over_a_roll_over_and_end_quietly_when_interrupted(s
     assert (code, complaints) == (130, "")
 
 
-def test_logs_end_quietly_when_nobody_reads_them_any_more(stubs):
-    """`mufakat logs | head`."""
+def test_logs_exits_quietly_on_a_closed_pipe(stubs):
+    """An example is `mufakat logs | head`."""
     log = stubs.home.root / "combined" / "node2" / "node.log"
 
     with following(stubs) as process:
@@ -281,10 +280,10 @@ def test_logs_end_quietly_when_nobody_reads_them_any_more(stubs):
     assert (process.returncode, complaints) == (0, "")
 
 
-# Processes or containers
+# Choosing between processes and containers
 
 
-def test_the_mode_is_what_was_asked_for_or_what_is_possible(surroundings, capsys):
+def test_explicit_mode_is_required_and_default_mode_is_detected(surroundings, capsys):
     with pytest.raises(ClusterError, match=r"this is a test.*--mode local"):
         choose_mode(surroundings, "docker")
 
@@ -292,9 +291,11 @@ def test_the_mode_is_what_was_asked_for_or_what_is_possible(surroundings, capsys
     assert "Mode: local, because this is a test." in capsys.readouterr().out
 
 
-def test_an_image_that_cannot_be_built_leads_to_local_mode(surroundings, request_combined, capsys, monkeypatch):
-    """The first command of the README works on a machine with an engine and no way to the image. But who says docker
-    means it."""
+def test_failed_image_build_falls_back_to_local_mode(surroundings, request_combined, capsys, monkeypatch):
+    """The first README command must work on a host that has an engine but cannot build the image.
+
+    There is no fallback if the user explicitly requested Docker.
+    """
 
     def prepare(self: DockerBackend) -> None:
         raise ImageNotBuilt("The image could not be built.")
@@ -311,8 +312,8 @@ def test_an_image_that_cannot_be_built_leads_to_local_mode(surroundings, request
     assert "Mode: local after all" in capsys.readouterr().out
 
 
-def test_an_up_that_says_nothing_is_as_the_last_one(stubs, request_combined, capsys):
-    """Else it would start other nodes, on other ports, without the data of these."""
+def test_up_without_options_reuses_the_previous_options(stubs, request_combined, capsys):
+    """Otherwise `up` would start different nodes on different ports, without the existing data."""
     down(stubs, wipe=False)
 
     up(replace(stubs, detect=lambda: Engine("20.10", ("docker-compose",))), Request())
@@ -332,8 +333,8 @@ def test_an_up_that_says_nothing_is_as_the_last_one(stubs, request_combined, cap
         (False, "exited", 1, "dead"),
     ],
 )
-def test_a_containers_state_tells_stopped_from_dead(running, status, exit_code, expected):
-    """137 is SIGKILL, from whomever; 143 and 0 are what a request to stop leaves behind."""
+def test_container_exit_code_distinguishes_stopped_from_dead(running, status, exit_code, expected):
+    """Exit code 137 means SIGKILL. A graceful stop gives 143 or 0."""
     state = {"Running": running, "Status": status, "ExitCode": exit_code, "Pid": 4711 if running else 0}
 
     assert container_process({"State": state}) == NodeProcess(4711 if running else None, expected)

@@ -1,4 +1,4 @@
-"""docs/tls.md, on a cluster of real nodes: its commands, its statements, and certificates that change under load."""
+"""Tests the commands and claims of docs/tls.md on real nodes, including certificate rotation under load."""
 
 import os
 import subprocess
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 class Site:
-    """What the page's reader has in the end."""
+    """The TLS cluster that the commands of the page create."""
 
     def __init__(self, home: Path, offset: int) -> None:
         self.home = home
@@ -31,7 +31,7 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Everything that the page types has been typed."""
+    """Runs all commands of the page."""
     offset = free_port_offset("combined")
     made = Site(tmp_path_factory.mktemp("home"), offset)
     environ = {**made.environ, "TOPOLOGY": "combined", "MODE": "local", "PORT_OFFSET": str(offset)}
@@ -43,7 +43,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         kill_nodes_of(Home(made.home))
 
 
-def test_who_forgets_tls_is_told_so(site):
+def test_plain_http_request_gets_a_hint_to_use_https(site):
     port = site.nodes[0].client_port
 
     refused = call(port, "/lock/acquire", {"key": "A", "client_id": "me"})
@@ -53,8 +53,8 @@ def test_who_forgets_tls_is_told_so(site):
     assert "This port speaks HTTPS" in refused[1]["detail"]
 
 
-def test_the_commands_for_operators_ask_a_node_by_tls(site, tmp_path):
-    """Of any cluster: they are told where it is, and whom to trust."""
+def test_operator_commands_connect_over_tls(site, tmp_path):
+    """The commands get only an address and a CA certificate, so they work with any cluster."""
     node = ["--node", site.url.removeprefix("https://")]
 
     environ = {"PATH": os.environ["PATH"], "MUFAKAT_TLS_CA": site.ca}
@@ -70,15 +70,15 @@ def test_the_commands_for_operators_ask_a_node_by_tls(site, tmp_path):
     assert "node3" in told.stdout
 
 
-def test_a_client_that_does_not_trust_the_nodes_says_so(site):
+def test_client_reports_an_untrusted_certificate(site):
     with mufakat.sync.connect(site.url, timeout=0.5) as client, pytest.raises(mufakat.Unavailable) as caught:
         client.cache().get("A")
 
     assert "its certificate is not trusted" in str(caught.value)
 
 
-def test_no_call_fails_while_certificates_change(site):
-    """New connections have the new ones, and those that stand go on."""
+def test_no_call_fails_during_certificate_rotation(site):
+    """New connections get the new certificates, and existing connections keep working."""
 
     def served() -> str:
         import ssl

@@ -1,4 +1,4 @@
-"""What the other tests of this folder lean on."""
+"""Tests the helpers in `tools.py`."""
 
 import json
 import threading
@@ -13,7 +13,7 @@ from tests.cluster.tools import ask
 
 @contextmanager
 def answering(*statuses: int) -> Iterator[tuple[int, list[str]]]:
-    """A server that answers with these statuses one after the other: its port, and the key of each request."""
+    """Runs a server that returns the statuses in order. Yields its port and the idempotency keys that it receives."""
     left, keys = list(statuses), []
 
     class Answers(BaseHTTPRequestHandler):
@@ -37,8 +37,8 @@ def answering(*statuses: int) -> Iterator[tuple[int, list[str]]]:
         thread.join()
 
 
-def test_a_client_asks_again_under_one_key_what_was_refused_or_is_unknown():
-    """No other answer is asked away, and it ends."""
+def test_ask_retries_503_and_504_with_the_same_idempotency_key():
+    """Other responses are not retried, and the retries have a time limit."""
     with answering(503, 504, 200) as (port, keys):
         assert ask(port, "/anything", {}) == (200, {"ok": True})
         assert (len(keys), len(set(keys))) == (3, 1)

@@ -1,4 +1,4 @@
-"""A cluster of real nodes is upgraded node by node, and not downgraded (services/replicated/versions.py)."""
+"""Tests a rolling upgrade of real nodes, and that a downgrade is rejected (services/replicated/versions.py)."""
 
 import sys
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ NODES = ("node1", "node2", "node3")
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """A combined one of today's release."""
+    """A combined cluster that runs the current release."""
     command = (sys.executable, "-m", "tests.cluster.next_node")
     environ = {"PYTHONPATH": str(Path(__file__).parents[2])}
     with running_cluster(tmp_path / "home", environ, serve_command=command) as running:
@@ -30,7 +30,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def install(cluster: Cluster, node_id: str, *, next: bool) -> None:
-    """Another release is there when the node starts again."""
+    """Restarts a node with the next release or with the current release."""
     topology = cluster.backend.topology
     marker = cluster.surroundings.home.node_folder(topology, topology.node(node_id)) / "next"
     stop_nodes(cluster.surroundings, [node_id])
@@ -48,12 +48,12 @@ def lock(cluster: Cluster, node_id: str) -> dict[str, Any]:
 
 
 def versions(cluster: Cluster) -> set[int]:
-    """In force, of all groups on all nodes."""
+    """Returns the active log versions of all groups on all nodes."""
     answers = [call(cluster.port(node_id), "/status")[1] for node_id in NODES]
     return {standing["version"] for answer in answers for standing in answer["groups"].values()}
 
 
-def test_what_is_new_works_once_all_nodes_know_it_and_no_earlier_release_comes_back(cluster):
+def test_new_operation_works_after_all_nodes_upgrade_and_downgrade_is_rejected(cluster):
     wait_until(lambda: versions(cluster) == {KNOWN})
     for node_id in NODES[:2]:
         upgrade(cluster, node_id)

@@ -1,8 +1,8 @@
-"""What the cluster tests share: a cluster in a folder and on ports of its own, and HTTP calls to it.
+"""Helpers for cluster tests: clusters with their own directory and ports, and HTTP calls to them.
 
-The rule of these tests: a machine may stand still at any moment, and a leader that did so for 0.2 s steps down, by
-design. So no test counts on who leads from one statement to the next, nor on a request that meets a leader: `ask` is
-how a client calls, and `call` is for the tests that are about refusals themselves.
+The host may pause at any time, and a leader that was paused for 0.2 s steps down by design. So a test must not
+assume that the leader stays the same, or that a request finds a leader. Use `ask`, which retries like a client. Use
+`call` to test the error responses themselves.
 """
 
 import http.client
@@ -32,24 +32,26 @@ from services.cluster.roster import roster
 from services.cluster.status import state_of
 from tests.helpers import WITHIN_SECONDS
 
-#: What a stand-in for a node is started with.
+#: The command that starts a stub node.
 STUB = (sys.executable, str(Path(__file__).with_name("stub_node.py")))
 
-#: Ports of test clusters end below the range from which the system hands out ports of its own.
+#: Keeps the ports of test clusters below the range of ephemeral ports.
 PORT_OFFSET_MAX = 14_000
-#: The worker of pytest-xdist that this is: gw0, gw1 and so on; unset: the only one.
+#: Names the pytest-xdist worker (gw0, gw1, ...). It is unset without xdist.
 WORKER_VARIABLE = "PYTEST_XDIST_WORKER"
 
-#: How long a client asks again; an election takes a second or two, and a slow machine may need several.
+#: Time limit for retries. An election takes one or two seconds, and a slow host may need several elections.
 ASK_SECONDS_MAX = 20.0
 
-#: Pause before asking again.
+#: Pause between retries.
 ASK_AGAIN_SECONDS = 0.05
 
 
 def free_port_offset(topology: str) -> int:
-    """An offset at which every port of a topology is free now. None of nine other workers takes one of them, also
-    while a node is down."""
+    """Returns an offset at which all ports of the topology are free.
+
+    Up to ten xdist workers use separate ports, so another worker cannot take the port of a stopped node.
+    """
     worker = int(os.environ.get(WORKER_VARIABLE, "gw0").removeprefix("gw")) % 10
     for _ in range(100):
         # The ports of one cluster differ by less than ten, or by 100 to 400 more than a multiple of 500.
@@ -66,19 +68,18 @@ def free_port_offset(topology: str) -> int:
 
 
 def free_node_port() -> int:
-    """A port for the clients of a single node, which no other test's node has."""
+    """Returns a client port for a single node that does not conflict with the nodes of other tests."""
     return 8_001 + free_port_offset("combined")
 
 
 def free_port() -> int:
-    """A port that is free now."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
 
 
 def wait_until(condition: Callable[[], Any], *, timeout_seconds: float = WITHIN_SECONDS, what: str = "") -> Any:
-    """Poll until `condition` gives something true and return that; fails once the time is over."""
+    """Polls `condition` and returns its first true result. Fails after the timeout."""
     until = time.monotonic() + timeout_seconds
     while True:
         value = condition()
@@ -90,7 +91,7 @@ def wait_until(condition: Callable[[], Any], *, timeout_seconds: float = WITHIN_
 
 @contextmanager
 def cluster_in(folder: Path, environ: Mapping[str, str] | None = None, **options: Any) -> Iterator[Surroundings]:
-    """Surroundings for a test's own cluster, `environ` besides a `PATH`; whatever still runs in the end is killed."""
+    """Yields the surroundings for a cluster in `folder`, with `PATH` and `environ`. Kills all its nodes on exit."""
     surroundings = Surroundings(Home(folder), {"PATH": "/usr/bin:/bin", **(environ or {})}, **options)
     try:
         yield surroundings
@@ -99,36 +100,36 @@ def cluster_in(folder: Path, environ: Mapping[str, str] | None = None, **options
 
 
 def kill_nodes_of(home: Home) -> None:
-    """SIGKILL for every node that runs on a data directory of this home."""
+    """Sends SIGKILL to every node that uses a data directory of this home."""
     kill_all([process for folder in home.data_folders() if (process := holder(folder)) is not None])
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """A cluster of real nodes that a test may do with as it likes."""
+    """A cluster of real nodes that belongs to one test."""
 
     surroundings: Surroundings
     backend: Backend
     port_offset: int
 
     def port(self, node_id: str) -> int:
-        """Where clients reach that node."""
+        """Returns the client port of a node."""
         return self.backend.topology.node(node_id).client_port
 
     def ports(self, *, without: str = "") -> list[int]:
-        """The client ports of all nodes, or of all but one."""
+        """Returns the client ports of all nodes except `without`."""
         return [node.client_port for node in self.backend.topology.nodes if node.id != without]
 
     def leader(self, group: str) -> str:
-        """The id of the node that leads a group, once there is one."""
+        """Waits until the group has a leader, and returns its id."""
         found = wait_until(lambda: roster(self.backend).leaders(group))
         return max(found, key=lambda node_id: found[node_id].term)
 
 
 def kill_process_of(cluster: Cluster, node_id: str) -> None:
-    """SIGKILL by process id, as somebody outside the project would."""
+    """Sends SIGKILL directly to a node's process, without using the `mufakat` commands."""
     os.kill(cluster.backend.processes()[node_id].pid, signal.SIGKILL)
-    # The system takes a moment to clear it away, and until then it counts as running.
+    # The process counts as running until the operating system has cleaned it up.
     wait_until(lambda: not cluster.backend.processes()[node_id].is_running)
 
 
@@ -136,14 +137,14 @@ def kill_process_of(cluster: Cluster, node_id: str) -> None:
 def running_cluster(
     folder: Path, environ: Mapping[str, str] | None = None, topology: str = "combined", **options: Any
 ) -> Iterator[Cluster]:
-    """One in a folder and on ports of its own; see `cluster_in`."""
+    """Runs a cluster in `folder` on free ports. See `cluster_in` for the arguments."""
     with cluster_in(folder, environ, **options) as surroundings:
         request = Request(topology, "local", free_port_offset(topology))
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)
 
 
 def is_ready(port: int) -> bool:
-    """What a node says to who asks it whether it serves; False where it does not answer."""
+    """Returns True if the node responds to `/readyz` with 200."""
     try:
         return call(port, "/readyz")[0] == 200
     except (OSError, http.client.HTTPException):
@@ -158,10 +159,10 @@ def call(
     headers: dict[str, str] | None = None,
     timeout_seconds: float = 5.0,
 ) -> tuple[int, Any]:
-    """One request, a POST where there is a body: the status and the decoded answer.
+    """Sends one request (a POST if there is a body). Returns the status and the decoded response.
 
     Raises:
-        OSError, http.client.HTTPException: the node cannot be reached or broke off.
+        OSError, http.client.HTTPException: the node is unreachable or closed the connection.
     """
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_seconds)
     try:
@@ -183,15 +184,15 @@ def ask(
     timeout_seconds: float = 5.0,
     within_seconds: float = ASK_SECONDS_MAX,
 ) -> tuple[int, Any]:
-    """`call` by a client that does what docs/http-api.md tells it to do in a change of leader.
+    """Works like `call`, but retries during a leader change as docs/http-api.md recommends.
 
-    503 says "not done: send it again", and 504 "it may or may not have been done: send it again with the same
-    Idempotency-Key". So it is sent again, and all tries carry one key, which makes them one request. Any other answer
-    is returned as it came, the first time. Not for tests of 503 and 504.
+    Status 503 means "not done" and 504 means "outcome unknown". Both are retried with the same Idempotency-Key, so
+    the request is applied at most once. Any other response is returned at once. Do not use this function to test
+    503 or 504.
 
     Raises:
-        AssertionError: it was 503 or 504 until the time was over.
-        OSError, http.client.HTTPException: the node cannot be reached or broke off.
+        AssertionError: the status was still 503 or 504 after `within_seconds`.
+        OSError, http.client.HTTPException: the node is unreachable or closed the connection.
     """
     sent = {"Idempotency-Key": uuid.uuid4().hex, **(headers or {})}
     until = time.monotonic() + within_seconds
@@ -204,7 +205,10 @@ def ask(
 
 
 def wait_raised(port: int) -> None:
-    """Until a node says all that its release knows. It is ready a moment before, and leaves out what is new."""
+    """Waits until all groups of the node use the newest log version that the node supports.
+
+    A node becomes ready slightly earlier, and its responses omit the newer fields until then.
+    """
 
     def is_raised() -> bool:
         groups = call(port, "/status")[1]["groups"].values()
@@ -214,15 +218,15 @@ def wait_raised(port: int) -> None:
 
 
 def states(surroundings: Surroundings) -> dict[str, str]:
-    """What `mufakat status` says of each node."""
+    """Returns the state of each node, as shown by `mufakat status`."""
     return {seat.node.id: state_of(seat) for seat in roster(surroundings.require_backend()).seats}
 
 
 def running(home: Home) -> list[str]:
-    """The nodes whose data directories in this home are held by a process."""
+    """Returns the ids of the nodes whose data directory in this home is locked by a process."""
     return [folder.parent.name for folder in home.data_folders() if holder(folder) is not None]
 
 
 def mufakat(home: Home, *arguments: str) -> Result:
-    """The command, called for that home."""
+    """Runs a `mufakat` command in this process for the given home directory."""
     return CliRunner().invoke(main, arguments, env={"MUFAKAT_HOME": str(home.root)})

@@ -1,1 +1,1 @@
-"""A random operator: real `mufakat` commands in a random order, while clients write. `__main__` runs it."""
+"""A random operator that runs real `mufakat` commands while clients write. See `__main__.py`."""

@@ -1,10 +1,11 @@
-"""Random `mufakat` commands against a local cluster while clients write, with a check after every command.
+"""Runs random `mufakat` commands on a local cluster while clients write, and checks the result of each command.
 
     python -m tests.chaos.operator [--seconds 600] [--seed n]            (`make chaos-operator SECONDS=n SEED=n`)
 
-It heals the cluster, causes one disaster (`disasters.py`), then does some of what operators do (`actions.py`), and
-heals again. `judge.py` has the rules. It prints the seed and a table. The exit code is 0 if no rule was broken and,
-in a run of 300 s or more, every action was tried. OPERATOR_TALKS=1 prints each step.
+A round usually begins with a disaster (`disasters.py`), continues with routine actions (`actions.py`), and ends by
+healing the cluster. `judge.py` lists the rules that are checked. The program prints the seed and a table of
+actions. The exit code is 0 if no rule was broken and, in a run of 300 s or more, every action was tried. Set
+OPERATOR_TALKS=1 to print each step.
 """
 
 import argparse
@@ -22,16 +23,16 @@ from tests.chaos.operator.healing import heal
 from tests.chaos.operator.judge import check_command, check_world
 from tests.chaos.operator.world import TOPOLOGY, Fault, World, chance_of, wait
 
-#: From so many seconds on, every action must have been tried.
+#: A run of at least this length must try every action.
 ALL_TRIED_SECONDS_MIN = 300.0
-#: The system lets go of a killed process's files a moment later.
+#: The operating system releases the files of a killed process after a short delay.
 UNMOUNT_SECONDS_MAX = 10.0
-#: Actions between a disaster and the healing.
+#: The number of actions between a disaster and the healing step.
 ACTIONS_MIN, ACTIONS_MAX = 2, 5
 
 
 def run(seed: int, folder: Path, *, seconds: float = float("inf"), rounds_max: int = sys.maxsize) -> World:
-    """One run, over after so many seconds or rounds, whichever comes first; a round ends with a healing.
+    """Runs rounds until `seconds` or `rounds_max` is reached. Each round ends by healing the cluster.
 
     Raises:
         Fault: a rule was broken.
@@ -73,7 +74,7 @@ def _live(world: World, until: float, rounds_max: int) -> None:
 
 
 def _do(world: World, chance: random.Random, choice: list[Action]) -> None:
-    # What was done seldom comes first, so that a run of some minutes sees everything.
+    # Prefer actions that ran less often, so that a run of a few minutes tries all of them.
     weights = [each.weight / (1 + world.counts[each.name]) for each in choice]
     action = chance.choices(choice, weights)[0]
     world.is_whole = False
@@ -84,7 +85,7 @@ def _do(world: World, chance: random.Random, choice: list[Action]) -> None:
 
 
 def table(world: World) -> str:
-    """What was done, how often."""
+    """Returns a table that shows how often each action ran."""
     names = [action.name for action in (*ACTIONS, *DISASTERS, *MORE_ACTIONS)]
     rows = [f"  {world.counts[name]:5}  {name}" for name in names]
     written = {kind: len(keys) for kind, keys in world.clients.acknowledged().items()}
@@ -100,7 +101,7 @@ def table(world: World) -> str:
 
 
 def never_tried(world: World) -> list[str]:
-    """The actions of which there was none in this run."""
+    """Returns the names of the actions that did not run."""
     names = [action.name for action in (*ACTIONS, *DISASTERS, *MORE_ACTIONS)]
     return [name for name in names if not world.counts[name] and (world.small_disk or name != "full disk")]
 

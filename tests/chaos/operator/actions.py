@@ -1,7 +1,7 @@
-"""What an operator does in a day: start, stop, kill, freeze, add, remove, back up, and be interrupted.
+"""Routine operator actions: start, stop, kill, freeze, add, remove, back up, and interrupt commands.
 
-An action takes the world and the random numbers of its step. It returns False if it did not fit the situation and did
-nothing. The rule of the file: nothing here destroys data (`disasters.py` does).
+An action takes the `World` and a random number generator. It returns False if it does not apply to the current
+state. No action in this module destroys data; see `disasters.py` for those.
 """
 
 import random
@@ -15,21 +15,21 @@ from typing import Any
 from tests.chaos.operator.judge import is_ready, status_of
 from tests.chaos.operator.world import ADDED, GROUPS, TOPOLOGY, World, wait
 
-#: Longest time after which a command is cut off; `up` of three nodes takes some seconds.
+#: Maximum delay before a command is interrupted. `up` takes a few seconds for three nodes.
 CUT_OFF_SECONDS_MAX = 4.0
-#: Longer than an election and a lease.
+#: Longer than an election plus a lease.
 FREEZE_SECONDS_MAX = 3.0
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One thing that the operator can do."""
+    """An action that the random operator can choose."""
 
     name: str
     do: Callable[[World, random.Random], bool | None]
-    #: How often it is chosen, beside the others.
+    #: The relative probability of choosing this action.
     weight: int = 4
-    #: Only where all is whole.
+    #: If True, the action only runs on a fully healthy cluster.
     needs_whole: bool = False
 
 
@@ -42,7 +42,7 @@ def up(world: World, chance: random.Random) -> None:
 
 
 def up_again(world: World, chance: random.Random) -> None:
-    """Twice, and then with another port offset, which is refused."""
+    """Runs `up` twice, then checks that `up` with another port offset is rejected."""
     if world.up().exit_code != 0:
         return
     again = world.up()
@@ -118,7 +118,7 @@ def sigkill(world: World, chance: random.Random) -> bool | None:
 
 
 def freeze(world: World, chance: random.Random) -> bool | None:
-    """One node stands still, mostly for a while, sometimes while a command runs."""
+    """Pauses one node with SIGSTOP, either for a random time or while a command runs."""
     pids = sorted(world.processes())
     if not pids:
         return False
@@ -142,7 +142,7 @@ def freeze(world: World, chance: random.Random) -> bool | None:
 
 
 def freeze_and_stop(world: World, chance: random.Random) -> bool | None:
-    """`stop` of a node that stands still: it is killed in the end."""
+    """Runs `stop` on a paused node, so that the command must kill the node."""
     pids = sorted(world.processes())
     if not pids:
         return False
@@ -155,7 +155,7 @@ def freeze_and_stop(world: World, chance: random.Random) -> bool | None:
 
 
 def cut_off(world: World, chance: random.Random) -> None:
-    """A command that is ended by a signal on its way."""
+    """Interrupts a random command with a signal."""
     node_id = _any_node(world, chance)
     commands: tuple[tuple[str, ...], ...] = (
         ("start", *world.node_ids()),
@@ -177,7 +177,7 @@ def cut_off(world: World, chance: random.Random) -> None:
 
 
 def cut_off_down(world: World, chance: random.Random) -> None:
-    """A `down` that was cut off is finished by the next."""
+    """Checks that a second `down` completes an interrupted `down`."""
     number = chance.choice((signal.SIGKILL, signal.SIGINT))
     world.mufakat("down", cut_off=(number, chance.uniform(0.1, 1.5)))
     down(world, chance)
@@ -195,7 +195,7 @@ def member_remove(world: World, chance: random.Random) -> None:
 
 
 def member_remove_and_add(world: World, chance: random.Random) -> bool | None:
-    """Of a node that runs; it may be of any group's leader."""
+    """Removes a random node of a running cluster and adds it again. The node may be a leader."""
     if world.status()[0] != 0:
         return False
     node_id = _any_node(world, chance)
@@ -216,7 +216,7 @@ def backup_online(world: World, chance: random.Random) -> None:
 
 
 def backup_offline(world: World, chance: random.Random) -> bool | None:
-    """Of the disk of a node that does not run; one that runs is refused."""
+    """Backs up a node's data directory. The backup must be rejected if the node is running."""
     node_id, group = _any_node(world, chance), chance.choice(GROUPS)
     data_dir, file = world.data_dir(node_id), world.folder / f"{group}.offline"
     if not any((data_dir / group).glob("*.wal")):
@@ -229,7 +229,7 @@ def backup_offline(world: World, chance: random.Random) -> bool | None:
 
 
 def stray_variable(world: World, chance: random.Random) -> None:
-    """A variable in the environment that says something else than the cluster's settings is refused."""
+    """Checks that an environment variable that conflicts with the cluster's settings is rejected."""
     name, text = chance.choice(
         (("MUFAKAT_SNAPSHOT_ENTRIES", "123"), ("MUFAKAT_CLUSTER_SECRET", "x" * 20), ("MUFAKAT_CLUSTER_ID", "ab" * 8))
     )
@@ -243,7 +243,7 @@ def stray_variable(world: World, chance: random.Random) -> None:
 
 
 def config_and_rolling_restart(world: World, chance: random.Random) -> None:
-    """A setting is changed, then one node after another is restarted, each once the one before is ready."""
+    """Changes a setting, then restarts the nodes one at a time and waits until each is ready."""
     entries = str(chance.choice((150, 300, 500, 2_000)))
     done = world.mufakat("config", "set", f"MUFAKAT_SNAPSHOT_ENTRIES={entries}")
     if done.exit_code != 0:
@@ -259,7 +259,7 @@ def config_and_rolling_restart(world: World, chance: random.Random) -> None:
 
 
 def several_at_once(world: World, chance: random.Random) -> None:
-    """Commands at the same time: some may be told to wait, and none leaves a node that nobody knows."""
+    """Runs commands concurrently. Some may be rejected, but they must not leave an untracked node running."""
     faults: list[BaseException] = []
 
     def run(arguments: tuple[str, ...], options: dict[str, Any]) -> None:
@@ -276,7 +276,7 @@ def several_at_once(world: World, chance: random.Random) -> None:
         ("up", "--topology", TOPOLOGY, "--mode", "local", "--port-offset", offset),
     )
     chosen = chance.sample(commands, chance.randint(2, 3))
-    # One of them may stand still for a moment, with whatever it holds.
+    # The first command may be paused for a moment while it holds its locks.
     stands = chance.choice(({}, {"cut_off": (signal.SIGSTOP, chance.uniform(0.2, 2.0))}))
     threads = [
         threading.Thread(target=run, args=(arguments, stands if number == 0 else {}))
@@ -292,7 +292,7 @@ def several_at_once(world: World, chance: random.Random) -> None:
 
 
 def look_around(world: World, chance: random.Random) -> None:
-    """Commands that only look."""
+    """Runs a read-only command."""
     command = chance.choice((("status",), ("config", "show"), ("logs", "--lines", "5"), ("member", "list")))
     world.mufakat(*command)
 

@@ -1,7 +1,7 @@
-"""Clients that write while commands run, what was acknowledged to them, and the check that it is still there.
+"""Clients that write while commands run, and a check that no acknowledged write is lost.
 
-Every write has a key of its own and an `Idempotency-Key`, and the client sends it again until it is acknowledged or
-given up. The rule of the file: everything in the ledger was acknowledged; nothing is known about other writes.
+Every write has a unique key and an `Idempotency-Key`, and is retried a limited number of times. The ledger records
+the acknowledged writes. The outcome of all other writes is unknown.
 """
 
 import contextlib
@@ -15,29 +15,29 @@ from typing import Any
 
 from tests.cluster.tools import call
 
-#: The group that keeps each kind of write.
+#: The kinds of writes, named after the group that stores them.
 KINDS = ("cache", "queue", "lock")
-#: Between two writes of one client: a run of ten minutes shall be looked through in seconds.
+#: Pause between the writes of one client, so that the writes of a ten-minute run can be checked in seconds.
 PAUSE_SECONDS = 0.1
 TRIES_MAX = 12
 TRY_SECONDS_MAX = 3.0
-#: Answers that say "not now"; anything else that is no `ok` is a finding.
+#: Statuses of temporary errors. Any other failed response is reported as a bug.
 PASSING_STATUSES = frozenset({429, 503, 504})
-#: Messages of one queue: as many as one peek shows.
+#: Limited to the number of messages that one peek returns.
 MESSAGES_PER_QUEUE = 100
 ROWS_PER_PAGE = 1_000
-#: How long a look at what is there is tried again while groups elect.
+#: Time limit for retrying a read during elections.
 LOOK_SECONDS_MAX = 30.0
 
 Ledger = dict[str, set[str]]
 
 
 class Clients:
-    """One writer for each kind, through all nodes in turn."""
+    """Runs one writer thread for each kind of write. The threads use the nodes in round-robin order."""
 
     def __init__(self, ports: Sequence[int]) -> None:
         self.ports = list(ports)
-        #: Answers that no client should get.
+        #: Descriptions of unexpected responses.
         self.surprises: list[str] = []
         self.unknown = 0
         self._acknowledged: Ledger = {kind: set() for kind in KINDS}
@@ -59,7 +59,7 @@ class Clients:
 
     @contextlib.contextmanager
     def quiet(self) -> Iterator[None]:
-        """No client writes within the block. A write that was not acknowledged before is given up."""
+        """Pauses all writers during the block. Writes that are not yet acknowledged are abandoned."""
         self._may_write.clear()
         for idle in self._idle.values():
             assert idle.wait(timeout=30), "a client hangs"
@@ -69,12 +69,12 @@ class Clients:
             self._may_write.set()
 
     def acknowledged(self) -> Ledger:
-        """What was acknowledged until now."""
+        """Returns a copy of the ledger."""
         with self._lock:
             return {kind: set(keys) for kind, keys in self._acknowledged.items()}
 
     def claim_only(self, ledger: Ledger) -> None:
-        """From now on nothing is claimed of what was acknowledged beyond `ledger`. While quiet."""
+        """Replaces the ledger, so that later writes are no longer expected to exist. Call it inside `quiet`."""
         with self._lock:
             self._acknowledged = {kind: set(keys) for kind, keys in ledger.items()}
 
@@ -112,7 +112,7 @@ class Clients:
 
 
 def _request(kind: str, number: int) -> tuple[str, dict[str, Any], str]:
-    """Path, body and key of one write."""
+    """Returns the path, the body and the ledger key of a write."""
     if kind == "cache":
         return "/cache/put", {"key": f"line-{number}", "val": number}, f"line-{number}"
     if kind == "lock":
@@ -122,10 +122,10 @@ def _request(kind: str, number: int) -> tuple[str, dict[str, Any], str]:
 
 
 def missing(port: int, ledger: Ledger) -> list[str]:
-    """What of the ledger a node does not give back.
+    """Returns the writes in the ledger that the node does not have.
 
     Raises:
-        AssertionError: it did not answer in time.
+        AssertionError: the node did not respond in time.
     """
     lost = _missing_lines(port, ledger["cache"]) + _missing_locks(port, ledger["lock"])
     return lost + _missing_messages(port, ledger["queue"])
@@ -161,7 +161,7 @@ def _missing_messages(port: int, keys: set[str]) -> list[str]:
 
 
 def look(port: int, path: str, body: Any = None) -> Any:
-    """The answer to a question that changes nothing, asked again while it is refused for now."""
+    """Sends a read-only request, retries until it succeeds, and returns the response."""
     until = time.monotonic() + LOOK_SECONDS_MAX
     while True:
         try:

@@ -1,7 +1,7 @@
-"""What happens to disks, files and ports: damage, loss, a full disk, a restore, a recovery, another cluster.
+"""Disasters for disks, files and ports: corruption, data loss, a full disk, restore, recovery, another cluster.
 
-The rule of the file: between two healings, at most one node's data is destroyed, right after the first of them,
-unless the story itself brings the rest back (restore, recover).
+A disaster runs right after the cluster was healed. It destroys the data of at most one node, unless it also
+restores or recovers the data itself.
 """
 
 import contextlib
@@ -18,17 +18,18 @@ from tests.chaos.operator.healing import check_kept, heal
 from tests.chaos.operator.judge import check_world, files_below, is_ready, status_of
 from tests.chaos.operator.world import ADDED, GROUPS, TOPOLOGY, World, wait
 
-#: A node whose data directory was deleted ends within so many seconds.
+#: A node must exit within this time after its data directory was deleted.
 ENDS_SECONDS_MAX = 15.0
 READY_SECONDS_MAX = 60.0
-#: First bytes of a record of the log, and how many of them must follow one that is damaged: not a torn end.
+#: The first bytes of a log record, and the number of records that must follow a corrupted record so that it does
+#: not look like a torn write.
 RECORD_MARK = b"MR"
 RECORDS_BEHIND_MIN = 3
 FILL_BYTES = 1 << 16
 
 
 def empty(folder: Path) -> None:
-    """Delete what is in a folder, as `rm -rf FOLDER/*` does; the folder may be a link."""
+    """Deletes the contents of a directory, like `rm -rf FOLDER/*`. The directory may be a symlink."""
     for path in list(folder.iterdir()) if folder.is_dir() else []:
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path, ignore_errors=True)
@@ -37,7 +38,7 @@ def empty(folder: Path) -> None:
 
 
 def damage_wal(world: World, chance: random.Random) -> bool | None:
-    """A byte in the middle of the newest file of the log changes while the node is dead; then it is repaired."""
+    """Kills a node and flips a bit in the middle of its newest log segment. Usually also repairs the node."""
     node_id, group = chance.choice(world.founders), chance.choice(GROUPS)
     world.mufakat("kill", node_id)
     path = max((world.data_dir(node_id) / group).glob("*.wal"), default=None)
@@ -62,7 +63,7 @@ def damage_wal(world: World, chance: random.Random) -> bool | None:
 
 
 def wipe_disk(world: World, chance: random.Random) -> None:
-    """A node that does not run loses all it had, is started, and is removed and added as the docs say."""
+    """Stops a node, deletes its data and restarts it. Sometimes also removes and adds the node, as documented."""
     node_id = chance.choice(world.founders)
     world.mufakat(chance.choice(("stop", "kill")), node_id)
     empty(world.data_dir(node_id))
@@ -74,7 +75,7 @@ def wipe_disk(world: World, chance: random.Random) -> None:
 
 
 def delete_while_running(world: World, chance: random.Random) -> bool | None:
-    """The directory of a node goes while it runs: it ends by itself."""
+    """Deletes data of a running node, and checks that the node exits."""
     node_id = chance.choice(world.founders)
     pids = world.pids(node_id)
     if not pids:
@@ -96,7 +97,7 @@ def delete_while_running(world: World, chance: random.Random) -> bool | None:
 
 
 def fill_disk(world: World, chance: random.Random) -> bool | None:
-    """The small disk of node3 fills up, commands go on, and it is freed again."""
+    """Fills the small disk of node3, runs some commands, and frees the space again."""
     if world.small_disk is None:
         return False
     filler = world.small_disk / "filler"
@@ -118,7 +119,7 @@ def fill_disk(world: World, chance: random.Random) -> bool | None:
 
 
 def restore_from_backups(world: World, chance: random.Random) -> bool | None:
-    """Backups of all groups, `down --wipe`, `restore`, `up`: what was acknowledged before them is there."""
+    """Backs up all groups, wipes and restores the cluster, and checks the writes from before the backups."""
     kept = world.clients.acknowledged()
     files = {group: world.folder / f"{group}.backup" for group in GROUPS}
     for group, file in files.items():
@@ -168,10 +169,10 @@ def _folders(world: World, group: str) -> list[Path]:
 
 
 def recover_from_one(world: World, chance: random.Random) -> bool | None:
-    """All disks but one are lost; what was on that one is there afterwards."""
+    """Deletes the data of all nodes but one, recovers from that node, and checks that no write is lost."""
     survivor = chance.choice(world.founders)
     if ADDED in world.node_ids():
-        # This story is of three nodes.
+        # This scenario needs exactly three nodes.
         world.mufakat("member", "remove", ADDED)
         if world.mufakat("stop", ADDED).exit_code != 0:
             return False
@@ -213,13 +214,13 @@ def _holds_all(world: World, node_id: str) -> bool:
 
 
 def another_cluster(world: World, chance: random.Random) -> None:
-    """Another home's cluster takes the ports while ours is down, or dead: no command here does anything to it."""
+    """Starts another cluster on our ports while our cluster is down. Our commands must not affect it."""
     home = world.folder / "another"
     with world.clients.quiet():
         was_killed = chance.random() < 0.5
         if was_killed:
             world.mufakat("kill", *world.founders)
-        # After a kill, an added node may run still.
+        # An added node may still be running after the kill.
         if not was_killed or world.processes():
             world.mufakat("down")
         offset = ("--port-offset", str(world.port_offset))
@@ -251,7 +252,7 @@ def another_cluster(world: World, chance: random.Random) -> None:
 
 
 def spoil_process_file(world: World, chance: random.Random) -> bool | None:
-    """What is noted in a PROCESS file is spoilt; whether a node runs is told by the lock."""
+    """Corrupts a PROCESS file. Commands must still detect the running node by its file lock."""
     node_id = chance.choice(world.node_ids())
     path = world.data_dir(node_id) / "PROCESS"
     if not path.is_file():
@@ -267,7 +268,7 @@ def spoil_process_file(world: World, chance: random.Random) -> bool | None:
 
 
 def spoil_cluster_file(world: World, chance: random.Random) -> None:
-    """cluster.json is damaged: every command says so and what to do, and that is done."""
+    """Corrupts cluster.json, checks that commands report the file, and follows their advice."""
     path = world.home / "cluster.json"
     if not path.exists():
         return
@@ -289,7 +290,7 @@ def spoil_cluster_file(world: World, chance: random.Random) -> None:
 
 
 def delete_cluster_file(world: World, chance: random.Random) -> None:
-    """cluster.json is gone while nodes run: `down` finds them by their data."""
+    """Deletes cluster.json while nodes run. `down` must find the nodes by their data directories."""
     (world.home / "cluster.json").unlink(missing_ok=True)
     world.note("cluster.json was deleted")
     if chance.random() < 0.5:
@@ -302,7 +303,7 @@ def delete_cluster_file(world: World, chance: random.Random) -> None:
 
 
 def make_small_disk(folder: Path, size_mib: int = 48) -> Path | None:
-    """Mount a small disk; None where that is not allowed here."""
+    """Mounts a small tmpfs and returns its path, or None if mounting is not permitted."""
     folder.mkdir(parents=True)
     if os.geteuid() != 0 or shutil.which("mount") is None:
         return None
@@ -310,7 +311,7 @@ def make_small_disk(folder: Path, size_mib: int = 48) -> Path | None:
     return folder if subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode == 0 else None
 
 
-#: First after a healing.
+#: These actions only run right after the cluster was healed.
 DISASTERS = (
     Action("damaged log, repair", damage_wal),
     Action("wiped disk", wipe_disk),

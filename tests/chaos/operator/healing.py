@@ -1,7 +1,6 @@
-"""Making a cluster whole again as the docs say, whatever `status` shows, and the check that everything is there then.
+"""Heals a cluster from any state by following the docs, then checks that no data is lost.
 
-The rule of the file: each turn looks at the status again and does the one next thing that docs/troubleshooting.md
-names for it.
+Each iteration reads the status and takes the next step that docs/troubleshooting.md recommends.
 """
 
 import re
@@ -12,19 +11,19 @@ from tests.chaos.operator.clients import look, missing
 from tests.chaos.operator.judge import check_world, is_ready
 from tests.chaos.operator.world import ADDED, GROUPS, World
 
-#: So long a healing may take in all.
+#: Time limit for healing the cluster.
 HEAL_SECONDS_MAX = 240.0
-#: Nodes that run and are not ready are given so long before a healing says that they never will be.
+#: Pause between status checks while running nodes are not ready yet.
 PAUSE_SECONDS = 0.4
-#: How long replicas may take until they have applied the same.
+#: Time limit for replicas to reach the same applied index.
 ALIKE_SECONDS_MAX = 30.0
 
 
 def heal(world: World) -> None:
-    """Make every node a ready voter, then compare with what was acknowledged.
+    """Makes every node a ready voter, then checks the acknowledged writes.
 
     Raises:
-        Fault: that is not reached in time, or something acknowledged is gone.
+        Fault: healing timed out, or an acknowledged write is lost.
     """
     world.note("heal")
     world.thaw()
@@ -41,7 +40,7 @@ def heal(world: World) -> None:
 
 
 def _do_next(world: World) -> bool:
-    """One turn; True where nothing is left to do."""
+    """Takes one healing step. Returns True if the cluster is healthy."""
     code, told = world.status()
     if code == 4:
         _up(world)
@@ -81,7 +80,7 @@ def _memberships(row: dict[str, Any]) -> set[str]:
 
 
 def _is_wanted(row: dict[str, Any]) -> bool:
-    """A node of the topology, or an added one that is a member of anything."""
+    """Returns True for a node of the topology, and for an added node that is a member of some group."""
     return row["id"] != ADDED or bool(_memberships(row) & {"voter", "learner"})
 
 
@@ -90,9 +89,9 @@ def _is_whole(row: dict[str, Any]) -> bool:
 
 
 def _command_for(row: dict[str, Any]) -> tuple[str, ...] | None:
-    """What an operator does about a node that runs; None where it is to be waited for."""
+    """Returns the command that fixes a running node, or None if the operator should wait."""
     if row["state"] == "away":
-        # Its cluster.json was lost, and with it that it was started from here.
+        # The lost cluster.json was the only record that this node was started here.
         return ("member", "remove", row["id"])
     if row["state"] == "removed":
         return ("stop", row["id"]) if row["id"] == ADDED else ("member", "add", row["id"])
@@ -112,7 +111,7 @@ def _shown(world: World) -> list[str]:
 
 
 def check_kept(world: World) -> None:
-    """Rule 1. Raises Fault."""
+    """Raises `Fault` if an acknowledged write is lost (rule 1)."""
     ledger = world.clients.acknowledged()
     ready = [node_id for node_id in world.founders if is_ready(world.port(node_id))]
     if not ready:
@@ -123,7 +122,7 @@ def check_kept(world: World) -> None:
 
 
 def check_alike(world: World) -> None:
-    """Replicas that have applied the same hold the same. Raises Fault."""
+    """Raises `Fault` if replicas at the same applied index have different states."""
     for group in GROUPS:
         until = time.monotonic() + ALIKE_SECONDS_MAX
         while True:

@@ -1,11 +1,11 @@
-"""What must be true after every action.
+"""Checks the rules that must hold after every action.
 
-    1  no acknowledged write is gone (`healing.py` checks it)
-    2  no node runs that `status` does not show
-    3  no command says something untrue
-    4  there is no traceback, and every command ends
+    1  No acknowledged write is lost (checked in `healing.py`).
+    2  `status` shows every running node.
+    3  The output of every command is true.
+    4  There is no traceback, and every command terminates.
 
-Each finding carries the seed and the actions so far.
+Each failure report includes the seed and the preceding actions.
 """
 
 import os
@@ -19,9 +19,9 @@ from raft.storage.backup import verify_backup
 from tests.chaos.operator.world import GROUPS, TOPOLOGY, Command, World, wait
 from tests.cluster.tools import call
 
-#: A node that was just started or killed is shown as it is within so many seconds.
+#: `status` must reflect the start or the death of a node within this time.
 SEEN_SECONDS_MAX = 8.0
-#: A leader may change after a command has said that all are ready.
+#: Allows for a leader change after a command has reported that all nodes are ready.
 STILL_READY_SECONDS_MAX = 15.0
 
 NODE = r"^(?P<node>node\d+)"
@@ -29,7 +29,7 @@ ADDRESS = r"127\.0\.0\.1:(?P<port>\d+)"
 
 
 def check_command(world: World, command: Command) -> None:
-    """Rules 3 and 4 for one command. Raises Fault."""
+    """Raises `Fault` if the command broke rule 3 or 4."""
     if "Traceback" in command.text or "Error(" in command.text:
         raise world.fault(f"rule 4: a traceback of `{command}`:\n{command.text}")
     codes = {0, 1, 2, 3, 4}
@@ -115,7 +115,8 @@ def _restored(world: World, _: Command, found: re.Match[str]) -> str:
     return f"{', '.join(missing)} holds nothing" if missing else ""
 
 
-#: What commands say, and the check of it: empty where it is true, else what is so instead.
+#: Patterns of command output and their checks. A check returns "" if the output is true, or else describes the
+#: actual state.
 STATEMENTS: tuple[tuple[str, Callable[[World, Command, re.Match[str]], str]], ...] = (
     (NODE + r" (was stopped|was killed|did not stop in time and was killed)\.", _is_gone),
     (NODE + r" \(pid \d+\) led .* and was killed\.", _is_gone),
@@ -132,7 +133,7 @@ STATEMENTS: tuple[tuple[str, Callable[[World, Command, re.Match[str]], str]], ..
 
 
 def check_world(world: World) -> None:
-    """Rules 2 and 4 for the nodes, and what clients were answered. Raises Fault."""
+    """Raises `Fault` if the nodes break rule 2 or 4, or if a client received an unexpected response."""
     if world.clients.surprises:
         raise world.fault(f"a client was answered what it should not be: {world.clients.surprises[:3]}")
     check_logs(world)
@@ -142,7 +143,7 @@ def check_world(world: World) -> None:
 
 
 def wait_for_truth(world: World) -> str:
-    """What `status` does not tell as it is; empty once it does."""
+    """Waits until `status` matches the running processes. Returns the remaining mismatch, or ""."""
     found = ""
 
     def is_true() -> bool:
@@ -175,7 +176,7 @@ def _untold(world: World) -> str:
 
 
 def check_logs(world: World) -> None:
-    """Rule 4 for what nodes wrote since the last look. Raises Fault."""
+    """Raises `Fault` if a node has logged a traceback since the last check (rule 4)."""
     for path in world.home.glob(f"{TOPOLOGY}/*/node.log"):
         size = path.stat().st_size
         begin = world.log_offsets.get(path, 0)
@@ -189,7 +190,7 @@ def check_logs(world: World) -> None:
 
 
 def status_of(port: int) -> dict | None:
-    """What a node says of itself; None where it does not answer."""
+    """Returns the node's `/status` response, or None if the request fails."""
     try:
         status, told = call(port, "/status", timeout_seconds=3)
     except (OSError, ValueError):
@@ -205,6 +206,6 @@ def is_ready(port: int) -> bool:
 
 
 def files_below(folder: Path) -> list[str]:
-    """Every file in a folder, links followed; the filler of the small disk is none."""
+    """Returns all files below a directory except the filler of the small disk. Follows symlinks."""
     found = [os.path.join(root, name) for root, _, names in os.walk(folder, followlinks=True) for name in names]
     return [path for path in found if not path.endswith("/filler")]

@@ -1,7 +1,7 @@
-"""What the operator works with: a home, the `mufakat` command as a process, the nodes as the system sees them.
+"""The environment of the random operator: a home directory, `mufakat` subprocesses and node processes.
 
-The rule of the file: it acts and observes, and judges only how a command ended (`judge.py` does the rest). It finds a
-node by what the system says about its process, never by what a command says about it.
+This module acts and observes. Apart from timeouts and tracebacks, `judge.py` does the checking. Nodes are found
+through /proc, never through the output of the commands under test.
 """
 
 import contextlib
@@ -24,10 +24,10 @@ from tests.cluster.tools import free_port_offset
 
 TOPOLOGY = "combined"
 GROUPS = ("lock", "queue", "cache")
-#: The node that is added beside those of the topology.
+#: The node that the operator adds to the topology.
 ADDED = "node4"
 COMMAND_SECONDS_MAX = 120.0
-#: Small files and frequent snapshots, so that a short run sees many.
+#: Small log segments and frequent snapshots, so that a short run produces many of both.
 SETTINGS = {"MUFAKAT_SNAPSHOT_ENTRIES": "400", "MUFAKAT_WAL_SEGMENT_BYTES": str(1 << 20)}
 
 
@@ -37,17 +37,17 @@ class Fault(AssertionError):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One command that has ended."""
+    """The result of a finished command."""
 
     arguments: tuple[str, ...]
-    #: Negative where a signal ended it.
+    #: Negative if a signal ended the command.
     exit_code: int
     out: str
     err: str
     seconds: float
-    #: The signal that was sent to it; 0 where none was.
+    #: The signal that interrupted the command, or 0.
     cut_off: int = 0
-    #: Nothing else changed the cluster while it ran.
+    #: True if nothing else changed the cluster while the command ran.
     alone: bool = True
 
     @property
@@ -61,23 +61,23 @@ class Command:
 
 @dataclass(slots=True)
 class World:
-    """One run."""
+    """The state of one run."""
 
     folder: Path
     seed: int
-    #: Told of every command that has ended; raises where it said something untrue.
+    #: Called after every command. Raises if the command's output is false.
     on_command: "Callable[[World, Command], None]"
-    #: Folder of a small disk on which node3 lies; None where none could be made.
+    #: The mount point of a small disk for node3's data, or None if mounting failed.
     small_disk: Path | None = None
     port_offset: int = field(default_factory=lambda: free_port_offset(TOPOLOGY))
     history: list[str] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     commands: Counter[str] = field(default_factory=Counter)
-    #: What the cluster's settings are, for an `up` that begins one.
+    #: The current cluster settings, which are passed to `up`.
     settings: dict[str, str] = field(default_factory=lambda: dict(SETTINGS))
-    #: All is healed and no data was destroyed since.
+    #: True if no action has run since the cluster was last healed.
     is_whole: bool = False
-    #: Nodes whose PROCESS file was spoilt since the last healing.
+    #: Nodes whose PROCESS file was corrupted since the cluster was last healed.
     spoilt: set[str] = field(default_factory=set)
     frozen: set[int] = field(default_factory=set)
     log_offsets: dict[Path, int] = field(default_factory=dict)
@@ -97,14 +97,14 @@ class World:
         return tuple(node.id for node in self.topology.nodes)
 
     def node_ids(self) -> list[str]:
-        """The nodes that have a folder, or are of the topology."""
+        """Returns the nodes of the topology and all other nodes that have a data directory."""
         return sorted({*self.founders, *(path.parent.name for path in self.home.glob(f"{TOPOLOGY}/*/data"))})
 
     def data_dir(self, node_id: str) -> Path:
         return self.home / TOPOLOGY / node_id / "data"
 
     def port(self, node_id: str) -> int:
-        """Where clients reach a node; that of the added one is the next behind the topology's."""
+        """Returns a node's client port. The added node has the next port after those of the topology."""
         return self.topology.nodes[0].client_port + int(node_id.removeprefix("node")) - 1
 
     def note(self, text: str) -> None:
@@ -113,7 +113,7 @@ class World:
             print(f"[{time.strftime('%H:%M:%S')}] {self.history[-1]}", flush=True)
 
     def fault(self, what: str) -> Fault:
-        """A broken rule, with what led to it."""
+        """Returns a `Fault` that includes the seed and the recent actions."""
         history = "\n  ".join(self.history[-60:])
         return Fault(f"seed {self.seed}: {what}\nActions so far (the last 60):\n  {history}")
 
@@ -127,16 +127,16 @@ class World:
         cut_off: tuple[signal.Signals, float] | None = None,
         alone: bool = True,
     ) -> Command:
-        """Run one command to its end.
+        """Runs a command and waits until it exits.
 
         Args:
-            environ: further variables.
-            home: of another cluster; what is said of that is not judged.
-            cut_off: a signal, and after how many seconds it is sent. SIGSTOP is followed by SIGCONT after as many.
-            alone: no other command runs at the same time that could make untrue what this one says.
+            environ: extra environment variables.
+            home: the home directory of another cluster. If it is given, the output is not checked.
+            cut_off: a signal and its delay in seconds. SIGSTOP is followed by SIGCONT after the same delay.
+            alone: False if a concurrent command could invalidate the output of this command.
 
         Raises:
-            Fault: it took too long, or said something untrue.
+            Fault: the command timed out or its output is false.
         """
         began = time.monotonic()
         process = subprocess.Popen(
@@ -181,7 +181,8 @@ class World:
         )
 
     def status(self) -> tuple[int, dict[str, Any]]:
-        """The exit code of `status --json` and what it told. Not noted: it is asked all the time."""
+        """Returns the exit code and the output of `status --json`. These frequent calls are not added to `history`.
+        """
         done = subprocess.run(
             [sys.executable, "-m", "services.cli", "status", "--json"],
             env={"PATH": "/usr/bin:/bin", "MUFAKAT_HOME": str(self.home)},
@@ -194,10 +195,10 @@ class World:
             raise self.fault(f"rule 4: a traceback of `status --json`: {done.stdout}{done.stderr}")
         return done.returncode, json.loads(done.stdout) if done.stdout.strip() else {"nodes": [], "said": done.stderr}
 
-    # What the system says
+    # Processes
 
     def processes(self, home: Path | None = None) -> dict[int, str]:
-        """Every process of a node under the home: its id and the node's."""
+        """Returns the node id of every node process of the home directory, by pid."""
         below = home or self.home
         found = {}
         for path in Path("/proc").glob("[0-9]*/environ"):
@@ -209,11 +210,11 @@ class World:
         return found
 
     def pids(self, node_id: str) -> list[int]:
-        """The processes of one node: at most one, if all is well."""
+        """Returns the pids of a node. More than one pid indicates a bug."""
         return [pid for pid, name in self.processes().items() if name == node_id]
 
     def send(self, pid: int, number: signal.Signals) -> None:
-        """A signal to a process under the home."""
+        """Sends a signal, but only if the process is a node of this home directory."""
         if pid in self.processes():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
@@ -228,14 +229,14 @@ class World:
         self.frozen.clear()
 
     def kill_everything(self) -> None:
-        """The end of a run: no process of it stays."""
+        """Kills all node processes at the end of a run."""
         for pid in self.processes(self.folder):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
 
 
 def wait(condition: Callable[[], Any], seconds: float) -> Any:
-    """What the condition gives once that is true; its last value where the time is over."""
+    """Polls `condition` until it is true or the time is up, and returns its last result."""
     until = time.monotonic() + seconds
     while not (value := condition()) and time.monotonic() < until:
         time.sleep(0.1)
@@ -243,5 +244,5 @@ def wait(condition: Callable[[], Any], seconds: float) -> Any:
 
 
 def chance_of(seed: int, step: int) -> random.Random:
-    """Chance for one step, whatever the steps before it did with theirs."""
+    """Returns a random number generator that depends only on the seed and the step."""
     return random.Random(f"{seed}/{step}")

@@ -1,1 +1,1 @@
-"""A routine restart of nodes under programs of all kinds, which are not to notice it. `__main__` runs it."""
+"""A rolling restart that must not affect any kind of client program. See `__main__.py`."""

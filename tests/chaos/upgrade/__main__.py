@@ -1,9 +1,9 @@
-"""Every node of a cluster is restarted in good order, in turn, under programs of all kinds, and none is to notice.
+"""Gracefully restarts each node of a cluster in turn, and checks that no client program is affected.
 
     python -m tests.chaos.upgrade [--rounds 3] [--seed n]            (`make chaos-upgrade ROUNDS=n SEED=n`)
 
-It prints a line for each node that was restarted, and at the end what disturbed the programs, with what may be in
-brackets. The exit code is 0 if nothing did.
+The program prints a line for each restart. The final report lists errors and delays, with the allowed values in
+parentheses. The exit code is 0 if no client was affected.
 """
 
 import argparse
@@ -33,7 +33,7 @@ from tests.cluster.tools import Cluster, running_cluster
 from tests.helpers import eventually
 from tests.library.adapters import addresses_of
 
-#: Programs that consume no queue, and how many there are of each.
+#: The programs that do not consume a queue, with one entry for each instance.
 OTHERS = (
     *(programs.takes_in_vain,) * 3,
     programs.waits_for_lock_in_vain,
@@ -43,16 +43,16 @@ OTHERS = (
     *(programs.watches,) * 3,
     *(programs.calls_cached,) * 3,
 )
-#: Between two restarts.
+#: The range of the pause between two restarts.
 CALM_SECONDS = (1.0, 3.0)
-#: Until the slowest program works.
+#: Time limit for the slowest program to start.
 BEGIN_SECONDS_MAX = 60.0
-#: A message that was given to nobody comes again after 30 s at most, and is done then.
+#: An undelivered message is redelivered after at most 30 s, and must then be processed.
 DRAIN_SECONDS_MAX = 45.0
 
 
 async def disturb(run: Run, running: Cluster, rounds: int, queues: Sequence[Staffed]) -> None:
-    """Restart each node so many times while all programs are busy."""
+    """Restarts each node `rounds` times while all programs run."""
     chance, senders, others = run.chance(), Background(), Background()
     try:
         await begin(run, queues, senders, others)
@@ -70,9 +70,9 @@ async def disturb(run: Run, running: Cluster, rounds: int, queues: Sequence[Staf
 
 
 async def begin(run: Run, queues: Sequence[Staffed], senders: Background, others: Background) -> None:
-    """Start all programs, and wait until each queue is consumed."""
+    """Starts all programs and waits until every queue has an active consumer."""
     async with mufakat.connect(run.nodes) as client:
-        # There, a message that is given to nobody is a dead letter at once.
+        # In this queue, a single lost delivery turns the message into a dead letter.
         await client.ask("queue.config", {"queue": "idle", "max_deliveries": 1})
     others.start("read", run.judge.read(run.journal))
     for program in OTHERS:
@@ -91,7 +91,7 @@ async def begin(run: Run, queues: Sequence[Staffed], senders: Background, others
 
 
 def restart(running: Cluster, node: Node) -> str:
-    """What `mufakat stop` and `mufakat start` do, until the node is ready again."""
+    """Restarts a node like `mufakat stop` and `mufakat start`, waits until it is ready, and returns a summary."""
     began_s = time.monotonic()
     how = "killed, since it did not stop" if running.backend.stop(node) else "stopped"
     stopped_s = time.monotonic()
@@ -101,7 +101,7 @@ def restart(running: Cluster, node: Node) -> str:
 
 
 async def see_end(run: Run) -> None:
-    """Nothing is sent any more: what is not done or told by now never will be."""
+    """Waits for the remaining jobs after the senders have stopped, and reports unfinished jobs and late watches."""
     with suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_SECONDS_MAX):
             for job in run.judge.undone:
@@ -115,7 +115,7 @@ async def see_end(run: Run) -> None:
 
 
 def campaign(folder: Path, seed: int, rounds: int, queues: Sequence[Staffed]) -> Judge:
-    """One run, with its cluster."""
+    """Starts a cluster, performs one run, and returns the judge with the results."""
     with running_cluster(folder) as running:
         run = Run(addresses_of(running), folder, seed)
         run.journal.touch()
@@ -130,7 +130,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=None)
     options = parser.parse_args()
     seed = random.randrange(1_000_000) if options.seed is None else options.seed
-    # `kill` ends it as Ctrl-C does, with all that it has started; and so also where a shell lets it ignore Ctrl-C.
+    # Handle SIGTERM like Ctrl-C, which stops all child processes. Enable SIGINT even if the shell ignores it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     folder = Path(tempfile.mkdtemp(prefix="mufakat-upgrade-"))

@@ -1,6 +1,6 @@
-"""A job, in whatever program has it. It notes in the journal when it begins, and when it is done or was stopped.
+"""The job that all consumers run. It records in a journal file when it begins, finishes or is stopped.
 
-`mufakat queue run` starts this file for each message. So it imports little: that is time in which a message waits.
+`mufakat queue run` starts this file for each message. Keep the imports few, because they delay the message.
 """
 
 import json
@@ -11,13 +11,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-#: Names the file that all programs write to.
+#: The environment variable with the path of the shared journal.
 JOURNAL_VARIABLE = "UPGRADE_JOURNAL"
 
 
 @contextmanager
 def noted(job: Mapping[str, Any]) -> Iterator[float]:
-    """The body of a job: how many seconds it is to work."""
+    """Records the start and the end of a job in the journal. Yields the duration of the job in seconds."""
     _note("began", job)
     try:
         yield job["seconds"]
@@ -28,7 +28,7 @@ def noted(job: Mapping[str, Any]) -> Iterator[float]:
 
 
 def _note(what: str, job: Mapping[str, Any]) -> None:
-    # One write to the end of a file stays in one piece, whoever else writes there.
+    # A single append is atomic, even with concurrent writers.
     with open(os.environ[JOURNAL_VARIABLE], "ab", buffering=0) as journal:
         journal.write(f"{what} {job['id']} {time.monotonic():.3f}\n".encode())
 

@@ -1,7 +1,7 @@
-"""What the campaign has seen, and whether that may be.
+"""Collects the observations of a rolling restart and decides whether they are acceptable.
 
-The rule of the file: a wait counts only while somebody is certainly there to end it. So the time of a queue begins
-with its first job, and anew where one of its programs has ended.
+The wait of a message counts only while a consumer is known to be running. So the measurement for a queue starts at
+its first job, and starts again after one of its consumers has exited.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 
-#: What must not be at all.
+#: Events that must never happen.
 AGAIN = "jobs begun more than once"
 ERRORS = "errors that programs saw"
 DEAD = "dead letters that nobody had begun"
@@ -22,58 +22,58 @@ OVERLAPS = "bodies that had a lock at the same time"
 MISSED = "writes that a watch left out"
 NEVER = (AGAIN, ERRORS, DEAD, UNDONE, OVERLAPS, MISSED)
 
-#: What somebody waits for although it is there, and how many seconds are too many.
+#: Things that are available, but for which a program may have to wait. `TOO_LONG` has the limits in seconds.
 MESSAGE = "a message that was ready"
 LOCK = "a lock that was free"
 CHANGE = "a watch to tell of a write"
 VALUE = "a cached value"
-#: A value is written once no node serves an older one. That of a node that has stopped ends with its read lease.
+#: VALUE has a higher limit, because a write must wait until the read lease of a stopped node expires.
 TOO_LONG = {MESSAGE: 1.0, LOCK: 1.0, CHANGE: 1.0, VALUE: 2.0}
 
-#: How often the journal is read.
+#: The interval at which the journal is read.
 LOOK_SECONDS = 0.02
-#: So much of each kind is shown at the end.
+#: The report shows at most this number of findings of each kind.
 SHOWN_MAX = 10
 
 
 @dataclass(slots=True)
 class Job:
-    """One message, from its sender to its end."""
+    """The progress of one message from sending to completion."""
 
     id: str
     queue: str
-    #: When it was in the queue for certain; None: its sender does not know yet.
+    #: The time at which the send was acknowledged, or None until then.
     sent_s: float | None = None
     begun_s: list[float] = field(default_factory=list)
     done: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Judge:
-    """One run."""
+    """The findings and the wait times of one run."""
 
     def __init__(self) -> None:
         self.jobs: dict[str, Job] = {}
-        #: By kind and text: when.
+        #: The times of the findings, by kind and description.
         self._found: dict[str, defaultdict[str, list[str]]] = {what: defaultdict(list) for what in NEVER}
-        #: The longest wait of each kind, and what for.
+        #: The longest wait of each kind, with its description.
         self._longest: dict[str, tuple[float, str]] = {}
-        #: Since when a queue is consumed for certain.
+        #: The time since which each queue is known to have a consumer.
         self._consumed_s: dict[str, float] = {}
-        #: By lock: the highest token, how many are in their bodies, and since when it is free.
+        #: By lock: the highest token, the number of programs in the critical section, and the time of the release.
         self._tokens: Counter[str] = Counter()
         self._inside: Counter[str] = Counter()
         self._free_s: dict[str, float] = {}
 
     def begin(self) -> None:
-        """All programs work. What they waited for until now came of their start."""
+        """Discards the waits that were measured while the programs started."""
         self._longest.clear()
 
     def find(self, what: str, told: str) -> None:
-        """Something that must not be."""
+        """Records a violation of the kind `what` with the description `told`."""
         self._found[what][told].append(_now())
 
     def on_waited(self, what: str, seconds: float, which: str) -> None:
-        """Somebody got what had been there for so long."""
+        """Records that a program waited `seconds` for something that was already available."""
         wait = (seconds, f"{which}, {_now()}")
         self._longest[what] = max(self._longest.get(what, wait), wait)
 
@@ -85,14 +85,14 @@ class Judge:
         return job
 
     def is_consumed(self, queue: str) -> bool:
-        """Whether somebody consumes it for certain."""
+        """Returns True if the queue is known to have a running consumer."""
         return queue in self._consumed_s
 
     def on_consumer_ended(self, queue: str) -> None:
         self._consumed_s.pop(queue, None)
 
     async def read(self, journal: Path) -> None:
-        """Hear what becomes of the jobs, until this is cancelled."""
+        """Follows the journal until the task is cancelled."""
         with journal.open() as lines:
             while True:
                 for line in lines:
@@ -101,7 +101,7 @@ class Judge:
                 await asyncio.sleep(LOOK_SECONDS)
 
     def on_noted(self, what: str, job: Job, at_s: float) -> None:
-        """What a program wrote into the journal."""
+        """Handles one journal record."""
         if what == "done":
             job.done.set()
         elif what == "began":
@@ -114,14 +114,14 @@ class Judge:
 
     @property
     def undone(self) -> list[Job]:
-        """Jobs that were sent and are not done."""
+        """The jobs that were sent but have not finished."""
         return [job for job in self.jobs.values() if job.sent_s is not None and not job.done.is_set()]
 
     # Locks
 
     @contextmanager
     def locked(self, key: str, token: int, asked_s: float) -> Iterator[None]:
-        """The body of a lock, which was asked for at that moment."""
+        """Tracks the critical section of a lock that was requested at the time `asked_s`."""
         if self._inside[key] or token <= self._tokens[key]:
             self.find(OVERLAPS, f"{key}: token {token} after {self._tokens[key]}, with {self._inside[key]} inside")
         elif key in self._free_s:
@@ -134,20 +134,20 @@ class Judge:
             self._inside[key] -= 1
 
     def on_released(self, key: str) -> None:
-        """The cluster knows that the lock was given back. Somebody may have it again by now."""
+        """Records an acknowledged release. Another program may already hold the lock again."""
         if not self._inside[key]:
             self._free_s[key] = time.monotonic()
 
-    # What it comes to
+    # Results
 
     @property
     def is_good(self) -> bool:
-        """Whether all was as it must be."""
+        """True if there was no violation and no wait was too long."""
         is_late = any(seconds >= TOO_LONG[what] for what, (seconds, _) in self._longest.items())
         return not any(self._found.values()) and not is_late
 
     def report(self) -> str:
-        """All of it, with what may be in brackets."""
+        """Returns all results as text, with the allowed values in parentheses."""
         lines = []
         for what, found in self._found.items():
             lines.append(f"{sum(map(len, found.values())):8}  {what} (0)")
@@ -158,7 +158,7 @@ class Judge:
 
 
 def _now() -> str:
-    """As the logs of nodes have it, which are in UTC."""
+    """Returns the current time in UTC, to match the node logs."""
     return f"{datetime.now(UTC):%H:%M:%S.%f}"[:-3]
 
 

@@ -1,4 +1,4 @@
-"""Programs that use the library and its commands as anybody would, each with a client of its own."""
+"""Typical programs that use the Python library and the commands. Each program has its own client."""
 
 import asyncio
 import json
@@ -19,34 +19,34 @@ from tests.chaos.upgrade.jobs import noted
 from tests.chaos.upgrade.judge import CHANGE, ERRORS, MISSED, OVERLAPS, VALUE, Judge
 
 ROOT = Path(__file__).parents[3]
-#: The commands are where our own Python is.
+#: The commands are installed next to the Python interpreter.
 BIN = Path(sys.executable).parent
 
-#: Longer than a node is away.
+#: Longer than the restart of a node.
 LONG_SECONDS = 6.0
 SHORT_SECONDS = 0.05
-#: A message that was given to nobody comes again after so long.
+#: An undelivered message is redelivered after this time.
 VISIBILITY_SECONDS = 10.0
-#: Shorter than a job, and than a restart.
+#: Shorter than a long job and shorter than a restart.
 SHORT_VISIBILITY_SECONDS = 2.0
-#: A supervisor starts a program again after so long.
+#: The delay before a program that has exited is restarted.
 AGAIN_SECONDS = 1.0
-#: A program that is asked to end has so long.
+#: The grace period after SIGTERM.
 END_SECONDS = 10.0
-#: Some nodes are restarted while somebody waits so long for what does not come.
+#: The timeout of calls that are expected to time out. It is long enough to span several restarts.
 IN_VAIN_SECONDS = 12.0
-#: Such a wait may be longer or shorter by so much.
+#: The allowed deviation from a requested wait time.
 INEXACT_SECONDS = 1.0
-#: A cached function takes so long.
+#: The run time of the cached function.
 LOAD_SECONDS = 0.05
 
 
 class Run:
-    """What all programs of one run have in common.
+    """The state that all programs of a run share.
 
     Args:
-        nodes: their addresses, with commas between them.
-        folder: for what programs write.
+        nodes: the node addresses, separated by commas.
+        folder: the directory for the journal and the logs of the programs.
     """
 
     def __init__(self, nodes: str, folder: Path, seed: int) -> None:
@@ -55,32 +55,28 @@ class Run:
         self.journal = folder / "journal"
         self.judge = Judge()
         self._random = random.Random(seed)
-        #: When each number was written that watches are to tell of.
+        #: The time at which each number was written. Watches must report these numbers.
         self.written_s: dict[int, float] = {}
-        #: The last number that each watch has told; 0: it told a `gap` after that.
+        #: The last number that each watch reported, or 0 after a `gap` event.
         self.told: dict[mufakat.Client, int] = {}
 
     def chance(self) -> random.Random:
-        """For one program, whatever the others do with theirs."""
+        """Returns an independent random number generator for one program."""
         return random.Random(self._random.random())
 
     def on_watching(self, watcher: mufakat.Client) -> None:
-        """A watch is about to tell something, or the run is over: since when is the next number there for it?"""
+        """Records how long ago the watcher's next number was written. Called for each event and after the run."""
         number = self.told.get(watcher, 0) + 1
         if number > 1 and number in self.written_s:
             self.judge.on_waited(CHANGE, time.monotonic() - self.written_s[number], f"number {number}")
 
 
-#: It goes on until it is cancelled.
+#: A program runs until it is cancelled.
 Program = Callable[[Run], Coroutine[Any, Any, object]]
 
 
 async def keep(run: Run, name: str, program: Program, queue: str = "") -> None:
-    """Run a program, and start it again where it ends, as a supervisor does.
-
-    Args:
-        queue: that it consumes.
-    """
+    """Runs a program and restarts it when it exits, like a supervisor. `queue` is the queue that it consumes."""
     while True:
         try:
             await program(run)
@@ -106,7 +102,7 @@ async def coroutine_worker(run: Run) -> None:
 
 
 async def thread_worker(run: Run) -> None:
-    """Its long jobs are longer than their visibility."""
+    """Runs a synchronous worker whose long jobs exceed the visibility timeout."""
     client = mufakat.sync.connect(run.nodes)
 
     @client.queue("threads", visibility=SHORT_VISIBILITY_SECONDS).worker()
@@ -115,14 +111,14 @@ async def thread_worker(run: Run) -> None:
             time.sleep(seconds)
 
     try:
-        # As `client.run()`, which only Ctrl-C ends.
+        # Equivalent to `client.run()`, which only Ctrl-C could stop.
         await asyncio.wrap_future(client.begin(lambda behind: behind.run()))
     finally:
         await asyncio.to_thread(client.close)
 
 
 async def taker(run: Run, queue: str, wait: float) -> None:
-    """Takes one message after the other."""
+    """Consumes messages one at a time with `take`."""
     async with mufakat.connect(run.nodes) as client:
         messages = client.queue(queue, visibility=VISIBILITY_SECONDS)
         while True:
@@ -137,7 +133,7 @@ async def taker(run: Run, queue: str, wait: float) -> None:
 
 
 def _check_wait(run: Run, call: str, wait: float, asked_s: float) -> None:
-    """A call that was asked at that moment has got nothing: was that after its time?"""
+    """Checks that a call that started at `asked_s` and returned nothing took about `wait` seconds."""
     waited_s = time.monotonic() - asked_s
     if abs(waited_s - wait) > INEXACT_SECONDS:
         run.judge.find(ERRORS, f"{call}(wait={wait:g}) got nothing, and said so after {waited_s:.1f} s")
@@ -152,12 +148,12 @@ async def idle_taker(run: Run) -> None:
 
 
 async def takes_in_vain(run: Run) -> None:
-    """Nobody sends anything there."""
+    """Waits on a queue that stays empty."""
     await taker(run, "empty", IN_VAIN_SECONDS)
 
 
 async def command(run: Run, *words: str, **environ: str) -> None:
-    """A program with a process and a log of its own."""
+    """Runs a command as a subprocess with its own log file."""
     with (run.folder / f"{words[0]}.log").open("ab") as log:
         process = await asyncio.create_subprocess_exec(
             BIN / words[0],
@@ -167,7 +163,7 @@ async def command(run: Run, *words: str, **environ: str) -> None:
             stdin=asyncio.subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            # Ctrl-C is for the campaign, which ends this in good order.
+            # Keep Ctrl-C from reaching the subprocess. The main process stops it gracefully.
             start_new_session=True,
         )
     try:
@@ -177,7 +173,7 @@ async def command(run: Run, *words: str, **environ: str) -> None:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """In good order if it can, and with all that it has started."""
+    """Stops a process gracefully if possible, then kills its process group."""
     with suppress(ProcessLookupError):
         process.terminate()
     with suppress(TimeoutError):
@@ -204,7 +200,7 @@ async def taskiq_worker(run: Run) -> None:
 
 
 def broker_of(run: Run) -> str:
-    """The nodes as Celery takes them."""
+    """Returns the Celery broker URL of the nodes."""
     return f"mufakat://{run.nodes.replace('http://', '')}//"
 
 
@@ -212,7 +208,7 @@ def broker_of(run: Run) -> str:
 
 
 async def _lock(run: Run, key: str, wait: float | None, seconds: float) -> None:
-    """Hold a lock again and again. It has to be renewed while a node is away."""
+    """Acquires and releases a lock in a loop. The short TTL forces renewals while a node is down."""
     chance = run.chance()
     async with mufakat.connect(run.nodes) as client:
         lock = client.lock(key, ttl=3.0, wait=wait)
@@ -234,12 +230,12 @@ async def holds_lock_long(run: Run) -> None:
 
 
 async def tries_lock(run: Run) -> None:
-    """Nobody else asks for it, so it is free each time."""
+    """Acquires a lock without waiting. No other program uses the key, so this must always succeed."""
     await _lock(run, f"tried {token_hex(3)}", 0.0, 0.3)
 
 
 async def waits_for_lock_in_vain(run: Run) -> None:
-    """Another client of the same program has it."""
+    """Waits for a lock that another client of this program never releases."""
     connect = mufakat.connect
     async with connect(run.nodes) as other, connect(run.nodes) as client, other.lock("never free", ttl=3.0) as held:
         while True:
@@ -254,7 +250,7 @@ async def waits_for_lock_in_vain(run: Run) -> None:
 
 
 async def writes(run: Run) -> None:
-    """Number after number, each under a key of its own."""
+    """Writes consecutive numbers, each under its own key."""
     async with mufakat.connect(run.nodes) as client:
         cache = client.cache(prefix="watched:")
         while True:
@@ -265,7 +261,7 @@ async def writes(run: Run) -> None:
 
 
 async def watches(run: Run) -> None:
-    """Each number is told, or a `gap` in its place."""
+    """Checks that a watch reports every number, or a `gap` event for skipped numbers."""
     async with mufakat.connect(run.nodes) as client:
         try:
             async for change in client.cache(prefix="watched:").watch():
@@ -281,7 +277,7 @@ async def watches(run: Run) -> None:
 
 
 async def calls_cached(run: Run) -> None:
-    """A function whose values are often there."""
+    """Calls a cached function with few distinct arguments, so that many calls are hits."""
     chance = run.chance()
     async with mufakat.connect(run.nodes) as client:
 

@@ -1,8 +1,7 @@
-"""Who sends the jobs, and to whom.
+"""Defines the queues of a run, their consumers, and the senders of jobs.
 
-    sent ──begun──> done ──a pause──> the next one is sent
-
-The rule of the file: a queue has more consumers than jobs, so that one of them waits whenever a job is sent.
+A sender sends a job, waits until it is done, pauses, and sends the next job. Each queue has more consumer slots
+than jobs, so a consumer is always waiting when a job is sent.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ from mufakat.taskiq import MufakatBroker
 from tests.chaos.upgrade import programs
 from tests.chaos.upgrade.programs import LONG_SECONDS, SHORT_SECONDS, Program, Run, broker_of
 
-#: Who waits longer for a job sends the next one.
+#: If a job is overdue by this time, the sender continues with the next job.
 PATIENCE_SECONDS = 10.0
 
 Send = Callable[[dict[str, Any]], Awaitable[object]]
@@ -55,21 +54,21 @@ class Staffed:
 
     queue: str
     consumers: tuple[Program, ...]
-    #: Of each job. Each length has a sender of its own.
+    #: The durations of the jobs. Each entry has its own sender.
     seconds: tuple[float, ...] = (SHORT_SECONDS, LONG_SECONDS)
     #: The longest pause between two jobs.
     pause_seconds: float = 0.5
     sender: Callable[[Run, str], AbstractAsyncContextManager[Send]] = by_library
 
 
-#: These cost little.
+#: Queues with cheap consumers that run in this process.
 IN_PROCESS = (
     Staffed("coroutines", (programs.coroutine_worker,) * 2),
     Staffed("threads", (programs.thread_worker,) * 2),
     Staffed("taken", (programs.busy_taker,) * 12, (*(SHORT_SECONDS,) * 6, LONG_SECONDS), 0.05),
     Staffed("idle", (programs.idle_taker,) * 3, (SHORT_SECONDS,), 3.0),
 )
-#: These have processes of their own.
+#: Queues with consumers that run as subprocesses.
 COMMANDS = (
     Staffed("command", (programs.queue_run,), pause_seconds=2.0),
     Staffed("celery", (programs.celery_worker,), pause_seconds=1.0, sender=by_celery),
@@ -78,7 +77,7 @@ COMMANDS = (
 
 
 def sends(staffed: Staffed, seconds: float) -> Program:
-    """The program that sends jobs of this length, until the run is over."""
+    """Returns a program that sends jobs of the given duration until it is cancelled."""
 
     async def send_jobs(run: Run) -> None:
         chance = run.chance()

@@ -1,4 +1,4 @@
-"""What the Celery worker of the campaign runs, set up as docs/python-adapters.md says."""
+"""The Celery application of the rolling restart test, configured as in docs/python-adapters.md."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""What the taskiq worker of the campaign runs."""
+"""The taskiq broker and task of the rolling restart test."""
 
 import asyncio
 import os

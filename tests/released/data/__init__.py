@@ -1,9 +1,9 @@
-"""Data that releases stored, and their results. Every later version must get the same results.
+"""Data written by earlier releases, with the expected results. Every later version must get the same results.
 
-    fc3f489-GROUP.history      a log of commands, and digests of the results (`histories`)
-    logs/                      logs of the later releases, with the result of each entry and snapshots
-    RELEASE-VARIANT.tar.xz     data directories and backups, and the answers of the release about them (`store`)
+    fc3f489-GROUP.history      a log of commands with digests of the results (`histories`)
+    logs/                      logs of the later releases, with snapshots and the result of each entry
+    RELEASE-VARIANT.tar.xz     data directories, backups, and the release's API responses for this data (`store`)
 
-A release that changes a format or a rule adds its own files, with the commands in `logs` and `store`. A file is never
-replaced.
+A release that changes a format or a rule adds its own files; `logs` and `store` describe the commands. Never
+replace an existing file.
 """

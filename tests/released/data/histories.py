@@ -1,11 +1,11 @@
-"""Seeded histories: logs of commands as clients give them, and what a release makes of each.
+"""Generates seeded logs of client commands and records the results that a release computes for them.
 
-`python histories.py FOLDER RELEASE`, in a checkout of that release, writes one file for each service:
+Run `python histories.py FOLDER RELEASE` in a checkout of that release. It writes one file for each service:
 
     [release, [[time_ms, command or nil], ...], [digest, ...]]      (msgpack, compressed)
 
-The log follows from the answers: who was delivered a message acknowledges it. A digest covers all answers so far and
-the state after each `ENTRIES_PER_DIGEST` entries, byte for byte as the rows of a snapshot have it.
+Later commands depend on earlier results. For example, delivered messages are acknowledged. A digest is taken every
+`ENTRIES_PER_DIGEST` entries. It is cumulative, and covers the results and the exact bytes of the snapshot rows.
 """
 
 import sys
@@ -18,9 +18,9 @@ from typing import Any
 import msgspec
 
 ENTRIES_PER_DIGEST = 20
-#: Of one file.
+#: The number of entries in one file.
 ENTRIES = 1_000
-#: What an answer says for people, or only to the client that asks now.
+#: Result fields that the digest ignores, because they are text for humans or specific to one attempt.
 FOR_PEOPLE = ("detail", "replayed", "waiter", "cycle_length", "more")
 
 Answer = dict[str, Any]
@@ -31,7 +31,7 @@ def pack(value: Any) -> bytes:
 
 
 class Requests:
-    """What clients of one service ask, each command as `[op, [field, ...]]`."""
+    """Generates the client commands of one service, each in the form `[op, [field, ...]]`."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -40,19 +40,19 @@ class Requests:
         return self.random.randrange(one_in) == 0
 
     def next(self) -> list[Any]:
-        """The next one."""
+        """Returns a random command."""
         raise NotImplementedError
 
     def may_have_key(self, command: list[Any]) -> bool:
-        """Whether the request may bring an `Idempotency-Key` that is new."""
+        """Returns True if the command may get a new `Idempotency-Key`."""
         return True
 
     def on_answer(self, command: list[Any], answer: Answer) -> None:
-        """Clients hear of it."""
+        """Remembers values from a result for use in later commands."""
 
 
 class LockRequests(Requests):
-    """Few keys and owners, so that they wait for each other; some ask twice."""
+    """Uses few keys and owners, so that requests must wait. Some requests are repeated."""
 
     def __init__(self, random: Random) -> None:
         super().__init__(random)
@@ -85,16 +85,16 @@ class LockRequests(Requests):
         return ["drop_waiters", [node, f"boot{self._count // 99}"]] if self.chance(5) else ["release", [key, owner]]
 
     def may_have_key(self, command: list[Any]) -> bool:
-        """A request that waits has one id and one key."""
+        """A waiting request has only one idempotency key, so a repeated waiter id gets no new key."""
         return command[0] != "acquire" or command[1][5] in ("", f"w{self._count}")
 
 
 class QueueRequests(Requests):
-    """Some queues near their bounds, with dead letters, delays and times to live."""
+    """Uses a few nearly full queues, with dead letters, delays and TTLs."""
 
     def __init__(self, random: Random) -> None:
         super().__init__(random)
-        #: `(msg_id, receipt)`, some of them acknowledged already.
+        #: `(msg_id, receipt)` of recent deliveries. Some are already acknowledged.
         self._delivered: list[tuple[int, str]] = []
 
     def _queue(self) -> str:
@@ -152,7 +152,7 @@ class QueueRequests(Requests):
 
 
 class CacheRequests(Requests):
-    """Few keys; tags, counters, conditions, and leases to fill what is absent."""
+    """Uses few keys, with tags, counters, conditional writes and fill leases."""
 
     def __init__(self, random: Random) -> None:
         super().__init__(random)
@@ -199,7 +199,7 @@ REQUESTS = {"lock": LockRequests, "queue": QueueRequests, "cache": CacheRequests
 
 
 def entries(group: str, seed: int, count: int) -> Any:
-    """A generator of `(time_ms, command or None)`; send it each answer."""
+    """Yields `(time_ms, command or None)`. The caller must `send` the result of each entry back."""
     random = Random(f"{group} {seed}")
     requests = REQUESTS[group](random)
     time_ms = 1_000
@@ -221,13 +221,13 @@ def entries(group: str, seed: int, count: int) -> Any:
 
 
 class Judged:
-    """What a machine makes of a log: digests as the module says.
+    """Applies a log to a state machine and computes the digests described in the module docstring.
 
     Args:
-        machine: has `apply`, `advance` and `snapshot`, as every release has them.
-        context: makes what they are given, of an index and a time.
-        group: whose machine it is. Lines of the cache say themselves when they were used, so it does not matter in
-            which order a snapshot has them.
+        machine: a state machine of any release, with `apply`, `advance` and `snapshot`.
+        context: a function that builds the apply context from an index and a time.
+        group: the name of the group. For the cache, the order of snapshot rows is ignored, because each cache line
+            stores when it was last used.
     """
 
     def __init__(self, machine: Any, context: Any, group: str) -> None:
@@ -255,7 +255,7 @@ class Judged:
 
 
 def record(group: str, seed: int, count: int, machine: Any, context: Any) -> tuple[list[Any], list[bytes]]:
-    """The log that clients and this machine make together, and its digests."""
+    """Generates a log against the state machine, and returns the log and its digests."""
     judged = Judged(machine, context, group)
     log, made = [], entries(group, seed, count)
     entry = next(made, None)
@@ -270,7 +270,7 @@ def record(group: str, seed: int, count: int, machine: Any, context: Any) -> tup
 
 
 def read(path: Path) -> tuple[str, list[Any], list[bytes]]:
-    """What `main` wrote."""
+    """Returns the release, the log and the digests from a file that `main` wrote."""
     release, log, digests = msgspec.msgpack.decode(zlib.decompress(path.read_bytes()))
     return release, log, digests
 
@@ -289,7 +289,7 @@ def main(folder: Path, release: str) -> None:
 
 
 def machine_of_release(group: str) -> Any:
-    """The machine that the checkout in the current folder replicates."""
+    """Returns the group's state machine from the checkout in the current directory."""
     from importlib import import_module
 
     try:

@@ -1,4 +1,4 @@
-"""Stored data on the disks of whole nodes of today, in a simulated world."""
+"""Loads data directories of earlier releases into simulated nodes that run the current code."""
 
 import json
 import tarfile
@@ -17,7 +17,7 @@ ROOT = Path(__file__).parent
 
 
 def unpacked(archive: Path, folder: Path) -> dict[str, Any]:
-    """Put what `store.py` packed into a folder; returns what the release said of it."""
+    """Extracts an archive from `store.py`, and returns the API responses that the release recorded in it."""
     with tarfile.open(archive) as packed:
         packed.extractall(folder, filter="data")
     state: dict[str, Any] = json.loads((folder / STATE).read_text(encoding="utf-8"))
@@ -25,7 +25,7 @@ def unpacked(archive: Path, folder: Path) -> dict[str, Any]:
 
 
 def opened(folder: Path) -> World:
-    """Nodes of today, each on the disk of its name, as their processes prepare it."""
+    """Returns a simulated world in which each node's disk has a copy of `folder / <node name>`."""
     world = World(1)
     for name, node in world.nodes.items():
         files, data_dir = node.disk.files, Path("/data") / name
@@ -37,7 +37,8 @@ def opened(folder: Path) -> World:
             else:
                 file = files.create(there)
                 content = path.read_bytes()
-                # Behind the log's end all is blank, and there is much of it. The last record may end with zeros, too.
+                # Skip most of the zeros after the end of the log. Keep some, because the last record may end with
+                # zeros.
                 file.write(0, content[: len(content.rstrip(b"\0")) + 4096])
                 file.sync()
                 file.close()
@@ -60,14 +61,14 @@ def asked(world: World, path: str, body: Any = None, idempotency_key: str = "", 
 
 
 def versions(world: World) -> set[int]:
-    """In force, of all groups at all nodes that run."""
+    """Returns the active log versions of all groups on all running nodes."""
     running = (node.here for node in world.nodes.values() if node.here is not None)
     return {replica.machine.version for here in running for replica in here.nodes.values()}
 
 
 @contextmanager
 def running(world: World, names: Iterable[str]) -> Iterator[None]:
-    """Only these nodes run at first, and lead all groups."""
+    """Starts only the named nodes and waits until every group has a leader. Closes the world on exit."""
     try:
         with logs_told_to(world):
             for name in names:

@@ -1,8 +1,8 @@
-"""Data as a release stores it: three real nodes of it are filled by its API, asked what they hold, and killed.
+"""Records the on-disk data of a release. Fills three real nodes through the API, reads them, and kills them.
 
-`python store.py FOLDER RELEASE`, in a checkout of that release whose `.venv` is made, writes for each of `VARIANTS`
-one archive: the data directories `n1` to `n3` as they lay there, a backup of each group, and in `STATE` what the
-release itself said of it all. A file that is in the repository is never made anew.
+Run `python store.py FOLDER RELEASE` in a checkout of that release that has a `.venv`. It writes one archive for
+each of `VARIANTS`. An archive contains the data directories `n1` to `n3`, a backup of each group, and the release's
+API responses in the file `STATE`. Never regenerate a file that is in the repository.
 """
 
 import contextlib
@@ -24,11 +24,11 @@ from typing import Any
 
 NODES = ("n1", "n2", "n3")
 GROUPS = ("lock", "queue", "cache")
-#: Entries after which a snapshot is taken: never, or some time before the end.
+#: The snapshot interval of each variant, in entries. The variant `log` never takes a snapshot.
 VARIANTS = {"log": "1000000", "snapshot": "10"}
 STATE = "state.json"
 PORT = int(os.environ.get("PORT", "14501"))
-#: Whether the release in the current folder has groups, commits and a port for Redis's clients.
+#: True if the release in the current directory has message groups, cache commits and a Redis port.
 IS_LATER = Path("services", "redis").is_dir()
 HOUR = 3600
 
@@ -36,7 +36,7 @@ Answer = dict[str, Any]
 
 
 def ask(node: str, path: str, body: Answer | None = None, idempotency_key: str = "", **query: Any) -> tuple[int, Any]:
-    """One request to a node; its status and answer."""
+    """Sends one request to a node, and returns the status and the response."""
     url = f"http://127.0.0.1:{PORT + NODES.index(node)}{path}"
     url += "?" + urllib.parse.urlencode(query) if query else ""
     headers = {"Content-Type": "application/json"}
@@ -52,7 +52,7 @@ def ask(node: str, path: str, body: Answer | None = None, idempotency_key: str =
 
 
 class Cluster:
-    """Three nodes of the release in the current folder."""
+    """Runs three nodes of the release in the current directory."""
 
     def __init__(self, folder: Path, snapshot_entries: str) -> None:
         cluster = ",".join(f"{node}=127.0.0.1:{PORT + number}" for number, node in enumerate(NODES))
@@ -85,7 +85,7 @@ class Cluster:
             return False
 
     def kill(self) -> None:
-        """All at once, so that nobody says good-bye."""
+        """Kills all nodes at once, so that no node shuts down gracefully."""
         for node in self._nodes:
             node.kill()
         for node in self._nodes:
@@ -93,15 +93,15 @@ class Cluster:
 
 
 class Filling:
-    """What clients do."""
+    """Sends the client requests that fill the cluster with data."""
 
     def __init__(self) -> None:
         self._asked = 0
-        #: `[path, body, key, answer]` of requests that may come again.
+        #: `[path, body, key, response]` of each request with an idempotency key. Tests repeat these requests.
         self.keyed: list[list[Any]] = []
 
     def post(self, path: str, body: Answer, *, keyed: bool = False) -> Any:
-        """At one node after the other."""
+        """Sends a request to the next node in round-robin order."""
         self._asked += 1
         key = f"key-{self._asked}" if keyed else ""
         status, answer = ask(NODES[self._asked % len(NODES)], path, body, key)
@@ -123,12 +123,12 @@ class Filling:
             time.sleep(0.3)
 
     def _wait(self, body: Answer) -> None:
-        # The node is killed meanwhile.
+        # The node is killed during the wait.
         with contextlib.suppress(OSError):
             ask("n2", "/lock/acquire", body)
 
     def push(self, queue: str, payload: Any, **more: Any) -> bool:
-        """Whether it was taken."""
+        """Enqueues a message and returns True if it was accepted."""
         return "msg_id" in self.post("/queue/push", {"queue": queue, "payload": payload, **more})
 
     def queues(self) -> None:
@@ -162,7 +162,7 @@ class Filling:
 
 
     def later(self) -> None:
-        """What came with version 7 of the log."""
+        """Uses the features that log version 7 added."""
         for number in range(4):
             self.push("groups", number, group=f"customer {number % 2}", dedup_id=f"order {number}")
         self.post("/queue/deq", {"queue": "groups"})
@@ -174,7 +174,7 @@ class Filling:
 
 
 def picture(get: Any) -> Answer:
-    """All that can be read by the API; `get(path, **query)` asks a node."""
+    """Returns all state that the API exposes. `get(path, **query)` sends a request to a node."""
     locks = [row["key"] for row in get("/lock/list", limit=1000)["locks"]]
     queues = [row["queue"] for row in get("/queue/list", limit=1000)["queues"]]
     lines = [row["key"] for row in get("/cache/lines", limit=1000)["lines"]]
@@ -192,7 +192,7 @@ def picture(get: Any) -> Answer:
 
 
 def looked(path: str, **query: Any) -> Answer:
-    """What there is to be seen at a node."""
+    """Returns the response of node n1 to a GET request."""
     status, answer = ask("n1", path, **query)
     assert status == 200, (path, query, answer)
     return dict(answer)

@@ -1,5 +1,8 @@
-"""Nodes of today on data of `fc3f489`: as long as a member is away it may come back with that release, so the group
-goes on by its rules; once all members know better, all of them go over in one step."""
+"""Tests how current nodes upgrade the data of `fc3f489` from log version 0.
+
+A member that is down might return with the old release, so the group stays at version 0. When all members support a
+newer version, they switch at the same log entry.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +22,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(params=["log", "snapshot"])
 def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
-    """`n3` does not run."""
+    """A world with the data of `fc3f489`, in which `n3` is down."""
     unpacked(ROOT / f"fc3f489-{request.param}.tar.xz", tmp_path)
     world = opened(tmp_path)
     with running(world, ("n1", "n2")):
@@ -28,7 +31,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
 
 
 def states(world: World, group: str) -> set[tuple[int, tuple[bytes, ...]]]:
-    """Of the nodes that run: how far each is, and what it holds."""
+    """Returns the distinct pairs of applied index and snapshot among the running nodes."""
     nodes = [node.here.nodes[group] for node in world.nodes.values() if node.here is not None]
     return {(node.applier.applied_index, tuple(node.machine.snapshot())) for node in nodes}
 
@@ -40,8 +43,8 @@ def check_gone_over(world: World) -> None:
     assert world.failures == []
 
 
-def test_a_member_that_is_away_keeps_the_group_at_the_rules_of_then(world: World) -> None:
-    """They refuse what is new, and a queue that was full is full. The rest works, with all that a client can do."""
+def test_group_stays_at_log_version_0_while_a_member_is_down(world: World) -> None:
+    """New operations are rejected and a full queue stays full. All other client operations work."""
     full = asked(world, "/queue/push", {"queue": "full", "payload": 1})
     new = asked(world, "/queue/purge", {"queue": "full"})
     granted = asked(world, "/lock/acquire", {"key": "k", "client_id": "me", "wait": 5, "ttl": 60})
@@ -64,13 +67,13 @@ def test_a_member_that_is_away_keeps_the_group_at_the_rules_of_then(world: World
     world.nodes["n3"].start()
     check_gone_over(world)
 
-    # Dead letters do not count any more.
+    # Dead letters no longer count towards the queue's limit.
     assert asked(world, "/queue/push", {"queue": "full", "payload": 1})["ok"]
     assert asked(world, "/queue/purge", {"queue": "full"})["ok"]
 
 
-def test_nothing_that_fc3f489_cannot_read_is_in_the_log(world: World) -> None:
-    """The length of leases is agreed once no member of that release can come back; no life is given before either."""
+def test_log_contains_nothing_that_fc3f489_cannot_read(world: World) -> None:
+    """The lease duration and the group identity are set only when no member can return with that release."""
 
     def configurations() -> set[tuple[str, int]]:
         nodes = [node.here.nodes["cache"] for node in world.nodes.values() if node.here is not None]
@@ -84,8 +87,8 @@ def test_nothing_that_fc3f489_cannot_read_is_in_the_log(world: World) -> None:
     assert before == {("", 0)}
 
 
-def test_a_backup_of_that_time_says_by_which_rules_it_goes(world: World, tmp_path: Path) -> None:
-    """Its node is of today, and its state of then."""
+def test_backup_at_log_version_0_is_restored_with_the_old_rules(world: World, tmp_path: Path) -> None:
+    """A current node writes the backup, but its state is still at log version 0."""
 
     async def back_up() -> bytes:
         url = world.url("n1") + "/admin/backup?group=queue"
@@ -102,8 +105,8 @@ def test_a_backup_of_that_time_says_by_which_rules_it_goes(world: World, tmp_pat
     assert queue.settings.dead_ttl_ms == 0
 
 
-def test_who_goes_away_while_it_waits_is_granted_nothing(world: World) -> None:
-    """Though the command of today that says so for many is not known to all."""
+def test_disconnected_waiter_is_not_granted_the_lock(world: World) -> None:
+    """This must work although log version 0 lacks the command that cancels several waiters."""
     asked(world, "/lock/acquire", {"key": "k", "client_id": "one"})
     client = world.new_client()
     body = {"key": "k", "client_id": "two", "wait": 3600}
@@ -123,8 +126,8 @@ async def acquire(world: World, body: dict) -> None:
         pass
 
 
-def test_a_node_that_joins_before_that_goes_by_the_same_rules(world: World) -> None:
-    """Its disk is empty: the leader that takes it in says how the log began."""
+def test_node_that_joins_before_the_upgrade_uses_log_version_0(world: World) -> None:
+    """The new node has an empty disk, so the leader sends it the initial log version."""
     new = world.add_node()
     for group in world.groups:
         member = {"id": new.name, "address": world.address(new.name), "group": group}

@@ -1,4 +1,4 @@
-"""What `fc3f489` made of seeded logs is what today's program makes of them, until the log itself ends its rules."""
+"""Tests that the current code gives the same results as `fc3f489` for seeded logs at log version 0."""
 
 from pathlib import Path
 
@@ -29,7 +29,7 @@ def carried_out(machine: ReplicatedMachine, log: list[tuple[int, bytes | None]],
 
 
 def copy_of(group: str, machine: ReplicatedMachine) -> ReplicatedMachine:
-    """A replica that begins with its snapshot."""
+    """Returns a new replica that is restored from a snapshot of `machine`."""
     copy = SERVICES[group].replicated(machine.begins)
     copy.restore(machine.snapshot())
     return copy
@@ -37,8 +37,8 @@ def copy_of(group: str, machine: ReplicatedMachine) -> ReplicatedMachine:
 
 @pytest.mark.parametrize("group", SERVICES)
 @pytest.mark.parametrize("restored_every", [10_000, 130], ids=["the log alone", "with snapshots"])
-def test_entries_of_then_mean_what_they_meant(group: str, restored_every: int) -> None:
-    """Each answer, and the state byte for byte: nodes of both releases then agree in one group."""
+def test_version_0_entries_have_the_recorded_effect(group: str, restored_every: int) -> None:
+    """Results and snapshot bytes must match, so that nodes of both releases can be in one group."""
     log, digests = history(group)
     judged = Judged(SERVICES[group].replicated(EARLIEST_VERSION), ApplyContext, group)
 
@@ -52,8 +52,8 @@ def test_entries_of_then_mean_what_they_meant(group: str, restored_every: int) -
 
 
 @pytest.mark.parametrize("group", ["lock", "queue"])
-def test_rules_of_today_make_something_else_of_them(group: str) -> None:
-    """So the recorded logs are worth something."""
+def test_version_1_gives_different_results_for_the_same_entries(group: str) -> None:
+    """This shows that the recorded logs can detect a change of the rules."""
     log, digests = history(group)
     judged = Judged(SERVICES[group].replicated(FIRST_VERSION), ApplyContext, group)
 
@@ -65,8 +65,8 @@ def test_rules_of_today_make_something_else_of_them(group: str) -> None:
 
 @pytest.mark.parametrize("group", SERVICES)
 @pytest.mark.parametrize("raised_after", [1, 333, 700])
-def test_replicas_go_over_to_todays_rules_in_one_step(group: str, raised_after: int) -> None:
-    """Whether they have the log, a snapshot from before, or one from behind that step."""
+def test_replicas_agree_after_the_log_version_is_raised(group: str, raised_after: int) -> None:
+    """The replicas start from the full log, from a snapshot before the upgrade, and from a snapshot after it."""
     log, _ = history(group)
     raising = [(log[raised_after - 1][0], encode_command(RaiseVersion(KNOWN)))]
     whole = SERVICES[group].replicated(EARLIEST_VERSION)

@@ -1,4 +1,4 @@
-"""A wrong effect of an entry is corrected only from a new log version on. Otherwise replicas would differ."""
+"""Tests that a state machine bug is fixed only from a new log version on. Otherwise replicas would diverge."""
 
 import pytest
 
@@ -11,10 +11,10 @@ from services.replicated.versions import RaiseVersion
 
 
 @pytest.mark.parametrize(("version", "is_delivered"), [(7, False), (8, True)])
-def test_a_moved_message_of_fc3f489_that_never_expires_is_kept_from_version_8_on(
+def test_moved_message_without_expiry_is_kept_from_version_8_on(
     version: int, is_delivered: bool
 ) -> None:
-    """In `fc3f489`, a `message_ttl` did not apply to earlier messages. `34a1b20` drops them when they are moved."""
+    """In `fc3f489`, `message_ttl` did not apply to existing messages. `34a1b20` drops them when they are moved."""
     machine = SERVICES["queue"].replicated(EARLIEST_VERSION)
     log = [
         Enqueue("old", b"1"),

@@ -1,7 +1,7 @@
-"""Data that earlier releases stored opens whole in today's program, and so do their backups.
+"""Tests that the current code reads all data and backups that earlier releases wrote.
 
-What there was is what the release itself said by its API (`store.py`). A few things may differ: how long something
-has still to go, where copies of a cached value lie, and what a message counts for.
+The expected state consists of the release's own API responses (`store.py`). Remaining times, the locations of
+cached copies, and the bytes counted for a message may differ.
 """
 
 from collections.abc import Iterator
@@ -19,11 +19,11 @@ from tests.released.data.opening import ROOT, asked, opened, unpacked, versions
 from tests.released.data.store import GROUPS, NODES, picture
 
 STORED = sorted(ROOT.glob("*.tar.xz"))
-#: What a restart ends, and what only says where copies are.
+#: Fields that a restart resets, or that only describe the location of cached copies.
 OF_THAT_MOMENT = {"waiters", "queue_length", "state", "node"}
-#: May have grown: today a message counts for more.
+#: Fields that may have increased, because the current code counts more bytes for a message.
 MAY_GROW = {"bytes", "max_bytes"}
-#: How much time may have passed, seconds.
+#: The tolerance for time fields, in seconds.
 SLACK_S = 60
 
 Folder = tuple[Path, dict[str, Any]]
@@ -31,12 +31,12 @@ Folder = tuple[Path, dict[str, Any]]
 
 @pytest.fixture(params=STORED, ids=lambda path: path.name.removesuffix(".tar.xz"))
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Folder:
-    """A folder as `store.py` packed it, and what the release said."""
+    """The directory of an extracted archive, and the API responses that the release recorded."""
     return tmp_path, unpacked(request.param, tmp_path)
 
 
 def differences(then: Any, now: Any, path: str = "") -> Iterator[str]:
-    """What was there and is not, or is something else. Fields that are new are none."""
+    """Yields the values of `then` that are missing or different in `now`. Ignores new fields."""
     name = path.rpartition("/")[2]
     if name in OF_THAT_MOMENT:
         return
@@ -70,13 +70,13 @@ def check_whole(world: World, state: dict[str, Any]) -> None:
         assert world.failures == []
 
 
-def test_nodes_of_today_find_all_that_was_stored(stored: Folder) -> None:
+def test_current_nodes_find_all_stored_data(stored: Folder) -> None:
     folder, state = stored
 
     check_whole(opened(folder), state)
 
 
-def test_a_backup_is_restored_with_all_that_was_in_it(stored: Folder) -> None:
+def test_restored_backup_contains_all_stored_data(stored: Folder) -> None:
     folder, state = stored
     restored = folder / "restored"
     for node in NODES:
@@ -88,8 +88,8 @@ def test_a_backup_is_restored_with_all_that_was_in_it(stored: Folder) -> None:
     check_whole(opened(restored), state)
 
 
-def test_who_waited_for_a_lock_still_stands_in_its_line(stored: Folder) -> None:
-    """Until the node at which it waited starts again. This reads the folder as it was left, and changes nothing."""
+def test_lock_waiters_are_still_in_the_wait_list(stored: Folder) -> None:
+    """A waiter is dropped when its node restarts, so this test reads the data directory offline."""
     folder, state = stored
 
     machine = load_disk(read_directory(folder / "n3" / "lock"), "lock").machine

@@ -1,14 +1,14 @@
-"""Logs recorded by the state machines of a release, with the result of each entry and some snapshots.
+"""Logs recorded with the state machines of a release, including some snapshots and the result of each entry.
 
-    RELEASE-GROUP.msgpack.xz   the recordings (`recording` has the format)
+    RELEASE-GROUP.msgpack.xz   the recordings (`recording` defines the format)
     lock.py queue.py cache.py  the workloads that generated the logs
     record.py                  applies the workloads with the code of a release
-    test_logs.py               applies the recorded logs with today's code
+    test_logs.py               applies the recorded logs with the current code
 
-Each release adds its files. Extend the workloads with its new commands and fields, add it to `RELEASES` in
-`test_logs.py`, and run this in the root of the repository::
+Each release adds its own files. Extend the workloads with its new commands and fields, add the release to
+`RELEASES` in `test_logs.py`, and run this command in the repository root::
 
     python -m tests.released.data.logs.record RELEASE CHECKOUT
 
-A recording is never replaced: if today's code gives another result, today's code is wrong.
+Never replace a recording. If the current code gives a different result, the current code is wrong.
 """

@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 
 from tests.released.data.logs.workload import Answer, Request, Step, Workload, request
 
-#: `KEEP_VALUE` and `KEEP_EXPIRY` of a change, as they are in the log.
+#: The log encoding of `KEEP_VALUE` and `KEEP_EXPIRY` in a change.
 KEEP_VALUE, KEEP_EXPIRY = b"", -1
 
 
@@ -15,7 +15,7 @@ class CacheWorkload(Workload):
 
     def __init__(self, random: Random, machine: Any) -> None:
         super().__init__(random, machine)
-        #: The version of each key in the last answer about it. It may be out of date.
+        #: The version of each key from its latest result. The version may be out of date.
         self._versions: dict[str, int] = {}
         #: `(key, token)` of recent fill leases.
         self._leases = [("k0", 1)]
@@ -95,7 +95,7 @@ class CacheWorkload(Workload):
         return request("incr", key=self._keys(1)[0], by=by, node=self._node(), ttl_ms=self._ttl_ms())
 
     def script(self) -> Iterator[Step]:
-        """Each phase handles 1,200 lines; one entry sweeps or evicts 1,000 at most."""
+        """Each phase handles 1,200 cache lines, while one entry sweeps or evicts at most 1,000."""
         one = request("put", key="one", value=b"1", node="n2")
         yield from (*_fill(1_000, []), 1_000, one, 0)
         yield from (*_fill(None, ["a", "b"]), request("invalidate", tag="a"), one)

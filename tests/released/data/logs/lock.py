@@ -62,7 +62,7 @@ class LockWorkload(Workload):
         fields = {"key": self._key(), "exclusive": self.chance(2), **self._common_fields()}
         if self.chance(6):
             fields["key"], fields["owner"], _ = self.random.choice(self._waits)
-        # Periods and slots have their own keys most of the time. Otherwise nearly all such requests would conflict.
+        # Periods and slots mostly use dedicated keys. Otherwise nearly all such requests would conflict.
         if fields["key"] == "k0" or self.chance(20):
             fields["period"] = self.one_of("monday", "monday", "tuesday")
         elif fields["key"] == "k1" or self.chance(20):
@@ -117,7 +117,7 @@ def _waiting_for_both(owner: str, waiter: str, *keys: str) -> Request:
 
 
 def _withdrawn_key_by_key() -> Iterator[Step]:
-    """The owner asks again while its granted request is withdrawn for only one of the keys."""
+    """An owner repeats a granted two-lock request that has been cancelled for only one of the keys."""
     yield _waiting_for_both("o", "first", "a", "b")
     yield request("cancel_wait", key="a", owner="o", waiter="first")
     yield _waiting_for_both("o", "second", "a", "b")
@@ -125,7 +125,7 @@ def _withdrawn_key_by_key() -> Iterator[Step]:
 
 
 def _several_and_single() -> Iterator[Step]:
-    """One owner takes two locks in order while another one waits for both."""
+    """One owner takes two locks one at a time, while another owner waits for both."""
     yield request("acquire", key="c", owner="single", ttl_ms=900)
     yield _waiting_for_both("both", "both", "c", "d")
     yield _waiting("d", "single")
@@ -133,14 +133,14 @@ def _several_and_single() -> Iterator[Step]:
 
 
 def _earlier_period() -> Iterator[Step]:
-    """A period is asked for again after a later one is done."""
+    """An owner requests an old period after a later period is done."""
     for period in ("2026-01-01", "2026-01-01", "2026-01-02", "2026-01-01"):
         yield request("acquire", key="daily", owner="o", period=period)
         yield request("release", key="daily", owner="o", done=True)
 
 
 def _many_expiries() -> Iterator[Step]:
-    """More holds expire at once than one entry sweeps."""
+    """More holds expire at the same time than one entry can sweep."""
     yield [request("acquire", key="read", owner=f"r{each}", exclusive=False, ttl_ms=1_000) for each in range(1_100)]
     yield _waiting("read", "writer")
     yield 1_000
@@ -160,7 +160,7 @@ def _long_line() -> Iterator[Step]:
 
 
 def _long_cycle() -> Iterator[Step]:
-    """A deadlock with more owners than an answer lists."""
+    """Creates a deadlock cycle with more owners than a result can list."""
     yield [request("acquire", key=f"c{each}", owner=f"c{each}") for each in range(40)]
     yield from (_waiting(f"c{(each + 1) % 40}", f"c{each}") for each in range(40))
     yield 60_000

@@ -1,4 +1,4 @@
-"""Queue workload: a few queues with groups, `dedup_id`s, delays, dead letters, schedules and moves."""
+"""Queue workload: a few queues with message groups, `dedup_id`s, delays, dead letters, schedules and moves."""
 
 from collections.abc import Iterator
 from random import Random
@@ -164,7 +164,7 @@ class QueueWorkload(Workload):
         yield from self._large()
 
     def _redriven(self) -> Iterator[Step]:
-        """A dead letter with a `dedup_id` returns to a group that has later messages."""
+        """A dead letter with a `dedup_id` is redriven into a message group that has later messages."""
         for until_done in (False, True):
             more = {"group": "g", "dedup_id": f"{until_done}", "until_done": until_done}
             first = request("enq", queue="back", payload=b"1", **more)
@@ -176,14 +176,14 @@ class QueueWorkload(Workload):
             yield from [request("pop", queue="back")] * 4
 
     def _delays_in_a_group(self) -> Iterator[Step]:
-        """A later message of a group has a shorter delay."""
+        """A later message in a message group has a shorter delay than an earlier message."""
         for delay_ms in (900, 0, 300):
             yield request("enq", queue="delays", payload=b"1", group="g", delay_ms=delay_ms)
         for _ in range(3):
             yield from (request("pop", queue="delays"), 450)
 
     def _crashing_consumer(self) -> Iterator[Step]:
-        """A consumer loses its connection with three messages, until they are dead letters."""
+        """A consumer that holds three messages disconnects repeatedly, until the messages become dead letters."""
         yield request("config", queue="crash", max_deliveries=3)
         yield request("enq_batch", messages=[("crash", b"1", 0, 0, 0)] * 3)
         for _ in range(4):
@@ -191,7 +191,7 @@ class QueueWorkload(Workload):
             yield request("give_back", deliveries=self._deliveries[-3:], seen=True)
 
     def _large(self) -> Iterator[Step]:
-        """Each phase handles 2,100 messages; one entry handles 2,000 at most."""
+        """Each phase handles 2,100 messages, while one entry handles at most 2,000."""
         yield request("config", queue="big", begins=False)
         yield request("config", queue="big", max_deliveries=1, dedup_window_ms=500)
         yield from _fill("big", delay_ms=1_000)
@@ -213,7 +213,7 @@ class QueueWorkload(Workload):
 
 
 def _fill(queue: str, delay_ms: int = 0, ttl_ms: int = 0) -> Iterator[Request]:
-    """700 plain messages, 700 in a few long groups, and 700 with a group and a `dedup_id` each."""
+    """Enqueues 700 plain messages, 700 in three message groups, and 700 with a unique group and `dedup_id`."""
     messages = [(queue, b"1", 0, delay_ms, ttl_ms)] * 700
     yield request("enq_batch", messages=messages)
     yield request("enq_batch", messages=messages, more=[(f"g{each % 3}", "", False, b"") for each in range(700)])

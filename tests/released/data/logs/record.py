@@ -18,14 +18,14 @@ from tests.released.data.logs.recording import Entry, Log, Recording, apply, pat
 from tests.released.data.logs.workload import Request, Workload, request
 
 WORKLOADS: dict[str, type[Workload]] = {"lock": LockWorkload, "queue": QueueWorkload, "cache": CacheWorkload}
-#: Entries of a random log at the newest version of the release, and at each version before it.
+#: The number of random entries at the release's newest log version, and at each older version.
 NEWEST_ENTRIES = 1_500
 EARLIER_ENTRIES = 100
 #: Entries between two snapshots of a random log.
 SNAPSHOT_EVERY = 150
-#: The state is large in a scripted log, so a long run of one command has only a few digests.
+#: Scripted logs have large states, so a long run of the same command gets a digest only at this interval.
 SCRIPT_DIGEST_EVERY = 100
-#: Limits of every group, with values that are low enough to be reached.
+#: Limits that all groups have, with values that are low enough to be reached.
 COMMON_LIMITS = {"idempotency_keys_max": (3,), "idempotency_bytes_max": (2_000,)}
 
 
@@ -46,7 +46,7 @@ class Recorder:
         self._time_ms = 1_000
         #: `(idempotency key, request)` of recent requests with a key.
         self._keyed: list[tuple[str, Request]] = []
-        #: The limit that is lowered now.
+        #: The name of the limit that is currently lowered.
         self._lowered: str | None = None
 
     def add_random(self, count: int) -> None:
@@ -61,7 +61,11 @@ class Recorder:
                 self.take_snapshot()
 
     def add_script(self) -> None:
-        """Snapshots are taken after the first steps of a second or more, which leave work for later entries."""
+        """Appends the workload's script.
+
+        Takes a snapshot after the first two time jumps of a second or more, because they leave work for later
+        entries.
+        """
         previous_op, run = "", 0
         for step in self._workload.script():
             if isinstance(step, int):
@@ -84,7 +88,7 @@ class Recorder:
         self.log.snapshots[len(self.log.entries)] = list(self.machine.snapshot())
 
     def _next(self) -> tuple[Request, str | None]:
-        """A request that is valid at the current version, and its idempotency key."""
+        """Returns a request that is valid at the current log version, and its idempotency key."""
         workload = self._workload
         if self._keyed and workload.chance(9):
             key, first = self._random.choice(self._keyed)
@@ -98,7 +102,7 @@ class Recorder:
         return asked, self._keyed[-1][0]
 
     def _set_limits(self) -> Request:
-        """Lower one limit, or reset the one that is lowered."""
+        """Returns a request that lowers a limit, or that resets the currently lowered limit."""
         if self._lowered:
             name, self._lowered = self._lowered, None
             return request("set_limits", limits=[(name, None)])
@@ -107,7 +111,7 @@ class Recorder:
         return request("set_limits", limits=[(self._lowered, self._random.choice(limits[self._lowered]))])
 
     def _command(self, asked: Request) -> Any:
-        """The struct, with the fields that the current version has. None if the version lacks the command."""
+        """Returns the command struct with the fields of the current log version, or None if the version lacks it."""
         kind, version = self.commands.get(asked.op), self.machine.version
         if kind is None or getattr(kind, "SINCE", 0) > version:
             return None
@@ -137,7 +141,7 @@ class Recorder:
 
 
 def record(group: str, seed: int = 0) -> Recording:
-    """All logs of one group, by the release that is on the path."""
+    """Records all logs of one group with the release that is on `sys.path`."""
     known = import_module("services.replicated.versions").KNOWN
     rising = Recorder(group, "rising", seed=seed)
     for version in range(2, known + 1):

@@ -1,6 +1,6 @@
-"""The format of a recording, and the results of an entry that are compared.
+"""Defines the format of a recording, including the results that are compared for each entry.
 
-This module imports nothing of the product, because it is used with the code of releases, too.
+This module must not import product code, because it also runs with the code of earlier releases.
 """
 
 import lzma
@@ -11,14 +11,15 @@ from typing import Any
 from msgspec import Struct, msgpack
 
 FOLDER = Path(__file__).parent
-#: The event that answers a lock request which has waited.
+#: The topic of the event that carries the result of a waiting lock request.
 LATE_ANSWER_TOPIC = "lock.told"
 
 
 class Result(Struct, array_like=True):
     """The effect of one entry."""
 
-    #: A list for a shared entry, None for an entry without a command. `detail` is left out: it may be reworded.
+    #: A list if the entry has several commands, and None if it has no command. The field `detail` is omitted,
+    #: because its wording may change.
     answer: Any
     #: `[waiter, answer]` for each waiting lock request that the entry decided.
     late_answers: list[Any]
@@ -43,7 +44,7 @@ class Log(Struct):
 
 
 class Recording(Struct):
-    #: The highest log version of the release.
+    #: The highest log version that the release supports.
     known: int
     #: The field names of each command of the release, by `OP`.
     fields: dict[str, list[str]]
@@ -65,26 +66,26 @@ def read(path: Path) -> Recording:
 
 
 def apply(group: str, machine: Any, context: Any, command: bytes | None, *, with_state: bool) -> Result:
-    """Apply one entry to the `ReplicatedMachine` of any release."""
+    """Applies one entry to the `ReplicatedMachine` of any release."""
     answer = machine.advance(context) if command is None else machine.apply(context, command)
     late = [[body.waiter, _comparable(body.answer)] for topic, body in context.events if topic == LATE_ANSWER_TOPIC]
     return Result(_comparable(answer), late, state_digest(group, machine) if with_state else None)
 
 
 def state_digest(group: str, machine: Any) -> bytes:
-    """Covers each row of the snapshot byte for byte, but not the boundaries of chunks.
+    """Returns a digest of the exact bytes of all snapshot rows. Chunk boundaries do not affect it.
 
-    Two bytes keep the files small. They are enough, because a wrong state remains wrong for many entries.
+    A two-byte digest keeps the files small. It is enough, because a wrong state stays wrong for many entries.
     """
     rows = [row for chunk in machine.snapshot() for row in msgpack.decode(chunk)]
     if group == "cache":
-        # Each line stores when it was used, so the order of the rows has no meaning.
+        # Each cache line stores when it was last used, so the row order does not matter.
         rows.sort()
     return blake2b(b"".join(rows), digest_size=2).digest()
 
 
 def _comparable(answer: Any) -> Any:
-    """The answer as it is read from a recording, with lists for tuples."""
+    """Returns the result in the form that a recording has: without `detail`, and with lists instead of tuples."""
     if isinstance(answer, list):
         return [_comparable(each) for each in answer]
     if answer is None:
@@ -93,5 +94,5 @@ def _comparable(answer: Any) -> Any:
 
 
 def with_tuples(value: Any) -> Any:
-    """A node builds commands with tuples, and an empty list would not count as the default of a field."""
+    """Converts lists to tuples, as in a node's commands. An empty list would not equal a field's default."""
     return tuple(map(with_tuples, value)) if isinstance(value, list | tuple) else value

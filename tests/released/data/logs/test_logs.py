@@ -1,4 +1,4 @@
-"""Today's state machines give each recorded entry the effect that it had in its release."""
+"""Tests that each recorded entry has the same effect in the current state machines as in its release."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -32,7 +32,7 @@ LOGS = [
     ("a6f0564", "rising"), ("a6f0564", "scripted"),
     ("34a1b20", "rising"), ("34a1b20", "scripted"), ("34a1b20", "earliest"),
 ]  # fmt: skip
-#: The cases that the logs contain, as `outcomes` names them, by the first release that had them.
+#: The cases that the logs must contain, keyed by the first release that had them. `outcomes` defines the names.
 OUTCOMES = {
     ("a6f0564", "lock"): {
         "acquire waiting", "acquire deadlock", "acquire locked", "acquire quota", "acquire replayed",
@@ -75,7 +75,7 @@ def log_of(release: str, group: str, name: str) -> Log:
 
 
 def commands_in(entry: Entry) -> Iterator[tuple[bytes, Any]]:
-    """Each command of an entry, with its recorded answer."""
+    """Yields each command of an entry with its recorded result."""
     if entry.command is not None:
         op, parts, _, _ = unpack_command(entry.command)
         answer = entry.result.answer
@@ -95,7 +95,7 @@ def check_entries(group: str, machine: ReplicatedMachine, log: Log, after: int, 
 
 
 def outcomes(log: Log, fields: dict[str, list[str]]) -> Iterator[str]:
-    """`OP reason` for a refusal, and `OP field` for each field of an answer that is not false or empty."""
+    """Yields the names of the cases in a log: `OP reason` for a rejection, and `OP field` for each true field."""
     several, deduplicated = set(), set()
     for entry in log.entries:
         if isinstance(entry.result.answer, list):
@@ -118,8 +118,8 @@ def outcomes(log: Log, fields: dict[str, list[str]]) -> Iterator[str]:
 
 @each_group
 @each_log
-def test_each_entry_has_the_recorded_answers_and_state(release: str, name: str, group: str) -> None:
-    """The state is compared byte for byte: a member with that release must be able to read today's snapshots."""
+def test_each_entry_has_the_recorded_result_and_state(release: str, name: str, group: str) -> None:
+    """The state is compared byte for byte, because a node of that release must be able to read new snapshots."""
     log = log_of(release, group, name)
 
     check_entries(group, SERVICES[group].replicated(log.begins), log, 0, len(log.entries))
@@ -141,8 +141,8 @@ def test_each_recorded_snapshot_restores_and_continues_in_the_same_way(release: 
 
 @each_group
 @each_release
-def test_replicas_agree_after_an_upgrade_to_todays_version(release: str, group: str) -> None:
-    """One replica has applied the log, one has the snapshot of the release, and one a snapshot after the upgrade."""
+def test_replicas_agree_after_an_upgrade_to_the_current_version(release: str, group: str) -> None:
+    """The replicas start from the full log, from a snapshot of the release, and from a post-upgrade snapshot."""
     log = log_of(release, group, "rising")
     index = list(log.snapshots)[-3]
     replayed, restored, later = (SERVICES[group].replicated() for _ in range(3))
@@ -164,7 +164,7 @@ def test_replicas_agree_after_an_upgrade_to_todays_version(release: str, group: 
 @each_group
 @each_release
 def test_commands_are_encoded_and_fingerprinted_as_in_the_release(release: str, group: str) -> None:
-    """A member with that release must read today's entries, and a retry after the upgrade must find its answer."""
+    """Old nodes must be able to read new entries, and a retry after an upgrade must find its stored response."""
     kinds = {kind.OP: kind for kind in (*SERVICES[group].machine().COMMANDS, SetLimits, RaiseVersion)}
     fields = recording_of(release, group).fields
 
@@ -174,7 +174,7 @@ def test_commands_are_encoded_and_fingerprinted_as_in_the_release(release: str, 
         command = kinds[op](*with_tuples(values))
         if key is not None:
             assert recorded == fingerprint(command), command
-        # Today's encoder may leave out more of the last fields that have their defaults.
+        # The current encoder may omit more trailing fields that have their default values.
         written = unpack_command(encode_command(command))[1]
         assert values[: len(written)] == written
 
@@ -182,7 +182,7 @@ def test_commands_are_encoded_and_fingerprinted_as_in_the_release(release: str, 
 @each_group
 @each_release
 def test_the_logs_use_every_command_field_and_version_of_the_release(release: str, group: str) -> None:
-    """A field counts as used if it has at least two values. One of them may be the default that is not written."""
+    """A field counts as used if it has at least two values. An omitted default counts as a value."""
     recording = recording_of(release, group)
     seen = defaultdict[tuple[str, str], set[bytes | None]](set)
     for data in all_commands(release, group):
@@ -197,8 +197,8 @@ def test_the_logs_use_every_command_field_and_version_of_the_release(release: st
 
 @each_group
 @each_release
-def test_the_logs_contain_waits_refusals_and_retries(release: str, group: str) -> None:
-    """A log in which every command fails would protect nothing."""
+def test_the_logs_contain_waits_rejections_and_retries(release: str, group: str) -> None:
+    """A log in which every command fails would detect no regression."""
     recording = recording_of(release, group)
     expected = set().union(*(OUTCOMES[each, group] for each in RELEASES[: RELEASES.index(release) + 1]))
 

@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Request(NamedTuple):
-    """A command by its `OP` and field names. `record` drops fields and commands that the log version lacks."""
+    """A command, given by its `OP` and fields. `record` drops fields and commands that the log version lacks."""
 
     op: str
     fields: dict[str, Any]
@@ -19,12 +19,12 @@ def request(op: str, **fields: Any) -> Request:
     return Request(op, fields)
 
 
-#: One step of a script: a command, commands that share an entry, or milliseconds that pass.
+#: One step of a script: a command, a list of commands for one entry, or a time jump in milliseconds.
 Step = Request | list[Request] | int
 
 
 class Workload:
-    """Generates the commands of one service. Later commands depend on earlier answers, as with real clients."""
+    """Generates the commands of one service. As with real clients, later commands depend on earlier results."""
 
     #: Values for `set_limits` that are low enough to be reached.
     LIMITS: ClassVar[dict[str, tuple[int, ...]]]
@@ -41,17 +41,17 @@ class Workload:
         return self.random.choice(values)
 
     def next(self) -> Request:
-        """A random command."""
+        """Returns a random command."""
         raise NotImplementedError
 
     def retry(self, first: Request) -> Request:
-        """The command that a node proposes when a client repeats `first` with the same idempotency key."""
+        """Returns the command that a node proposes when a client retries `first` with the same idempotency key."""
         return first
 
     def on_answer(self, asked: Request, answer: Answer) -> None:
-        """Remember tokens, receipts and similar values for later commands."""
+        """Remembers tokens, receipts and similar values for later commands."""
         raise NotImplementedError
 
     def script(self) -> Iterator[Step]:
-        """Cases that random commands rarely reach, and cases that exceed the bounds on the work of one entry."""
+        """Yields cases that random commands rarely reach, and cases that exceed the work limit of one entry."""
         raise NotImplementedError

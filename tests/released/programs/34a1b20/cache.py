@@ -1,4 +1,4 @@
-"""A program that changes several values of the cache in one step, over HTTP."""
+"""Changes several cache values atomically over HTTP."""
 
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told

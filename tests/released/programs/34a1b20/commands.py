@@ -1,4 +1,4 @@
-"""A script that works with data by `mufakat`."""
+"""Uses the `mufakat` commands for locks, queues, schedules and moves."""
 
 from datetime import UTC, datetime, timedelta
 

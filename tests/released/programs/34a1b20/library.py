@@ -1,4 +1,4 @@
-"""A program that uses the library for Python, with asyncio."""
+"""Uses the asyncio interface of the Python library."""
 
 import asyncio
 from datetime import timedelta
@@ -19,7 +19,7 @@ async def program(addresses: list[str], told: Told) -> None:
 
 
 async def outcome_of(lock: mufakat.Lock) -> list[object]:
-    """From another task, which counts as another owner."""
+    """Tries the lock from another task, which counts as another owner, and returns the outcome."""
     return (await error_of(asyncio.create_task(use(lock))))[:2]
 
 
@@ -44,7 +44,7 @@ async def sends(mk: mufakat.Client, told: Told) -> None:
     ids = [await queue.send(1, group="g", dedup_id="d", dedup="window", headers={"trace": "t"}) for _ in range(2)]
     told("Queue.send dedup_id", ids[0] == ids[1])
     await queue.send_many([2, 3], group="g", headers={"trace": "many"})
-    # The clock of the cluster is not this machine's in a simulation.
+    # In a simulation, the cluster's clock differs from the host's clock.
     later = await queue.schedule("clock", payload=0, every=3600) + timedelta(minutes=1)
     await queue.unschedule("clock")
     delayed = [await queue.send(4, at=later), *await queue.send_many([5], at=later)]
