@@ -1,4 +1,7 @@
-"""`python -m tests.scenarios [--rewrite] FILE...`: what the commands of scenario files do now."""
+"""Prints the current traces of scenario files, or writes them into the files.
+
+Usage: `python -m tests.scenarios [--rewrite] FILE...`
+"""
 
 import sys
 from pathlib import Path

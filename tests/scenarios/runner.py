@@ -1,5 +1,7 @@
-"""Runs scenario files: commands with the trace that they must leave. README.md tells how they look, and what each
-command does: `x` is the method `do_x` of `Scenario`."""
+"""Runs scenario files, which contain commands and their expected traces.
+
+README.md describes the format and the commands. The command `x` is implemented by `Scenario.do_x`.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -14,7 +16,7 @@ from tests.core.telling import kind_of, tell_message
 
 
 def rewrite(path: Path) -> str:
-    """The file with the traces that its commands leave now."""
+    """Runs a scenario and returns its text with the traces that the commands produce now."""
     scenario, lines = Scenario(), []
     for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
         if line.startswith("  "):
@@ -27,13 +29,13 @@ def rewrite(path: Path) -> str:
 
 
 class Scenario:
-    """A cluster and the commands that move it."""
+    """Implements the scenario commands on a cluster of Raft cores."""
 
     def __init__(self) -> None:
         self.cluster = Cluster(Configuration())
 
     def run(self, command: str) -> list[str]:
-        """Carry out one command; the trace that it leaves."""
+        """Runs one command and returns its trace."""
         words = command.split()
         quiet = words[0] == "quietly"
         if quiet:
@@ -43,7 +45,7 @@ class Scenario:
         trace = self.cluster.take_trace()
         return [] if quiet else trace
 
-    # Making a cluster
+    # Cluster setup
 
     def do_nodes(self, *words: str) -> None:
         options = dict(word.split("=") for word in words if "=" in word)
@@ -124,7 +126,7 @@ class Scenario:
         one, other = words
         return {(one, other), (other, one)}
 
-    # What clients and operators do
+    # Client and operator requests
 
     def do_propose(self, id: str, *commands: str) -> None:
         self._ask(id, Replica.propose, *(command.encode() for command in commands))
@@ -169,7 +171,7 @@ class Scenario:
     def do_compact(self, id: str, retain: str = "0") -> None:
         self.cluster.at(id, lambda node: node.take_snapshot(retain=int(retain)))
 
-    # Looking
+    # Inspection
 
     def do_show(self, *ids: str) -> None:
         for id in ids or self.cluster.up:
@@ -178,7 +180,7 @@ class Scenario:
 
 
 def _choose(words: tuple[str, ...]) -> tuple[Chosen, int | None]:
-    """Filters: `a->b`, `a->` (from a), `->b` (to b), a kind of message, and `1` for the first of them only."""
+    """Parses message filters: a link (`a->b`, `a->`, `->b`), a message kind, or a maximum number of messages."""
     links = [word.split("->") for word in words if "->" in word]
     count = next((int(word) for word in words if word.isdigit()), None)
     kinds = {word for word in words if "->" not in word and not word.isdigit()}

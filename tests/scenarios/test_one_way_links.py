@@ -1,4 +1,5 @@
-"""Every combination of one-way links between three nodes (known bug 15: partial partitions, endless elections)."""
+"""Tests all combinations of one-way cuts between three nodes (known bug 15: partial partitions, endless elections).
+"""
 
 from itertools import combinations, permutations
 
@@ -8,8 +9,8 @@ LINKS = list(permutations("abc", 2))
 MATRICES = [cut for size in range(len(LINKS) + 1) for cut in combinations(LINKS, size)]
 
 
-def test_no_combination_of_broken_links_makes_elections_endless() -> None:
-    """All 2^6: while links are broken few terms pass; once they are whole there is one leader who can write."""
+def test_no_combination_of_broken_links_causes_endless_elections() -> None:
+    """For all 2^6 combinations, the term stays low during the cuts, and one leader commits writes after healing."""
     for cut in MATRICES:
         cluster = elected()
         cluster.cuts = set(cut)
@@ -25,8 +26,7 @@ def test_no_combination_of_broken_links_makes_elections_endless() -> None:
         assert terms <= 3, (cut, terms)
 
 
-def test_who_can_talk_both_ways_to_a_majority_can_lead() -> None:
-    """Availability: where some node has a two-way link to another and both agree, writes go on."""
+def test_leader_is_elected_if_one_node_has_two_way_links_to_both_peers() -> None:
     for cut in MATRICES:
         whole = [pair for pair in combinations("abc", 2) if not {pair, pair[::-1]} & set(cut)]
         if len(whole) < 2:

@@ -1,4 +1,4 @@
-"""Every scenario file leaves exactly the trace that is in it."""
+"""Checks that each scenario file produces exactly the trace that it contains."""
 
 from pathlib import Path
 
@@ -10,13 +10,12 @@ FILES = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
-def test_the_scenario_goes_as_told(path) -> None:
-    """The file's head says what it is about."""
+def test_scenario_produces_its_recorded_trace(path) -> None:
+    """The comment at the top of each file explains its scenario."""
     assert rewrite(path) == path.read_text("utf-8")
 
 
-def test_every_command_is_told_in_the_readme() -> None:
-    """The list of commands that a writer of scenarios looks at must be whole."""
+def test_every_command_is_documented_in_the_readme() -> None:
     readme = (Path(__file__).parent / "README.md").read_text("utf-8")
 
     missing = [name for name in vars(Scenario) if name.startswith("do_") and f"`{name[3:]}" not in readme]

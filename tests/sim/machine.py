@@ -1,5 +1,8 @@
-"""The small machine that all nodes of a run replicate: registers that may end by themselves, and the answers that
-were given, so that a command that comes again is carried out once."""
+"""The small state machine that the simulated nodes replicate.
+
+It has registers with optional TTLs. It also stores the results of commands, so that a retried command is applied
+only once.
+"""
 
 from collections.abc import Iterable
 from typing import Any
@@ -8,17 +11,17 @@ import msgpack
 
 from raft.state_machine import ApplyContext
 
-#: Answers kept for retries; old ones go first. Clients give up long before theirs is this old.
+#: Number of results stored for retries. The oldest is evicted first, long after its client has given up.
 ANSWERS_MAX = 2000
 
 
 def encode(number: int, key: str, value: str, ttl_ms: int = 0) -> bytes:
-    """The command that puts a value into a register, for so long; 0: for ever. Each has a number of its own."""
+    """Encodes a command that sets a register. `number` must be unique. A `ttl_ms` of 0 means no expiry."""
     return msgpack.packb([number, key, value, ttl_ms])
 
 
 class SimMachine:
-    """State: `registers` (key -> [value, when it ends, or 0]) and `answers` by the number of their command."""
+    """`registers` maps a key to [value, expiry time or 0]. `answers` maps a command's number to its result."""
 
     def __init__(self) -> None:
         self.registers: dict[str, list[Any]] = {}
@@ -26,7 +29,7 @@ class SimMachine:
         self.time_ms = 0
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
-        """The value that was there before, and the index of the command."""
+        """Sets a register, and returns its previous value and the index of the command."""
         self.advance(context)
         number, key, value, ttl_ms = msgpack.unpackb(command)
         if number in self.answers:

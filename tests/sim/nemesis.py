@@ -1,4 +1,4 @@
-"""What goes wrong, and when: it draws faults by the plan's weights, causes them, and ends them after a while."""
+"""Injects faults: chooses them at random by the weights of the plan, and ends each one after a random time."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from tests.sim.node import BOUNDARIES, SimNode
 if TYPE_CHECKING:
     from tests.sim.world import World
 
-#: Waves of writes while a disk is worn, two in an election timeout.
+#: Number of write bursts while a disk is worn, at two bursts per election timeout.
 WORN_WAVES = 30
 
 
 class Nemesis:
-    """The source of all faults of one run."""
+    """Injects all faults of one run."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -28,7 +28,7 @@ class Nemesis:
             self._schedule()
 
     def stop(self) -> None:
-        """No new faults, and what can be healed is: links, disks, armed crashes."""
+        """Stops injecting faults, heals links and disks, and disarms pending crashes."""
         self.stopped = True
         world = self.world
         world.network.heal()
@@ -173,7 +173,7 @@ class Nemesis:
         self._cut([(a, b) for a in ids for b in ids if (a in side) != (b in side)])
 
     def _swizzle(self) -> None:
-        """Cut nodes off one after the other, and bring them back in another order."""
+        """Partitions nodes one after another, and reconnects them in a different order."""
         world = self.world
         ids = list(world.nodes)
         chosen = world.random.sample(ids, world.random.randint(1, len(ids)))
@@ -184,8 +184,10 @@ class Nemesis:
             world.after(delay_us, self._unless_stopped, self._cut, (links,))
 
     def _rivals(self) -> None:
-        """One follower with a slow disk stays with each leader while that is cut off from the rest: it collects
-        what rival leaders left behind."""
+        """Isolates successive leaders, each together with the same follower, whose disk may hang.
+
+        That follower collects conflicting uncommitted entries from several terms.
+        """
         victim = self._some()
         if victim is not None and len(self.world.nodes) > 4:
             self.world.cover["fault: rival leaders"] += 1
@@ -213,7 +215,7 @@ class Nemesis:
         world.after(delay_us, self._unless_stopped, self._rivals_round, (victim, rounds - 1, cut))
 
     def _left_behind(self) -> None:
-        """A follower is cut off while the others write much: it needs a snapshot when it returns."""
+        """Partitions a follower during many writes, so that it needs a snapshot when it returns."""
         leader = self._leader()
         others = [node for node in self.world.nodes.values() if node.up and not node.leads]
         if leader is None or not others:
@@ -231,7 +233,7 @@ class Nemesis:
             self.world.clients.burst(leader, self.world.random.randint(5, 20))
 
     def _peer_lost(self) -> None:
-        """A node hears wrongly that a connection broke."""
+        """Falsely reports a broken peer connection to a node."""
         node = self._some()
         if node is None or not node.runs:
             return
@@ -243,7 +245,7 @@ class Nemesis:
             node.on_peer_lost(peer)
 
     def _thin_line(self) -> None:
-        """The lines to and from one node carry little, and clients write much."""
+        """Limits the bandwidth of the links to and from one node, and sends a burst of writes."""
         node = self._some()
         if node is None:
             return
@@ -256,8 +258,10 @@ class Nemesis:
         self._wave()
 
     def _old_stream(self) -> None:
-        """A follower does not get to read a connection of the leader's. The leader starts anew, and the follower
-        reads the rest of that connection beside the new one."""
+        """Holds back a leader's messages to a follower, and restarts the leader.
+
+        The follower later receives the old messages, mixed with those of the new connection.
+        """
         leader = self._leader()
         others = [node.id for node in self.world.nodes.values() if node.up and node is not leader]
         if leader is None or not others:
@@ -279,7 +283,7 @@ class Nemesis:
     # Disks
 
     def _worn_disk(self) -> None:
-        """The disk of one follower writes little in a second, for long, while clients write more than that."""
+        """Limits the disk throughput of a follower for a long time, while clients write more than it can store."""
         followers = [node for node in self.world.nodes.values() if node.up and not node.leads]
         if not followers:
             return
@@ -327,7 +331,7 @@ class Nemesis:
         node.disk.full = node.disk.hung = False
 
     def _bit_flip(self) -> None:
-        """What a node reads back is damaged: it must refuse, for good. Never on more than a minority."""
+        """Corrupts a node's disk, so that the node must refuse to start. A quorum always remains."""
         node = self._some()
         if node is None or not reconfiguration.can_lose(self.world, node.id):
             return
@@ -338,14 +342,16 @@ class Nemesis:
         if self.world.random.random() < 0.7:
             self.replacements.replace(node)
 
-    # The cluster
+    # Membership and leadership
 
     def _membership(self) -> None:
         self.replacements.random_change()
 
     def _lonely_change(self) -> None:
-        """A leader that nobody hears changes the configuration, its own removal most of all, and dies: the change
-        stands in its log alone (known bug 82)."""
+        """A leader whose messages are all lost changes the configuration, usually removing itself, and crashes.
+
+        The change then exists only in the log of that leader (known bug 82).
+        """
         leader = self._leader()
         if leader is None or len(self.world.nodes) < 2:
             return
@@ -365,7 +371,7 @@ class Nemesis:
             node.transfer(self.world.random.choice(others))
 
     def _burst(self) -> None:
-        """Many proposals at once: batches, flow control, the bound of the uncommitted tail."""
+        """Proposes many commands at once, to exercise batching, flow control and the limit on uncommitted bytes."""
         node = self._leader()
         if node is not None and self.world.clients is not None:
             self.world.clients.burst(node, self.world.random.randint(5, BURST_MAX))

@@ -1,4 +1,4 @@
-"""The network between nodes: every link delays, loses, doubles, reorders or is cut, each direction by itself."""
+"""The simulated network. Each direction of a link can delay, lose, duplicate or reorder messages, or be cut."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class SimNetwork:
-    """Delivers what nodes send, or does not."""
+    """Delivers the messages of the nodes, subject to the active faults."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -23,17 +23,17 @@ class SimNetwork:
         self.duplicate_permille = plan.duplicate_permille
         self.slow_permille = plan.slow_permille
         self.reorder = plan.reorder
-        #: Directed links that carry nothing.
+        #: Directed links that drop all messages.
         self.cuts: set[tuple[str, str]] = set()
-        #: Links that carry so many bytes a millisecond, and until when they are busy with what was sent before.
+        #: Bandwidth of the limited links in bytes per millisecond, and the time until which each link is busy.
         self.widths: dict[tuple[str, str], int] = {}
         self._busy_until_us: dict[tuple[str, str], int] = {}
-        #: What lies unread in connections whose receiver does not get to read them.
+        #: Messages that are held back because the receiver does not read its connection.
         self.unread: dict[tuple[str, str], list[Message]] = {}
         self._latest_us: dict[tuple[str, str], int] = {}
 
     def heal(self) -> None:
-        """A good network from now on."""
+        """Ends all network faults and makes the delays short."""
         self.cuts.clear()
         self.widths.clear()
         self.unread.clear()
@@ -46,7 +46,6 @@ class SimNetwork:
         return (sender, to) in self.cuts
 
     def send(self, message: Message) -> None:
-        """Put a message on its link."""
         world, link = self._world, (message.sender, message.to)
         random = self._random
         if isinstance(message, InstallSnapshot):
@@ -89,8 +88,10 @@ class SimNetwork:
         world.at(at_us, world.deliver, message)
 
     def _take_line(self, link: tuple[str, str], size: int) -> int:
-        """How long a message takes on a thin line, behind what was sent before it. What waits too long is lost, and
-        takes no room on the line."""
+        """Returns the queueing and transmission time of a message on a bandwidth-limited link.
+
+        A message that would wait too long is dropped and uses no bandwidth.
+        """
         now_us = self._world.now_us
         done_us = max(now_us, self._busy_until_us.get(link, 0)) + size * 1000 // self.widths[link]
         if done_us - now_us <= self._world.plan.slow_max_us:
@@ -101,8 +102,10 @@ class SimNetwork:
     # Snapshots
 
     def _stream(self, message: InstallSnapshot) -> None:
-        """What the driver does below an InstallSnapshot: the sender streams the data that it holds now, which takes
-        time and may break off. Its core hears of the end, delivered or not."""
+        """Simulates the driver's transfer of the snapshot data for an `InstallSnapshot`.
+
+        The transfer takes time and may fail. In both cases, the sender's core is notified of the result.
+        """
         world, random = self._world, self._random
         sender = world.nodes[message.sender]
         held = sender.disk.snapshots.get(message.snapshot.index)

@@ -1,9 +1,10 @@
-"""A simulated node: one RaftCore and the driver around it, which does exactly what the contract of `Ready` says.
+"""A simulated node: one `RaftCore` and a driver that follows the contract of `Ready`.
 
-    deliver / timer / client request  ->  core  ->  take_ready  ->  network, disk queue, machine
+    deliver / timer / client request  ->  core  ->  take_ready  ->  network, disk queue, state machine
 
-The driver keeps the order that raft/core/ready.py demands. The seed's plan decides what is free: how many events it
-feeds before one `take_ready`, how long a write takes, and at which boundary inside one step power fails.
+The driver keeps the order that raft/core/ready.py requires. The plan of the seed decides everything else: the
+number of events before each `take_ready`, the duration of a write, and the point within a step at which the power
+fails.
 """
 
 from __future__ import annotations
@@ -27,25 +28,25 @@ from tests.sim.watch import Watch
 if TYPE_CHECKING:
     from tests.sim.world import World
 
-#: Where a crash may be armed to strike inside one step of the driver.
+#: Points within a driver step at which an armed crash can happen.
 BOUNDARIES = ("before messages", "after messages", "after persist", "after apply")
 
 
 class PowerFailure(Exception):
-    """The armed crash struck."""
+    """Raised when a step reaches the point of an armed crash."""
 
 
 class SimNode(Replica):
-    """One identity: its disk stays through crashes, its core and machine do not."""
+    """A node with a fixed id. Its disk survives crashes, but its core and state machine do not."""
 
     def __init__(self, world: World, id: str, configuration: Configuration, clock: ComputerClock) -> None:
         super().__init__(world)
         self.id = id
-        #: What a first start is told; a joining node is told nothing.
+        #: The bootstrap configuration. It is empty for a node that joins an existing group.
         self.first_configuration = configuration
         self.clock = clock
         self.watch = Watch(world, self)
-        #: For good: a damaged disk, or an identity that was replaced.
+        #: True if the node can never start again, because its disk is corrupt or its id was given up.
         self.dead = False
         self.frozen = False
         self.crash_armed = ""
@@ -70,10 +71,10 @@ class SimNode(Replica):
     def now_ms(self) -> int:
         return self.clock.monotonic_us(self.world.now_us) // 1000
 
-    # Life and death
+    # Start and crash
 
     def start(self) -> None:
-        """Power on: recover from the disk."""
+        """Powers the node on and recovers its state from the disk."""
         world = self.world
         assert self.core is None and not self.dead
         self.life += 1
@@ -102,7 +103,7 @@ class SimNode(Replica):
         self._arm_timer()
 
     def crash(self) -> None:
-        """Power off: unsynced writes are kept, lost or torn."""
+        """Powers the node off. Unsynced writes are kept, lost or torn."""
         if self.core is None:
             return
         world = self.world
@@ -133,12 +134,13 @@ class SimNode(Replica):
             catch_up_patience_ms=4 * plan.election_timeout_max_ms,
             catch_up_slowing_ms=plan.election_timeout_max_ms,
             lease_ms=self._lease_ms(),
-            # Two clocks may differ by twice the spread; what is promised must cover that.
+            # Two clocks may differ by twice the spread, and the drift allowance must cover that.
             lease_drift_percent=5 + plan.clock_spread_permille // 4,
         )
 
     def _lease_ms(self) -> int:
-        """Now and then the setting is being changed, node by node."""
+        """Returns the lease duration. For even seeds it varies per start, as during a rolling change of the
+        setting."""
         plan = self.world.plan
         if plan.seed % 2:
             return plan.lease_ms
@@ -153,7 +155,7 @@ class SimNode(Replica):
     # Events
 
     def deliver(self, message: Message) -> None:
-        """A message reached this machine; a frozen process finds it when it wakes."""
+        """Queues an incoming message. A frozen node processes it when it resumes."""
         self.inbox.append(message)
         if self.frozen:
             return
@@ -176,7 +178,8 @@ class SimNode(Replica):
         self._asleep_since_ms = self.now_ms()
 
     def resume(self) -> None:
-        """The process runs again. After a long gap the core is told before anything that arrived meanwhile."""
+        """Resumes a frozen node. After a long pause, the core is notified of the stall before it receives any
+        message."""
         if self.core is None or not self.frozen:
             return
         self.frozen = False
@@ -188,7 +191,7 @@ class SimNode(Replica):
         self.step()
 
     def step(self) -> None:
-        """Feed all that arrived, then do what the core wants, to completion."""
+        """Passes all queued messages to the core, and handles all of its output."""
         core = self.core
         if core is None or self.frozen:
             return
@@ -216,7 +219,7 @@ class SimNode(Replica):
         self._arm_timer()
 
     def _arm_timer(self) -> None:
-        """One timer event is on its way at most; a deadline that moved back is found when it fires."""
+        """Keeps at most one timer active. If the deadline has moved later, the timer is set again when it fires."""
         assert self.core is not None
         at_us = max(self.clock.true_us_at(1000 * self.core.next_deadline_ms()) or 0, self.world.now_us)
         due = self._due_us()
@@ -227,7 +230,7 @@ class SimNode(Replica):
             self.world.at(at_us, self._on_timer, self.life, at_us)
 
     def _due_us(self) -> int | None:
-        """Leader: when its machine next has something to do."""
+        """Returns the time at which the leader's state machine next has an expiry due, or None."""
         if not self.leads:
             return None
         due_ms = self.machine.next_due_ms()
@@ -321,7 +324,7 @@ class SimNode(Replica):
             self.crash()
             return
         if disk.full or disk.hung or self.frozen:
-            # The write is tried again until there is room; the core sees a disk that does not answer.
+            # Retry the write until the disk accepts it. To the core, the disk appears to hang.
             world.cover["fault: disk full" if disk.full else "write waited for a disk that hangs"] += 1
             world.after(5_000, self._on_synced, life)
             return
@@ -353,7 +356,7 @@ class SimNode(Replica):
             for hook in world.observers.on_snapshot:
                 hook(self, persist.snapshot, self.disk.snapshots.get(persist.snapshot.index, ()), True)
 
-    # What the world asks
+    # Calls from the simulator
 
     def on_snapshot_sent(self, peer: str, delivered: bool) -> None:
         if self.core is None or self.frozen:
@@ -372,7 +375,8 @@ class SimNode(Replica):
             self._finish_step(self.core)
 
     def propose(self, commands: list[bytes]) -> Index:
-        """Leader: append commands; the first one's index. Raises as `RaftCore.propose`."""
+        """Appends commands at the leader and returns the first index. Raises the same errors as `RaftCore.propose`.
+        """
         core = self.core
         before, size = core.uncommitted_bytes, sum(map(len, commands))
         try:
@@ -394,6 +398,6 @@ class SimNode(Replica):
         return started
 
     def finish_step(self) -> None:
-        """After calls into the core from outside: drain what they caused."""
+        """Handles the core's output after a direct call into the core."""
         if self.core is not None:
             self._finish_step(self.core)

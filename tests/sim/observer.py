@@ -1,8 +1,7 @@
-"""What the simulator tells its watchers, and what a watcher raises when it has found something.
+"""The hooks through which invariant checks observe the simulation.
 
-A watcher subclasses `Observer` and overrides the hooks that it needs; `Observers` calls only those. Hooks of one node
-are called after the node has run to completion, with what changed since the last call, so that a check only looks at
-news.
+A check subclasses `Observer` and overrides the hooks that it needs. `Observers` calls only the overridden hooks.
+State hooks run after a node has finished a step, and receive only the changes since the previous call.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ if TYPE_CHECKING:
 
 
 class Violation(AssertionError):
-    """A promise of the protocol was broken: the text says which and where."""
+    """An invariant was violated. The message names the invariant and the node."""
 
 
 class Observer:
-    """Base of every watcher; the hooks do nothing here."""
+    """Base class of all invariant checks. Its hooks do nothing."""
 
-    #: The paper's section, or the bug that taught the check.
+    #: The paper section or known bug that motivates the check.
     section = ""
 
     def __init__(self, world: World) -> None:
@@ -37,46 +36,47 @@ class Observer:
         raise Violation(f"{type(self).__name__} ({self.section}): {text}")
 
     def on_start(self, node: SimNode) -> None:
-        """A core was made from what the node's disk held."""
+        """Called after the node has created its core from the data on disk."""
 
     def on_receive(self, node: SimNode, message: Message) -> None:
-        """`message` is about to be fed to the node's core."""
+        """Called before the core receives `message`."""
 
     def on_sent(self, node: SimNode, message: Message) -> None:
-        """`message` leaves the node now."""
+        """Called when the node sends `message`."""
 
     def on_state(self, node: SimNode) -> None:
-        """The node ran to completion."""
+        """Called after the node has finished a step."""
 
     def on_log(self, node: SimNode, first: Index, entries: list[Entry], replaced: int) -> None:
-        """The log in memory now holds `entries` from `first` on; `replaced` entries that stood there are gone."""
+        """Called when the in-memory log has new `entries` starting at `first`, which overwrote `replaced` old
+        entries."""
 
     def on_role(self, node: SimNode, role: Role, term: Term) -> None:
-        """The node's role or term changed; these are the earlier ones."""
+        """Called when the role or the term has changed. The arguments are the previous values."""
 
     def on_commit(self, node: SimNode, before: Index, after: Index) -> None:
-        """The node's commit index moved."""
+        """Called when the commit index has changed."""
 
     def on_applied(self, node: SimNode, entry: Entry, answer: Any) -> None:
-        """The node's machine carried out `entry`."""
+        """Called after the state machine has applied `entry`."""
 
     def on_durable(self, node: SimNode, persist: Persist) -> None:
-        """This write reached the disk; the core was not told yet."""
+        """Called when a write has become durable, before the core is notified."""
 
     def on_writer_slowed(self, node: SimNode) -> None:
-        """The node leads, and refused a write for the sake of a follower that is catching up."""
+        """Called when a leader has rejected a write so that a follower can catch up."""
 
     def on_read_state(self, node: SimNode, state: ReadState, floor: Index) -> None:
-        """A read was given its index; `floor` was the highest commit index anywhere when it was asked for."""
+        """Called when a read gets its index. `floor` is the highest commit index of any node when the read began."""
 
     def on_snapshot(
         self, node: SimNode, meta: SnapshotMeta, data: tuple[bytes, ...], installed: bool
     ) -> None:
-        """A snapshot became durable at the node: its own, or a leader's."""
+        """Called when a snapshot has become durable. `installed` is True if it came from a leader."""
 
 
 def watchers_in(*modules: ModuleType) -> list[type[Observer]]:
-    """All watchers that these modules define, in their order."""
+    """Returns the `Observer` subclasses that the modules define, in definition order."""
     return [
         value
         for module in modules
@@ -89,7 +89,7 @@ _HOOKS = tuple(name for name in vars(Observer) if name.startswith("on_"))
 
 
 class Observers:
-    """Calls each hook of each watcher that overrides it, in the order given."""
+    """Has an attribute for each hook, with the methods of the observers that override it, in the given order."""
 
     def __init__(self, watchers: list[Observer]) -> None:
         for hook in _HOOKS:

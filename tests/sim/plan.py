@@ -1,10 +1,13 @@
-"""What one seed does: swarm testing. Each seed enables a random part of all faults at random intensity, because a run
-with every fault at once hides what a few of them do together."""
+"""Derives the plan of a run from its seed.
+
+This is swarm testing: each seed enables a random subset of the faults, at random intensity. A run with all faults
+at once would hide the bugs that need a specific combination.
+"""
 
 from dataclasses import dataclass, field
 from random import Random
 
-#: Every kind of fault that the nemesis knows, with its relative weight where it is enabled.
+#: The kinds of faults, each with its relative weight if it is enabled.
 FAULT_WEIGHTS = {
     "crash": 5,
     "crash_all": 1,
@@ -29,14 +32,15 @@ FAULT_WEIGHTS = {
     "left_behind": 5,
     "rivals": 6,
 }
-#: Faults of speed and of streams, drawn by themselves: what a seed has of the others does not depend on these.
+#: Bandwidth and connection faults. They use a separate random number generator, so they do not change the rest of a
+#: plan.
 SPEED_FAULT_WEIGHTS = {
     "thin_line": 4,
     "worn_disk": 4,
     "old_stream": 6,
 }
 
-#: What must occur in a campaign, by the names under which it is counted.
+#: Coverage counters that must not stay at zero in a campaign.
 FAULTS: tuple[str, ...] = (
     "fault: all nodes crashed at once",
     "fault: bit flip in what is read back",
@@ -74,10 +78,10 @@ FAULTS: tuple[str, ...] = (
 
 @dataclass(slots=True)
 class Plan:
-    """All chances of one seed that are settled before it starts. Times in microseconds unless the name says ms."""
+    """All random choices of a seed that are made before the run starts."""
 
     seed: int
-    #: Events of the phase with faults.
+    #: Number of events in the fault phase.
     events: int
     node_count: int
     heartbeat_ms: int
@@ -95,14 +99,14 @@ class Plan:
     disk_min_us: int
     disk_max_us: int
     clock_spread_permille: int
-    #: Own snapshots are taken at multiples of this index; 0: never.
+    #: A node takes a snapshot at each multiple of this index. 0 means never.
     snapshot_every: int
-    #: Entries kept in the log behind a snapshot.
+    #: Number of entries that stay in the log although a snapshot covers them.
     retain: int
     snapshot_write_us: int
-    #: Feed several events before draining one Ready.
+    #: Longest time for which a node collects messages before it takes one `Ready`.
     batching_us: int
-    #: Report only the last of several writes that one fsync made durable.
+    #: If True, only the last of the writes that one fsync made durable is reported to the core.
     group_completions: bool
     append_entries_max: int
     append_bytes_max: int
@@ -116,20 +120,20 @@ class Plan:
     key_count: int
     read_permille: int
     value_bytes: int
-    #: Length of read leases; 0: none.
+    #: Duration of read leases. 0 disables them.
     lease_ms: int
     fault_gap_us: int
     fault_length_us: int
     faults: dict[str, int] = field(default_factory=dict)
-    #: Each start of a node draws by itself whether it has PreVote: as where it is switched on node by node.
+    #: If True, each start of a node enables PreVote at random, as during a rolling change of the setting.
     pre_vote_mixed: bool = False
-    #: What a line and a disk carry where they are slow, and what the leader keeps for a follower behind such a one.
+    #: Throughput of a slow link or disk, and the amount of log that a leader keeps for a lagging follower.
     slow_bytes_per_ms: int = 0
     catch_up_bytes_max: int = 128 << 20
 
 
 def draw_plan(seed: int, events: int) -> Plan:
-    """The plan of `seed`. The same arguments give the same plan."""
+    """Returns the plan for `seed`, deterministically."""
     random = Random(f"plan {seed}")
     heartbeat_ms = random.choice((10, 20, 50))
     timeout_min_ms = heartbeat_ms * random.choice((3, 3, 4))
@@ -190,7 +194,7 @@ def draw_plan(seed: int, events: int) -> Plan:
 
 
 def _draw_speeds(seed: int, heartbeat_ms: int, faults: dict[str, int]) -> tuple[int, int]:
-    """What is slow, and adds the faults that make it so."""
+    """Adds some of `SPEED_FAULT_WEIGHTS` to `faults`, and returns `slow_bytes_per_ms` and `catch_up_bytes_max`."""
     random = Random(f"speeds {seed}")
     if faults:
         faults.update((kind, weight) for kind, weight in SPEED_FAULT_WEIGHTS.items() if random.random() < 0.3)

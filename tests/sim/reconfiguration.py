@@ -1,4 +1,4 @@
-"""Membership changes of a run: servers join as learners under new identities, leave, or replace lost ones."""
+"""Random membership changes: new servers join, members leave, and lost servers are replaced."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IDENTITIES_MAX = 16
 
 
 def configurations_in_force(world: World) -> list[Configuration]:
-    """The last committed configuration, and every later one in the log of a node that may come back."""
+    """Returns the last committed configuration and all uncommitted ones in the logs of nodes that can still run."""
     committed = world.first_configuration
     for entry in world.truth.entries:
         if entry.kind is EntryKind.CONFIGURATION:
@@ -44,12 +44,12 @@ def has_living_quorum(world: World, configuration: Configuration, without: NodeI
 
 
 def can_lose(world: World, id: NodeId) -> bool:
-    """Whether every configuration in force keeps a quorum without `id`."""
+    """Returns True if every configuration in force keeps a quorum without `id`."""
     return all(has_living_quorum(world, one, id) for one in configurations_in_force(world))
 
 
 class Reconfiguration:
-    """Asks leaders for changes, again and again until they are in force."""
+    """Proposes membership changes to the current leaders."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -61,7 +61,7 @@ class Reconfiguration:
             return
         current = leader.core.configuration
         if random.random() < 0.1 and len(current.voters) > 3:
-            # Never allowed: two voters made learners in one change.
+            # An illegal change that the leader must reject: two voters become learners at once.
             learners = tuple(sorted(current.learners + current.voters[-2:]))
             two_less = Configuration(current.voters[:-2], learners)
             if has_living_quorum(self.world, two_less):
@@ -73,13 +73,13 @@ class Reconfiguration:
             self._remove(leader, random.choice(candidates))
 
     def change_by(self, leader: SimNode, *, itself: bool) -> None:
-        """`leader` removes itself, or somebody."""
+        """Makes `leader` remove itself or a random member."""
         members = leader.core.configuration.members
         if members:
             self._remove(leader, leader.id if itself else self.world.random.choice(members))
 
     def add_server(self) -> None:
-        """A new identity joins: a learner, or straight as a voter."""
+        """Adds a node with a new id, usually as a learner and sometimes directly as a voter."""
         world = self.world
         leader = self._leader()
         if leader is None or len(world.nodes) >= IDENTITIES_MAX:
@@ -95,7 +95,7 @@ class Reconfiguration:
             node.dead = True
 
     def replace(self, lost: SimNode, attempts: int = 0) -> None:
-        """Remove `lost` and add a new identity in its place; tries again until a leader does it."""
+        """Removes `lost` and adds a new node. Retries until the removal has taken effect."""
         world = self.world
         if world.clients is None or world.clients.stopped or attempts > 60:
             return

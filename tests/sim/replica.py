@@ -1,4 +1,4 @@
-"""The half of a simulated driver that faces the machine: applying, and snapshots taken and installed."""
+"""The part of the simulated driver that applies entries, and takes and installs snapshots."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Replica:
-    """A machine, how far it has applied, and the snapshot being written of it."""
+    """A state machine with its applied index and its snapshot in progress."""
 
     id: str
     frozen: bool
@@ -24,11 +24,11 @@ class Replica:
     def __init__(self, world: World) -> None:
         self.world = world
         self.disk = SimDisk()
-        #: Counts starts: what an earlier life scheduled is void.
+        #: Boot number. Events that were scheduled in an earlier boot are ignored.
         self.life = 0
         self.core: RaftCore | None = None
         self.machine = SimMachine()
-        #: Terms of the entries that were applied in this life.
+        #: Terms of the entries that were applied since the last start or snapshot installation.
         self.applied: dict[Index, Term] = {}
         self.applied_index: Index = 0
         self.snapshot_job: SnapshotMeta | None = None
@@ -37,7 +37,7 @@ class Replica:
         raise NotImplementedError
 
     def begin_life(self, snapshot: SnapshotMeta | None, data: tuple[bytes, ...]) -> None:
-        """The machine as the newest snapshot on disk has it."""
+        """Resets the state machine to the latest snapshot on disk."""
         self.snapshot_job = None
         self.machine = SimMachine()
         self.applied = {}
@@ -96,12 +96,12 @@ class Replica:
             self.snapshot_job = None
             return
         if self.frozen or disk.full or disk.hung or disk.term_at(meta.index) != meta.term:
-            # The mark of a snapshot goes through the same ordered log, behind the entries that it covers.
+            # A snapshot marker is written to the same ordered log, after the entries that the snapshot covers.
             world.after(2_000, self._on_snapshot_written, life, meta, data)
             return
         self.snapshot_job = None
         if core.log.snapshot.index >= meta.index:
-            # A leader's newer one is in the disk queue.
+            # A newer snapshot from the leader is in the disk queue.
             return
         disk.store_snapshot(meta, data)
         core.snapshot_taken(meta, meta.index - world.plan.retain + 1)
@@ -111,7 +111,7 @@ class Replica:
         self.finish_step()
 
     def install(self, meta: SnapshotMeta, data: tuple[bytes, ...]) -> None:
-        """A leader's snapshot takes the machine's place."""
+        """Replaces the state machine with a snapshot from the leader."""
         self.world.log("install", self.id, meta.index)
         self._restore(meta, data)
         self.core.applied(meta.index)

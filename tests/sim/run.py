@@ -1,9 +1,9 @@
-"""One seed from start to end: faults, then a healed majority that must serve, then everything must converge.
+"""Runs one seed of the Raft core simulation. A run has these phases:
 
-chaos     the plan's faults, until its events are used up
-majority  a random majority is healed and the rest frozen: it must elect, commit and serve in time
-all       all nodes are healed: all must reach equal state
-after     nothing acknowledged is missing
+    chaos      the nemesis injects faults for the planned number of events
+    majority   a random majority is healed and the rest is frozen; it must elect a leader, commit and serve in time
+    all        all nodes are healed and must converge to the same state
+    after      no acknowledged write may be missing
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from tests.sim.plan import Plan, draw_plan
 from tests.sim.reconfiguration import configurations_in_force, has_living_quorum
 from tests.sim.world import World
 
-#: With faults, in each seed.
+#: Default number of events in the fault phase.
 EVENTS = 2_500
-#: A healed majority must have served within this many election timeouts, and everyone be equal within these.
+#: Deadlines in election timeouts: for the healed majority to serve, and for all nodes to converge.
 SERVE_TIMEOUTS_MAX = 60
 CONVERGE_TIMEOUTS_MAX = 150
 
 
 class Run:
-    """One seed's world and its phases."""
+    """The simulated world of one seed, and the phases of its run."""
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         self.plan = plan
@@ -40,7 +40,7 @@ class Run:
         self._probes: list[Operation] = []
 
     def run(self) -> None:
-        """Raises Violation, or an assertion of the core's own, where a promise is broken."""
+        """Raises `Violation` if an invariant fails. The core's own assertions may also fail."""
         self.phase = "chaos"
         while self.world.events < self.plan.events:
             self.world.run_event()
@@ -72,8 +72,11 @@ class Run:
             world.fail(f"liveness: {sorted(chosen)} did not elect, commit and serve in {limit_us} us")
 
     def _serve_limit_us(self, chosen: set[str]) -> int:
-        """The probes stand behind all that clients have put into a log in vain, and that a new member lacks. With a
-        small window each of those entries takes a round trip, or a heartbeat where a message is lost."""
+        """Returns the deadline for the probes, with extra time for the entries that must be replicated before them.
+
+        These are uncommitted client entries and the entries that a new member lacks. With a small window, each
+        entry takes a round trip, or a heartbeat interval if a message is lost.
+        """
         ends = {node.id: node.core.log.last_index for node in self.world.nodes.values() if node.core is not None}
         known = min([self.world.truth.commit_index, *(ends.get(id, 0) for id in chosen)])
         waiting = max(0, max(ends.values(), default=0) - known)
@@ -88,7 +91,7 @@ class Run:
         world.network.cuts.update((id, node.id) for id in ids)
 
     def _choose_majority(self) -> set[str] | None:
-        """A random set of living nodes with a quorum of every configuration in force."""
+        """Returns a random set of live nodes that has a quorum in every configuration in force, or None."""
         world = self.world
         forces = configurations_in_force(world)
         if not all(has_living_quorum(world, one) for one in forces):
@@ -103,12 +106,13 @@ class Run:
             )
             if needed:
                 chosen.add(member)
-        # A learner that has caught up may become a voter that is needed, at any moment (seed 6319).
+        # A learner that has caught up may be promoted at any moment and then be needed for the quorum (seed 6319).
         learners = {learner for one in forces for learner in one.learners if not world.nodes[learner].dead}
         return chosen | learners
 
     def _has_served(self) -> bool:
-        """A write and a read that began in this phase were answered."""
+        """Returns True once a write and a read that began in this phase have succeeded. Starts new probes if
+        needed."""
         waiting = [probe for probe in self._probes if not probe.done]
         if not waiting:
             if {probe.command is None for probe in self.clients.served} == {True, False}:
@@ -139,7 +143,7 @@ class Run:
             return False
         due_ms = leader.machine.next_due_ms()
         if due_ms is not None and due_ms <= leader.core.cluster_time_ms(leader.now_ms()):
-            # What is due has to happen without anybody's traffic (known bug 76).
+            # Expiries must happen even without client traffic (known bug 76).
             return False
         members = [world.nodes[id] for id in leader.core.configuration.members]
         return all(
@@ -173,7 +177,7 @@ class Run:
 
 
 def run_seed(seed: int, *, events: int = EVENTS, trace: Callable[[str], None] | None = None) -> Outcome:
-    """Run one seed; never raises for what the run finds."""
+    """Runs one seed, and returns failures in the outcome instead of raising them."""
     plan = draw_plan(seed, events)
     outcome = Outcome(seed)
     run: Run | None = None

@@ -1,4 +1,4 @@
-"""Do the simulations find bugs? This plants each bug and counts the seeds until it is caught."""
+"""Self-test of the simulations: plants each bug and counts the seeds that are needed to catch it."""
 
 from __future__ import annotations
 
@@ -11,16 +11,18 @@ from statistics import median
 from tests.sim.campaign import SERIES, cores
 
 SEEDS_MAX = 2_000
-#: Bugs that one process hunts: what they leave behind piles up.
+#: A worker process is replaced after this many searches, because they leave garbage behind.
 HUNTS_PER_PROCESS = 5
 
-#: Told the name of a bug, a seed, and whether the bug is planted, it says what failed; empty: nothing did.
+#: Takes a bug name, a seed and `is_planted`. Returns the failure, or an empty string if the run is clean.
 FailureOf = Callable[[str, int, bool], str]
 
 
 def hunt(failure_of: FailureOf, name: str, series: int, seeds_max: int = SEEDS_MAX) -> tuple[int, str]:
-    """How many seeds it takes until one fails with the bug and not without, and by what it was caught; one more than
-    there are where none does. Each series has seeds of its own."""
+    """Searches for a seed that fails only with the bug, and returns the number of seeds tried and the failure.
+
+    Returns `(seeds_max + 1, "")` if no seed catches the bug. Each series uses different seeds.
+    """
     first = 1_000_000 * (series + 1) + 1
     for count in range(1, seeds_max + 1):
         failure = failure_of(name, first + count - 1, True)
@@ -37,7 +39,7 @@ def run_selftest(
     failure_of: FailureOf, bugs: Mapping[str, str], *, series: int = SERIES, seeds_max: int = SEEDS_MAX,
     workers: int = 0,
 ) -> int:  # fmt: skip
-    """Hunt the bugs, of each of which the table says this; returns the exit code."""
+    """Searches for all bugs, prints a table, and returns the exit code. `bugs` maps each name to its description."""
     began, missed = time.monotonic(), 0
     found: dict[str, list[tuple[int, str]]] = {name: [] for name in bugs}
     jobs = [(name, number) for name in bugs for number in range(series)]

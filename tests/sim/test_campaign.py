@@ -1,5 +1,4 @@
-"""The simulator as part of the tests: seeds, the proof that faults occurred in them, and the proof that it finds
-bugs."""
+"""Runs the Raft core simulation, and checks that it covers all faults, finds planted bugs and is deterministic."""
 
 import os
 import subprocess
@@ -15,9 +14,9 @@ from tests.sim.run import run_seed
 from tests.sim.selftest import hunt
 
 ROOT = Path(__file__).parents[2]
-#: `make test` runs the first ones, and `make test-all` also the others.
+#: `make test` runs the first `SEEDS_SHORT` seeds. `make test-all` also runs the rest.
 SEEDS_SHORT, SEEDS = 20, int(os.environ.get("SIM_SEEDS", "300"))
-#: Caught within a handful of seeds: a whole table takes `make sim-selftest`.
+#: Bugs that a few seeds catch. `make sim-selftest` checks all planted bugs.
 QUICK_BUGS = (
     "entries_acknowledged_before_fsync",
     "term_leaves_before_it_is_durable",
@@ -31,13 +30,13 @@ QUICK_BUGS = (
 )
 
 
-def test_every_seed_keeps_every_promise() -> None:
-    """Safety under faults, then a healed majority serves, then all converge; see tests/sim/run.py."""
+def test_first_seeds_pass_all_checks() -> None:
+    """Checks safety under faults, liveness of a healed majority, and convergence. See tests/sim/run.py."""
     assert [] == run_campaign(run_seed, range(1, 1 + SEEDS_SHORT)).failures
 
 
 @pytest.mark.long
-def test_every_kind_of_fault_occurs() -> None:
+def test_remaining_seeds_pass_and_cover_every_kind_of_fault() -> None:
     summary = run_campaign(run_seed, range(1 + SEEDS_SHORT, 1 + SEEDS))
 
     assert [] == [f"--seed {one.seed}: {one.phase}: {one.failure}" for one in summary.failures]
@@ -47,18 +46,17 @@ def test_every_kind_of_fault_occurs() -> None:
 
 @pytest.mark.parametrize("name", QUICK_BUGS)
 def test_a_planted_bug_is_caught(name: str) -> None:
-    """The simulator bites."""
     assert hunt(failure_of, name, series=0, seeds_max=40)[1]
 
 
-def test_every_planted_bug_fits_the_source() -> None:
+def test_every_planted_bug_matches_the_source() -> None:
     for bug in load_bugs().values():
         assert compile_bug(bug)
 
 
 @pytest.mark.long
-def test_a_seed_gives_the_same_run_whatever_the_order_of_sets(tmp_path: Path) -> None:
-    """A failure that cannot be run again is worth nothing."""
+def test_run_does_not_depend_on_the_python_hash_seed(tmp_path: Path) -> None:
+    """A failure must be reproducible from its seed alone."""
     traces = []
     for hash_seed in ("1", "4242"):
         words = ["-m", "tests.sim", "--seed", "7", "--events", "1200", "--trace"]

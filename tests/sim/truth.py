@@ -1,7 +1,7 @@
-"""What is true about the cluster as a whole, put together from what single nodes do.
+"""The global truth about the cluster, assembled from the actions of the nodes.
 
-`entries` holds every committed entry by index, from the first node whose commit index covered it. Every node's
-answers and snapshots are compared with the first ones.
+`entries` has every committed entry, taken from the first node that committed it. The results and snapshots of each
+node are compared with those of the first node that produced them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Truth(Observer):
-    """The committed log and what applying it gives. Checks state machine safety while it learns."""
+    """Records the committed log and its results, and checks State Machine Safety."""
 
     section = "paper 5.4.3"
 
@@ -26,13 +26,13 @@ class Truth(Observer):
         super().__init__(world)
         #: Committed entries, index 1 first.
         self.entries: list[Entry] = []
-        #: For each the term in which it was committed, which may be later than its own.
+        #: The term in which each entry was committed. It may be later than the entry's own term.
         self.commit_terms: list[Term] = []
-        #: Answer of each applied entry, index 1 first.
+        #: Result of each applied entry, index 1 first.
         self.answers: list[Any] = []
-        #: Terms and their one leader.
+        #: The leader of each term.
         self.leaders: dict[Term, str] = {}
-        #: Where each command first took effect, by the command's bytes.
+        #: The index at which each command first took effect.
         self.effects: dict[bytes, Index] = {}
         self._states: dict[Index, int] = {}
 
@@ -69,7 +69,7 @@ class Truth(Observer):
         self.commit_terms += [node.core.state.term] * (len(self.entries) - len(self.commit_terms))
 
     def check_snapshot(self, node: SimNode, meta: SnapshotMeta, data: tuple[bytes, ...]) -> None:
-        """Replicas at the same applied index are equal, byte for byte."""
+        """Checks that replicas with the same applied index have byte-identical state."""
         digest = crc32(b"|".join(data))
         known = self._states.setdefault(meta.index, digest)
         if known != digest:

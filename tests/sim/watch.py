@@ -1,7 +1,7 @@
-"""Finds what changed at one node since the last look, and tells the observers only that.
+"""Detects the changes of a node since the last check, and reports them to the observers.
 
-The shadow of a log holds the same `Entry` objects as the log at the last look. It finds the longest common prefix by
-identity from the end, so the cost is that of the news.
+A shadow copy holds the `Entry` objects that the log had at the last check. The common prefix is found by comparing
+identities from the end, so the cost is proportional to the changes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Watch:
-    """One node's last look."""
+    """The state of one node at the last check."""
 
     __slots__ = ("_base", "_node", "_shadow", "_world", "commit_index", "role", "term")
 
@@ -42,7 +42,7 @@ class Watch:
                 hook(node, self._base + 1, self._shadow, 0)
 
     def on_state(self, core: RaftCore) -> None:
-        """The node ran to completion."""
+        """Reports the changes after the node has finished a step."""
         node, observers, log = self._node, self._world.observers, core.log
         entries = log._entries
         shadow = self._shadow

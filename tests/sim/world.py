@@ -1,7 +1,7 @@
-"""The whole simulated cluster: virtual time, one queue of events, one seed. No asyncio, no real time.
+"""The simulated cluster: a discrete event simulation on virtual time, without asyncio.
 
-Everything that happens is an event at a virtual microsecond; events of one moment keep the order in which they
-were scheduled. All chance comes from the seed, so the same seed is the same run.
+Each event happens at a virtual microsecond. Simultaneous events run in the order in which they were scheduled. All
+randomness comes from the seed, so the same seed always gives the same run.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from tests.sim.truth import Truth
 if TYPE_CHECKING:
     from tests.sim.clients import Clients
 
-#: Lines of trace kept for a failure's report where the whole is not recorded.
+#: Number of trace lines kept for a failure report when the full trace is not recorded.
 TRACE_TAIL_MAX = 80
-#: A healed cluster needs far fewer events than this to settle; a storm of messages needs more.
+#: A healed cluster converges in far fewer events. More events indicate a message storm.
 HEALED_EVENTS_MAX = 40_000
 
 
 class World:
-    """One run."""
+    """The nodes, network, event queue and observers of one run."""
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         self.plan = plan
@@ -48,7 +48,7 @@ class World:
         self._queue: list[tuple[int, int, Callable[..., None], tuple]] = []
         self._scheduled = 0
         self.slow_disks: dict[NodeId, int] = {}
-        #: What a disk writes in a millisecond, where that is little.
+        #: Throughput of the worn disks, in bytes per millisecond.
         self.disk_bytes_per_ms: dict[NodeId, int] = {}
         self.nodes: dict[NodeId, SimNode] = {}
         self.network = SimNetwork(self)
@@ -71,7 +71,7 @@ class World:
         self.at(self.now_us + delay_us, call, *args)
 
     def run_event(self) -> None:
-        """Let the next event happen."""
+        """Advances the time to the next event and runs it."""
         at_us, _, call, args = heapq.heappop(self._queue)
         if at_us > self.now_us:
             self.now_us = at_us
@@ -79,7 +79,7 @@ class World:
         call(*args)
 
     def run_until(self, done: Callable[[], bool], limit_us: int) -> bool:
-        """Let events happen until `done`, looked at now and then; False where virtual time ran out first."""
+        """Runs events until `done` is true, checking it every 20 events. Returns False if `limit_us` passes first."""
         until_us = self.now_us + limit_us
         until_event = self.events + HEALED_EVENTS_MAX
         while self.now_us < until_us:
@@ -91,10 +91,10 @@ class World:
                 return True
         return done()
 
-    # Record
+    # Tracing
 
     def log(self, *words: Any) -> None:
-        """One line of the trace."""
+        """Adds a line to the trace."""
         if self._trace is not None:
             self._trace(f"{self.now_us} {self.events} " + " ".join(map(str, words)))
         else:
@@ -109,7 +109,7 @@ class World:
     # Nodes
 
     def new_node(self, configuration: Configuration) -> SimNode:
-        """A machine with an identity that was never used before, powered off."""
+        """Creates a powered-off node with a new id."""
         self._nodes_made += 1
         id = f"n{self._nodes_made}"
         spread = self.plan.clock_spread_permille
@@ -134,7 +134,7 @@ class World:
     def leaders(self) -> list[SimNode]:
         return [node for node in self.nodes.values() if node.runs and node.leads]
 
-    # What nodes tell
+    # Callbacks from the nodes
 
     def on_read_state(self, node: SimNode, state: ReadState) -> None:
         if self.clients is not None:
@@ -145,5 +145,5 @@ class World:
             self.clients.on_applied(node, entries)
 
     def on_snapshot_data(self, node: SimNode, meta: SnapshotMeta, data: tuple[bytes, ...]) -> None:
-        """What `node`'s machine is like after applying up to `meta.index`, by itself or from a snapshot."""
+        """Checks a node's state at `meta.index`, which it reached by applying entries or by restoring a snapshot."""
         self.truth.check_snapshot(node, meta, data)

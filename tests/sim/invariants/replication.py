@@ -1,4 +1,4 @@
-"""What nodes tell each other of their logs, and what leaders make of it."""
+"""Invariants of log replication: the replies of followers, and the leader's view of their progress."""
 
 from raft.core.messages import (
     AppendEntries,
@@ -15,8 +15,7 @@ from tests.sim.observer import Observer
 
 
 class AckIsDurable(Observer):
-    """A success reply confirms entries that are on the follower's disk and equal to the leader's (known bug 3, 33).
-    """
+    """A success reply confirms only entries that are durable and equal to the leader's (known bugs 3, 33)."""
 
     section = "paper 5.3, known bugs 3, 28 and 33"
 
@@ -29,7 +28,8 @@ class AckIsDurable(Observer):
             return
         disk = node.disk
         if disk.hard_state.term != message.term:
-            # The node has moved on durably: what it held in that term it weighed when it voted.
+            # The node has durably moved to a later term. Its vote in that term already took these entries into
+            # account.
             return
         if disk.last_index < message.match_index and not disk.holds(message.match_index, -1):
             self.fail(f"{node.id} vouches for {message.match_index} with {disk.last_index} on disk")
@@ -43,14 +43,13 @@ class AckIsDurable(Observer):
 
 
 class AcknowledgementsTruthful(Observer):
-    """What a leader takes for a follower's answer to one of its messages answers a message that the follower has
-    read."""
+    """A leader counts a message as acknowledged only if the follower has really received it."""
 
     section = "thesis 6.4; answers to an earlier life of the leader"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: The newest sequence that a node has read of the leader of a term.
+        #: The highest sequence number that a node has received from a leader, by (term, node).
         self._read: dict[tuple[int, str], int] = {}
 
     def on_receive(self, node: SimNode, message: Message) -> None:
@@ -68,7 +67,7 @@ class AcknowledgementsTruthful(Observer):
 
 
 class DurableIndexTruthful(Observer):
-    """What the core calls durable is on the disk: the last entry's term, and the hard state."""
+    """The log index and the hard state that the core considers durable are really on disk."""
 
     section = "paper Figure 2; known bugs 4, 27 and 33"
 
@@ -79,7 +78,7 @@ class DurableIndexTruthful(Observer):
     def on_state(self, node: SimNode) -> None:
         core, disk = node.core, node.disk
         index = core.log.durable_index
-        # Looked at where either side changed: the queue may rewrite what was durable.
+        # Check again when the core or the disk changes, because a queued write may overwrite durable entries.
         key = (index, disk.last_index, len(disk.queue))
         if self._checked.get(node.id) != key:
             self._checked[node.id] = key
@@ -92,8 +91,8 @@ class DurableIndexTruthful(Observer):
 
 
 class MatchIndexTruthful(Observer):
-    """What a leader believes about a follower is true on that follower's disk, unless the follower durably moved to a
-    later term."""
+    """A follower's disk has the entries up to its `match_index`, unless the follower has durably moved to a later
+    term."""
 
     section = "paper 5.3 (matchIndex), known bug 28"
 
@@ -129,7 +128,7 @@ class MatchIndexTruthful(Observer):
 
 
 class ProgressSane(Observer):
-    """A leader's next index for a peer is above its match index and within reach of its log."""
+    """For each peer of a leader, match_index < next_index <= last_index + 1."""
 
     section = "paper 5.3 (nextIndex), known bug 29"
 
@@ -148,7 +147,7 @@ class ProgressSane(Observer):
 
 
 class InflightBounded(Observer):
-    """What is on the way to a follower is bounded in messages and bytes (known bug 36)."""
+    """The messages and bytes in flight to a follower stay within their limits (known bug 36)."""
 
     section = "known bug 36"
 
@@ -160,14 +159,15 @@ class InflightBounded(Observer):
         for peer, progress in core.progress.items():
             if len(progress._inflight) > config.inflight_messages_max:
                 self.fail(f"{node.id}: {progress.inflight_messages} messages on the way to {peer}")
-            # The window is checked before a message is sent, so one message may reach beyond it.
+            # The window is checked before sending, so one message may exceed it.
             beyond = max(config.append_bytes_max, 1_000)
             if progress.inflight_bytes > config.inflight_bytes_max + beyond or progress.inflight_bytes < 0:
                 self.fail(f"{node.id}: {progress.inflight_bytes} bytes on the way to {peer}")
 
 
 class SequencesRise(Observer):
-    """A node's own requests carry strictly rising sequences within one boot: a reply names one request."""
+    """The sequence numbers of a node's requests strictly increase within one boot, so a reply identifies its
+    request."""
 
     section = "thesis 6.4"
 
@@ -187,17 +187,19 @@ class SequencesRise(Observer):
 
 
 class WritersSlowedBriefly(Observer):
-    """A leader refuses writes for the sake of a follower for a bounded time: a group whose majority keeps up goes on
-    without one that never does."""
+    """A leader throttles writes for a lagging follower only for a bounded time.
+
+    A group must make progress with its majority, even if one follower never catches up.
+    """
 
     section = "docs/design.md, Coming back"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: By leader and term: followers for which writes may have been refused, and that are behind since.
+        #: By (leader, term): the followers that may have caused throttling and have not caught up since.
         self._helped: dict[tuple[str, int], set[str]] = {}
-        #: The same: how many times as long as one follower may cost them writes have been refused, and until when the
-        #: last of these lasts. Each follower's time begins when it first stands in the way, which may be late.
+        #: By (leader, term): the number of throttling periods used, and the end of the last period. Each follower
+        #: may use one period, which starts when that follower first blocks a write.
         self._times: dict[tuple[str, int], tuple[int, int]] = {}
 
     def on_writer_slowed(self, node: SimNode) -> None:
@@ -223,7 +225,7 @@ class WritersSlowedBriefly(Observer):
             self._times[leadership] = max(0, times - len(caught_up)), until_ms
 
     def _behind(self, node: SimNode) -> set[str]:
-        """Followers that lack more than a quarter of what the leader keeps for them."""
+        """Returns the followers that need a snapshot or lag by more than a quarter of `catch_up_bytes_max`."""
         core = node.core
         log, room = core.log, core.config.catch_up_bytes_max // 4
         return {

@@ -1,4 +1,4 @@
-"""Snapshots."""
+"""Invariants of snapshots."""
 
 from raft.core.membership import decode_configuration
 from raft.core.types import Configuration, EntryKind, SnapshotMeta
@@ -29,13 +29,14 @@ class SnapshotNeverOlder(Observer):
 
 
 class SnapshotTruthful(Observer):
-    """The meta of a snapshot has a committed entry's index, term and time, and the configuration there (paper 7)."""
+    """A snapshot's metadata has the index, term and time of a committed entry, and the configuration at that entry.
+    """
 
     section = "paper 7, thesis 5; known bug 46"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: (index, configuration) of committed changes, and up to where they were looked for.
+        #: (index, configuration) of the committed changes. `_looked` is the number of entries scanned so far.
         self._changes: list[tuple[int, Configuration]] = []
         self._looked = 0
 

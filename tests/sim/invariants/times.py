@@ -1,4 +1,4 @@
-"""Cluster time, and the read leases."""
+"""Invariants of cluster time and read leases."""
 
 from raft.core import election, leases
 from raft.core.types import Configuration, Entry, Index, Role, Term
@@ -7,7 +7,7 @@ from tests.sim.observer import Observer
 
 
 class ClusterTimeMonotone(Observer):
-    """Cluster time never falls from one entry to the next."""
+    """Cluster time never decreases from one entry to the next."""
 
     section = "design: time; known bug 77"
 
@@ -24,17 +24,18 @@ class ClusterTimeMonotone(Observer):
 
 
 class ClusterTimeNeverEarly(Observer):
-    """Between two entries of a log no more cluster time passes than real time: nothing that one began ends early.
+    """Cluster time between two entries never advances more than real time, so no TTL expires early.
 
-    Real time is that of the fastest clock that the plan allows. Each leader between the two may round up by a
-    millisecond of its clock."""
+    Real time is measured with the fastest clock that the plan allows. Each leader between the two entries may round
+    up by one millisecond.
+    """
 
     section = "design: time"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: (index, term) -> by how much cluster time was ahead of real time when that entry, and each before it in its
-        #: log, was stamped: the least of them, microseconds. Equal entries have equal logs before them.
+        #: By (index, term): the smallest lead of cluster time over real time among this entry and all earlier
+        #: entries, in microseconds. Log Matching makes this value the same in all logs.
         self._ahead_us: dict[tuple[Index, Term], int] = {}
 
     def on_log(self, node: SimNode, first: Index, entries: list[Entry], replaced: int) -> None:
@@ -57,16 +58,17 @@ class ClusterTimeNeverEarly(Observer):
                     f"{(ahead_us - least_us) // 1000} ms more than passed since an entry before it"
                 )
             if node.leads and entry.term == node.core.state.term:
-                # Seen as it was stamped: elsewhere it may be seen later than that.
+                # Only the leader's copy is observed at the moment of stamping. Other copies may be observed later.
                 least_us = min(least_us, ahead_us)
             self._ahead_us[key] = least_us
 
 
 class LeaseStopsFirst(Observer):
-    """A node's read lease ends by the node's clock before the leader counts it as ended by the leader's clock.
+    """A read lease expires on the holder's clock before the leader considers it expired on its own clock.
 
-    Otherwise the leader may answer a write while the node still serves what that write replaced. The check is for the
-    leader of the highest term, once it may release any answers."""
+    Otherwise the leader could acknowledge a write while the holder still serves the old value. The check applies to
+    the leader of the highest term, once that leader may release responses.
+    """
 
     section = "design: the cache's coherence protocol; known bugs 69 and 70"
 
@@ -99,26 +101,26 @@ class LeaseStopsFirst(Observer):
 
 
 class LeasesGranted(Observer):
-    """A leader grants no lease that runs longer than its own, and none to who does not keep up.
+    """A leader grants no read lease that outlasts its own lease, and no lease to a node that lags behind.
 
-    Its own ends one lease after the newest round that a quorum has acknowledged: from then on there may be another
-    leader. The quorum is that of the configuration at the moment of the grant. If the configuration changes right
-    after it, in the same turn, the grant stays valid: every majority of the next configuration meets every majority
-    of the last one (thesis 4.1), so it has a member that still keeps a promise to this leader.
+    The leader's own lease ends one lease duration after the latest heartbeat round that a quorum acknowledged.
+    After that, another leader may exist. The quorum is that of the configuration at the time of the grant. The
+    grant stays valid if the configuration changes later in the same turn: the majorities of consecutive
+    configurations overlap (thesis 4.1), so every new majority has a member that still supports this leader.
 
-    Who had no lease for a while could serve what was replaced meanwhile. So it must have applied the leader's no-op,
-    and what was committed a lease and an election ago.
+    A node that had no lease for a while may have stale values. Before it gets a lease, it must have applied the
+    leader's no-op and all entries that were committed more than one lease duration plus one election timeout ago.
     """
 
     section = "design: the cache's coherence protocol; known bug 70"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: Newest grant seen: (leader, life, holder) -> (reply, duration).
+        #: Latest grant seen: (leader, boot number, holder) -> (reply, duration).
         self._seen: dict[tuple[str, int, str], tuple[int, int]] = {}
-        #: The configuration at the last look.
+        #: The configuration of each node at the previous check.
         self._configurations: dict[str, Configuration] = {}
-        #: (node, life) -> its clock and commit index, each time that this rose.
+        #: (node, boot number) -> [(local time, commit index)] for each increase of the commit index.
         self._commits: dict[tuple[str, int], list[tuple[int, Index]]] = {}
 
     def on_commit(self, node: SimNode, before: Index, after: Index) -> None:
@@ -139,7 +141,7 @@ class LeasesGranted(Observer):
             if self._seen.get(place) == grant:
                 continue
             self._seen[place] = grant
-            # A grant that is new was made at this moment of the leader's clock.
+            # This grant is new, so it was made at the leader's current time.
             beyond_ms = core.now_ms + grant[1] - election.quorum_contact_ms(core) - core.config.lease_ms
             if beyond_ms > 0 and not is_changed:
                 self.fail(f"{node.id} grants {holder} a lease that ends {beyond_ms} ms after its own")

@@ -1,10 +1,11 @@
-"""Planted bugs: one-line changes of the core, or of the driver and disk below it, each taken from a bug that another
-Raft system shipped. They prove that the simulator finds bugs.
+"""Planted bugs (mutations) in the Raft core and in the simulated driver and disk.
 
-The production code has no switches. A bug names a function, a piece of its source and the text that replaces it. To
-plant it, we compile the changed source and swap the function's code object in this process, so that every reference
-to the function has the bug; to take it out again, we swap it back. A piece that is no longer in the source, or is
-there more than once, is an error: the table cannot become wrong silently.
+They prove that the simulator finds bugs. Most of them reproduce a bug that another Raft implementation shipped.
+
+The production code has no switches for them. A bug names a function, a piece of its source, and a replacement.
+`planted` compiles the changed source and temporarily swaps the function's code object, so every reference to the
+function has the bug. The piece must occur exactly once in the source. Otherwise compilation fails, so the table
+cannot become outdated unnoticed.
 """
 
 import inspect
@@ -26,7 +27,7 @@ class Bug:
     """One planted bug."""
 
     name: str
-    #: Numbers in the list of known bugs of other systems; empty for one found in this code.
+    #: Numbers in the list of known bugs of other systems. Empty for a bug that was found in this project.
     known: tuple[int, ...]
     #: `module:qualified name` of the function.
     where: str
@@ -35,18 +36,19 @@ class Bug:
 
 
 def load_bugs() -> dict[str, Bug]:
-    """Every planted bug by name, in the order of files and tables."""
+    """Returns all planted bugs by name, in the order of their definition."""
     return load_tables(__name__, __path__, "BUGS")
 
 
 def failure_of(name: str, seed: int, is_planted: bool) -> str:
-    """What fails in this seed of the simulator, without what differs from run to run."""
+    """Runs a seed with or without the bug, and returns the kind of failure, or an empty string if the run is clean.
+    """
     with planted(load_bugs()[name]) if is_planted else nullcontext():
         return run_seed(seed).failure.split(":")[0].split(" (")[0]
 
 
 def load_tables(package: str, path: Iterable[str], table: str) -> dict[str, Any]:
-    """What the modules of a package have in their lists of that name, by `name`."""
+    """Collects the items of the list named `table` from all modules of a package, keyed by their `name`."""
     bugs: dict[str, Any] = {}
     for module_info in sorted(iter_modules(path), key=lambda info: info.name):
         for bug in getattr(import_module(f"{package}.{module_info.name}"), table):
@@ -55,14 +57,14 @@ def load_tables(package: str, path: Iterable[str], table: str) -> dict[str, Any]
     return bugs
 
 
-#: A function without its decorators.
+#: Matches the `def` line of a function, after its decorators.
 _BEGINNING = re.compile(r"^(async )?def ", re.MULTILINE)
-#: Compiled changes by bug: made once, before workers are forked.
+#: Compiled code by bug name. It is filled once, before the workers are forked.
 _COMPILED: dict[str, CodeType] = {}
 
 
 def compile_bug(bug: Bug) -> CodeType:
-    """The function's code with the bug in it."""
+    """Returns the code object of the function with the bug applied."""
     if bug.name not in _COMPILED:
         _COMPILED[bug.name] = _changed_code(bug, _function(bug))
     return _COMPILED[bug.name]
@@ -70,7 +72,7 @@ def compile_bug(bug: Bug) -> CodeType:
 
 @contextmanager
 def planted(bug: Bug) -> Iterator[None]:
-    """The bug is in the code while this is entered."""
+    """Activates the bug for the duration of the context."""
     code = compile_bug(bug)
     function = _function(bug)
     sound = function.__code__

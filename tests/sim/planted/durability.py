@@ -1,4 +1,4 @@
-"""What is on the disk, and messages that leave before it is."""
+"""Planted bugs in durability: lost writes, and messages that are sent before a write is durable."""
 
 from tests.sim.planted import Bug
 

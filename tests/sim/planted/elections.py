@@ -1,4 +1,4 @@
-"""Terms, votes and elections."""
+"""Planted bugs in terms, votes and elections."""
 
 from tests.sim.planted import Bug
 

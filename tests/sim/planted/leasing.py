@@ -1,4 +1,4 @@
-"""Read leases."""
+"""Planted bugs in read leases."""
 
 from tests.sim.planted import Bug
 

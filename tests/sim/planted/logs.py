@@ -1,4 +1,4 @@
-"""Replication and commitment."""
+"""Planted bugs in log replication and commitment."""
 
 from tests.sim.planted import Bug
 

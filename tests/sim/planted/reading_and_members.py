@@ -1,4 +1,4 @@
-"""Reads, time, retries and membership."""
+"""Planted bugs in reads, cluster time, retries and membership changes."""
 
 from tests.sim.planted import Bug
 

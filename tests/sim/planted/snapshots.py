@@ -1,4 +1,4 @@
-"""Snapshots and compaction."""
+"""Planted bugs in snapshots and log compaction."""
 
 from tests.sim.planted import Bug
 
