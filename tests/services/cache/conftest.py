@@ -1,4 +1,4 @@
-"""Three nodes for whoever asks for them."""
+"""Provides a three-node cache cluster as a fixture."""
 
 from collections.abc import AsyncIterator
 

@@ -1,4 +1,4 @@
-"""What a node knows of removals: how long a key's absence may be unknown to another node that serves it."""
+"""Tests how a node tracks recent removals. For a short time after a removal, another node may still serve the key."""
 
 import pytest
 
@@ -12,7 +12,7 @@ RECENT_MS = Replica.removal_unknown_ms(None)
 
 
 class Node(Replica):
-    """Runs for so long that only what the test removes is recent."""
+    """A replica that has run long enough that only the test's own removals are recent."""
 
     def __init__(self) -> None:
         super().__init__("node1", SharedLog("cache"))
@@ -30,7 +30,7 @@ def node() -> Node:
     return Node()
 
 
-def test_a_removal_is_recent_for_its_time(node):
+def test_removal_is_recent_for_a_fixed_time(node):
     node.remove("k")
 
     node.log.time_ms += RECENT_MS - 1
@@ -41,8 +41,8 @@ def test_a_removal_is_recent_for_its_time(node):
     assert node.coherence.is_surely_absent("k")
 
 
-def test_one_look_forgets_a_bounded_number_of_removals(node, monkeypatch):
-    """What is not forgotten yet counts by its time all the same."""
+def test_one_lookup_prunes_a_bounded_number_of_removals(node, monkeypatch):
+    """An old removal no longer counts as recent, even if it is not pruned yet."""
     monkeypatch.setattr(coherence, "FORGOTTEN_PER_CALL_MAX", 2)
     node.remove("a", "b", "c", "d", "e")
     node.log.time_ms += RECENT_MS
@@ -55,8 +55,8 @@ def test_one_look_forgets_a_bounded_number_of_removals(node, monkeypatch):
     assert left == [3, 1, 0]
 
 
-def test_a_removal_that_was_forgotten_for_want_of_room_makes_every_absence_recent(node, monkeypatch):
-    """For as long as it would be itself, and one at a time: the table is never emptied in one go."""
+def test_evicted_removal_makes_every_absence_uncertain(node, monkeypatch):
+    """This lasts as long as the evicted removal would have been recent. Removals are evicted one at a time."""
     monkeypatch.setattr(coherence, "REMOVED_MAX", 3)
     node.remove("a")
     node.log.time_ms += 400

@@ -1,8 +1,10 @@
-"""The real machine, account and grants of three nodes on random walks, against an oracle that looks at the whole log.
+"""Checks cache coherence on random runs of three nodes, against an oracle that sees the whole log.
 
-Only Raft and leases are imagined: entries are committed in one order, each node applies them when the walk says so,
-and a lease lapses and comes back by its rules. A local hit is wrong where somebody has been answered by an entry that
-stands behind a later change of that key; an invalidation is an answer about every key.
+The state machine, `Invalidations` and `Coherence` are real. Raft and the read leases are simulated: entries commit
+in one order, each node applies them at random times, and leases expire and renew by their rules.
+
+A local hit is stale if the key has changed since that version and a client has already received a response that
+reflects the change. The response to a tag invalidation counts as a response about every key.
 """
 
 from collections.abc import Callable
@@ -31,7 +33,7 @@ STEPS = 120
 
 @dataclass(frozen=True)
 class Again:
-    """A write that is sent again with its `Idempotency-Key`, perhaps to another node: it gets its first answer."""
+    """A retry of a write with the same `Idempotency-Key`, possibly on another node. It gets the stored result."""
 
     first: Put | Incr
     answer: dict[str, Any]
@@ -42,7 +44,7 @@ class Again:
 
 
 class Replica:
-    """One node: its machine and grants, how far it has applied, and whether it may serve."""
+    """A simulated node with a state machine, a `Coherence`, an applied index and a read lease."""
 
     def __init__(self, id: str, walk: "Walk") -> None:
         self.id = id
@@ -92,7 +94,7 @@ class Replica:
         return answer
 
     def restore(self, other: "Replica") -> None:
-        """A snapshot of `other` stands for everything up to there."""
+        """Installs a snapshot of `other`."""
         self.inner = CacheMachine()
         self.inner.restore(list(other.inner.snapshot()))
         self.applied = other.applied
@@ -100,7 +102,7 @@ class Replica:
 
 
 class Walk:
-    """One walk. The first node leads, and applies what it appends at once."""
+    """One random run. The first node is the leader and applies each entry as soon as it is appended."""
 
     def __init__(self, seed: int) -> None:
         self.chance = Random(seed)
@@ -109,21 +111,21 @@ class Walk:
         self.leader = self.nodes[NODES[0]]
         self.account = Invalidations(self.leader, Metrics().cache_invalidation_wait_seconds.labels())
         self.account.begin()
-        #: What each node must have applied before it is given a lease again.
+        #: The index that each node must apply before it gets a read lease again.
         self.barriers = dict.fromkeys(NODES, 0)
-        #: Operations without an answer: index -> (node, command, answer of the leader's apply).
+        #: Operations without a response yet: index -> (node, command, result on the leader).
         self.under_way: dict[int, tuple[str, Any, dict[str, Any]]] = {}
-        #: Indexes at which a key changed, and the tags that it carries now.
+        #: The log indexes at which each key changed. `tags` has the current tags of each key.
         self.changes: dict[str, list[int]] = {key: [] for key in KEYS}
         self.tags: dict[str, tuple[str, ...]] = {}
-        #: Up to which index somebody has been told of a key.
+        #: For each key, the highest log index that a response has revealed to a client.
         self.told = dict.fromkeys(KEYS, 0)
         self.hits = 0
-        #: Writes that have been carried out.
+        #: Applied writes, which can be retried.
         self.written: list[Again] = []
 
     def run(self) -> str:
-        """What was wrong, or nothing."""
+        """Returns a description of the first violation, or an empty string."""
         for _ in range(STEPS):
             self._step()
             self._answer()
@@ -194,14 +196,14 @@ class Walk:
         return True
 
     def _answer(self) -> None:
-        """Give the answers that may be given."""
+        """Completes the operations whose response is no longer withheld."""
         held, _ = self.account.waiting(self._is_done)
         for index, (node, command, answer) in tuple(self.under_way.items()):
             replica = self.nodes[node]
             if index in held or replica.applied < index:
                 continue
             del self.under_way[index]
-            # A repeated answer says what was so at its first, and nothing of what came after.
+            # A replayed response reveals only the state at the time of the original write.
             shown = answer["version"] if isinstance(command, Again) else index
             for key in KEYS if isinstance(command, Invalidate) else (command.key,):
                 self.told[key] = max(self.told[key], shown)
@@ -209,7 +211,7 @@ class Walk:
                 replica.coherence.grant(command.key, answer["version"])
 
     def _look(self) -> str:
-        """Read every key from every node's memory."""
+        """Reads every key from every node's memory and returns a description of the first stale hit."""
         for key in KEYS:
             for node in self.nodes.values():
                 line = node.coherence.may_serve(key)
@@ -233,12 +235,12 @@ def first_wrong() -> str:
 
 @pytest.fixture(params=[0, 1, 1000], ids=lambda each: f"sweeps {each}")
 def swept(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """How many lines an entry sweeps away."""
+    """Sets the number of lines that one entry sweeps."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", request.param)
 
 
 @pytest.mark.usefixtures("swept")
-def test_no_walk_shows_what_an_answer_has_overtaken():
+def test_no_random_run_has_a_stale_local_hit():
     walks = [Walk(seed) for seed in range(WALKS)]
 
     assert [walk.run() for walk in walks] == [""] * WALKS
@@ -248,7 +250,7 @@ def test_no_walk_shows_what_an_answer_has_overtaken():
 
 
 def wait_only_for_what_it_removed(self: Invalidations, invalidated: Any) -> None:
-    """A line that had been replaced just before may be served still."""
+    """Planted bug: ignores lines that were replaced just before the invalidation and may still be served."""
     for node in invalidated.holders:
         self._owe(invalidated.index, invalidations.tag_key(invalidated.tag), node)
 
@@ -259,14 +261,14 @@ def wait_only_for_what_it_removed(self: Invalidations, invalidated: Any) -> None
     [
         (Invalidations, "on_invalidated", lambda self, invalidated: None),
         (Invalidations, "on_invalidated", wait_only_for_what_it_removed),
-        # A fill may show the absence before the invalidation itself is answered.
+        # A fill can reveal the absence of a key before the invalidation's own response is sent.
         (invalidations, "INVALIDATING", invalidations.INVALIDATING - {"invalidate"}),
-        # A repeated answer lets its node serve the version, and it may be a node that never held the line.
+        # A replayed response lets its node serve the version, although that node may never have been a holder.
         (CacheMachine, "repeat", lambda self, context, command, kept: kept),
     ],
     ids=["nobody awaited", "what had just gone not awaited", "not awaited key by key", "repeated answer not held"],
 )
-def test_a_bug_is_caught(monkeypatch, where, name, bug):
+def test_planted_bug_is_caught(monkeypatch, where, name, bug):
     monkeypatch.setattr(where, name, bug)
 
     assert first_wrong()

@@ -1,4 +1,4 @@
-"""`cache.commit`: many changes as one, if other values are as they were."""
+"""Tests `cache.commit`, which applies several changes atomically if the given versions still match."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.services.cache.tools import NODES
 
 @pytest.fixture
 def upgraded(cluster):
-    """All nodes know of it."""
+    """A cluster whose log version supports `Commit`."""
     cluster.log.apply(RaiseVersion(Commit.SINCE))
     return cluster
 
@@ -34,8 +34,8 @@ async def test_many_changes_are_one_entry_and_every_node_shows_them(upgraded):
         assert [item["val"] for item in read] == ["a", None, "c", [1]]
 
 
-async def test_the_node_that_wrote_serves_from_memory_what_it_wrote_alone(upgraded):
-    """What was compared it may hold by no right of this answer."""
+async def test_writer_serves_only_the_written_keys_from_memory(upgraded):
+    """The commit does not allow the node to serve keys that it only compared."""
     await upgraded.post("/cache/put", {"key": "a", "val": 1}, "node2")
 
     await upgraded.post("/cache/commit", {"if_versions": {"a": 2}, "items": items("b")})
@@ -45,7 +45,7 @@ async def test_the_node_that_wrote_serves_from_memory_what_it_wrote_alone(upgrad
 
 
 @pytest.mark.parametrize("versions", [{"if_versions": {"a": 9}}, {"items": items("a", if_version=9)}])
-async def test_nothing_is_done_where_a_value_has_another_version(upgraded, versions):
+async def test_version_mismatch_changes_nothing(upgraded, versions):
     await upgraded.post("/cache/put", {"key": "a", "val": 1})
 
     refused = await upgraded.post("/cache/commit", {"delete": ["b"], "items": items("c")} | versions, status=409)
@@ -54,13 +54,13 @@ async def test_nothing_is_done_where_a_value_has_another_version(upgraded, versi
     assert [line["version"] for line in (await upgraded.get("/cache/lines"))["lines"]] == [2]
 
 
-async def test_it_is_refused_until_all_nodes_know_of_it(cluster):
+async def test_commit_is_rejected_until_all_nodes_are_upgraded(cluster):
     refused = await cluster.post("/cache/commit", {"items": items("a")}, status=503)
 
     assert refused["reason"] == "not_ready"
 
 
-async def test_it_can_only_compare_and_its_answer_is_kept(upgraded):
+async def test_compare_only_commit_succeeds_and_is_replayed(upgraded):
     headers = {"Idempotency-Key": "k"}
 
     answer = await upgraded.post("/cache/commit", {"if_versions": {"a": 0}}, headers=headers)
@@ -91,14 +91,14 @@ KEYS = [f"k{number}" for number in range(KEYS_MAX + 1)]
         ({"delete": KEYS[:600], "if_versions": dict.fromkeys(KEYS[600:], 1)}, "1001 keys"),
     ],
 )
-async def test_what_makes_no_sense_is_refused_with_its_reason(upgraded, body, named):
+async def test_invalid_commit_is_rejected_with_a_reason(upgraded, body, named):
     refused = await upgraded.post("/cache/commit", body, status=400)
 
     assert refused["reason"] == "bad_request"
     assert named in refused["detail"]
 
 
-async def test_as_many_keys_as_may_be_named_can_all_be_compared(upgraded):
+async def test_maximum_number_of_keys_can_all_be_compared(upgraded):
     body = {"items": [{"key": key, "val": 1, "if_version": 0} for key in KEYS[1:]]}
 
     assert (await upgraded.post("/cache/commit", body))["ok"]

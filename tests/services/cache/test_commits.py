@@ -1,4 +1,4 @@
-"""Changes together, and pinned lines: what the random twin (test_machine_random.py) does not know."""
+"""Tests atomic commits and pinned (non-evictable) lines, which `test_machine_random.py` does not cover."""
 
 
 import pytest
@@ -46,10 +46,10 @@ def answered(log: Log) -> Answered:
     return told
 
 
-# Changes together
+# Atomic changes
 
 
-def test_the_first_version_in_the_order_of_keys_that_does_not_hold_is_told_and_nothing_is_done():
+def test_mismatch_reports_the_first_key_in_sort_order_and_changes_nothing():
     log = Log()
     log.apply(commit(put("a"), put("b"), put("c")))
     before = observable(log.machine)
@@ -61,8 +61,11 @@ def test_the_first_version_in_the_order_of_keys_that_does_not_hold_is_told_and_n
     assert answered(log) == Answered(2, ("a", "b", "c"), "")
 
 
-def test_the_answer_waits_for_the_keys_that_were_only_compared_or_removed():
-    """It shows something of them. The writer's own node is no reason to wait, as it answers after its own apply."""
+def test_response_also_waits_for_compared_and_removed_keys():
+    """The response reveals the state of these keys.
+
+    It does not wait for the writer's node, because that node responds only after it has applied the entry.
+    """
     log = Log()
     log.apply(commit(put("a"), put("b"), put("c")))
 
@@ -76,7 +79,7 @@ def test_the_answer_waits_for_the_keys_that_were_only_compared_or_removed():
     assert answered(log) == Answered(3, ("c", "a"), "")
 
 
-def test_an_expiry_is_changed_alone_and_leaves_the_value_and_its_tags():
+def test_changing_only_the_expiry_keeps_the_value_and_tags():
     log = Log()
     log.apply(Put("k", b"1", "node1", tags=("t",)))
 
@@ -91,8 +94,9 @@ def test_an_expiry_is_changed_alone_and_leaves_the_value_and_its_tags():
     assert log.machine.line("gone") is None
 
 
-def test_a_removed_key_has_no_lease_to_fill_any_more():
-    """Also where it was absent. A change of its expiry, which did nothing, leaves the lease."""
+def test_removing_a_key_ends_its_fill_lease():
+    """This holds even if the key was absent. Changing the expiry of an absent key has no effect and keeps the
+    lease."""
     log = Log()
     for key in "abc":
         log.apply(Fill(key, "node1", 1_000, "x"))
@@ -103,8 +107,8 @@ def test_a_removed_key_has_no_lease_to_fill_any_more():
     assert log.machine.lease_token("c") == 3
 
 
-def test_whatever_the_log_holds_is_carried_out():
-    """The proposer names each key once; a machine that stops at something else would stop every replica."""
+def test_commit_with_duplicate_keys_is_applied_without_an_error():
+    """Proposers never repeat a key, but an exception in the state machine would stop every replica."""
     log = Log()
     odd = [put("a"), remove("a"), pin("a", b"3", -7), pin("a", b"4"), ("b", KEEP_VALUE, None, (), True), put("b")]
 
@@ -120,7 +124,7 @@ def test_whatever_the_log_holds_is_carried_out():
 
 @pytest.fixture
 def full() -> Log:
-    """Ten lines are the most; five are pinned, written before the others."""
+    """A full cache of ten lines, of which the five oldest are pinned."""
     log = Log(CacheMachine(lines_max=10))
     log.apply(commit(*(pin(f"p{number}") for number in range(5))))
     for number in range(5):
@@ -152,7 +156,7 @@ def test_a_pinned_line_is_not_evicted_but_expires(full):
         (Incr("p0", 1, "node1"), False),
     ],
 )
-def test_a_line_stays_pinned_while_commits_alone_write_it_and_it_expires(full, command, is_pinned):
+def test_line_stays_pinned_only_under_commits_with_an_expiry(full, command, is_pinned):
     full.apply(command)
     for number in range(20):
         full.apply(Put(f"n{number}", b"1", "node1"))
@@ -182,8 +186,8 @@ def test_no_more_than_half_of_the_bytes_can_be_pinned():
     assert log.apply(commit(put("d", b"1" * LINE_OVERHEAD_BYTES)))["ok"]
 
 
-def test_a_limit_that_is_lowered_below_the_pinned_lines_takes_none_and_stops_nobody():
-    """What is pinned can be renewed, and the others make room for each other."""
+def test_limit_below_the_pinned_lines_keeps_them_and_allows_writes():
+    """Pinned lines can still be renewed. Unpinned lines evict each other."""
     log = GroupLog("cache")
     log(commit(*(pin(f"p{number}") for number in range(5))))
     log(SetLimits((("lines_max", 2),)))
@@ -192,11 +196,11 @@ def test_a_limit_that_is_lowered_below_the_pinned_lines_takes_none_and_stops_nob
     assert log(commit(pin("p1", ttl_ms=2_000)))["ok"]
     assert log(commit(pin("d")))["reason"] == "quota"
     assert log.machine.inner.page("", "", 9) == ["c", "p0", "p1", "p2", "p3", "p4"]
-    # Nothing is left to do at once: else the leader would write entries without end.
+    # Nothing may be due now, or the leader would append entries forever.
     assert log.machine.next_due_ms() > log.time_ms
 
 
-def test_an_invalidated_tag_takes_pinned_lines_along():
+def test_tag_invalidation_removes_pinned_lines():
     log = Log()
     log.apply(commit(("k", b"1", 1_000, ("t",), True)))
 
@@ -204,7 +208,7 @@ def test_an_invalidated_tag_takes_pinned_lines_along():
     assert log.machine.statistics() == CacheMachine().statistics()
 
 
-def test_a_snapshot_tells_which_lines_are_pinned_and_is_as_ever_where_none_is(full):
+def test_snapshot_has_pinned_records_only_for_pinned_lines(full):
     again = full.restored(lines_max=10)
     for log in (full, again):
         log.apply(Fill("p3", "node2"))
@@ -218,8 +222,8 @@ def test_a_snapshot_tells_which_lines_are_pinned_and_is_as_ever_where_none_is(fu
     assert "pinned" not in [table for table, *_ in full.machine.snapshot()]
 
 
-def test_an_eviction_costs_the_same_however_many_lines_are_pinned():
-    """They were all written before what is evicted."""
+def test_eviction_cost_is_independent_of_the_number_of_pinned_lines():
+    """All pinned lines are older than the evicted line."""
 
     def cost(pinned: int) -> int:
         log = Log(CacheMachine(lines_max=2 * pinned))
@@ -234,14 +238,14 @@ def test_an_eviction_costs_the_same_however_many_lines_are_pinned():
     assert cost(5_000) < 1.1 * cost(50)
 
 
-# Commits that are sent again
+# Retried commits
 
 
 def numbered(number: int, *changes: Change, scripts: tuple[bytes, ...] = (), **versions: int) -> Commit:
     return Commit(tuple(versions.items()), changes, "node1", "a sender", number, scripts)
 
 
-def test_a_commit_that_is_sent_again_is_applied_once():
+def test_retried_commit_is_applied_once():
     log = Log()
     first = log.apply(numbered(1, put("a")))
     log.apply(Incr("a", 1, "node2"))
@@ -253,7 +257,7 @@ def test_a_commit_that_is_sent_again_is_applied_once():
 
 
 def test_a_commit_that_failed_is_not_applied_later():
-    """Its sender has run the commands again in between, and sent them under the next number."""
+    """In the meantime, the sender has run the commands again and sent them with the next commit number."""
     log = Log()
     log.apply(Put("a", b"1", "node2"))
     refused = log.apply(numbered(1, put("a", b"5"), a=0))
@@ -265,7 +269,7 @@ def test_a_commit_that_failed_is_not_applied_later():
     assert log.machine.line("a") is None
 
 
-def test_a_restored_machine_knows_the_last_commit_of_each_sender_and_all_scripts():
+def test_restore_keeps_the_last_commit_of_each_sender_and_all_scripts():
     log = GroupLog("cache")
     log(RaiseVersion(KNOWN))
     told = log(numbered(1, put("a"), scripts=(b"return 1", b"return 2")))
@@ -277,7 +281,7 @@ def test_a_restored_machine_knows_the_last_commit_of_each_sender_and_all_scripts
     assert [["script", b"return 3"]] == list(log.machine.inner.scripts.rows())
 
 
-def test_the_script_that_was_loaded_first_is_removed_first():
+def test_oldest_script_is_evicted_first():
     scripts = Scripts()
     texts = [b"%d" % number + b" " * (SCRIPTS_BYTES_MAX // 3) for number in range(3)]
     for text in texts:

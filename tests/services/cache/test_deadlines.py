@@ -1,4 +1,4 @@
-"""The buckets in which lines wait for their sweep."""
+"""Tests the time buckets that schedule the removal of expired cache lines."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,15 +9,15 @@ YEAR_MS = 365 * 24 * 3600 * 1000
 
 
 @given(st.integers(0, 2**50), st.integers(1, YEAR_MS))
-def test_a_bucket_is_due_after_the_expiry_and_soon(now_ms, ttl_ms):
-    """Goal: never before the line has expired, and late by at most 16 ms or 1/32 of the time to live."""
+def test_bucket_is_due_shortly_after_the_expiry(now_ms, ttl_ms):
+    """The bucket is never early, and it is late by at most 16 ms or 1/32 of the TTL."""
     late_ms = sweep_time_ms(now_ms, now_ms + ttl_ms) - (now_ms + ttl_ms)
 
     assert 0 <= late_ms < max(16, ttl_ms // 32 + 1)
 
 
-def test_rewriting_keys_for_ever_keeps_the_buckets_few():
-    """Goal: what a heap with lazy deletion would pile up does not exist."""
+def test_rewriting_a_key_does_not_accumulate_buckets():
+    """A heap with lazy deletion would keep one stale item per write."""
     deadlines = Deadlines()
 
     for step in range(20_000):

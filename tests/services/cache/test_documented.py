@@ -1,4 +1,4 @@
-"""What the pages tell of the cache is the code's: numbers, and what becomes of the states."""
+"""Checks that the documented cache limits and MESI transitions match the code."""
 
 import re
 from pathlib import Path
@@ -28,17 +28,17 @@ WORDS = " ".join(TEXT.split())
         f"takes nothing for {events.STALL_SECONDS_MAX:.0f} s is disconnected",
     ],
 )
-def test_the_page_names_the_limit(sentence):
+def test_docs_state_the_limit(sentence):
     assert sentence in WORDS
 
 
 def test_waits_and_leases_have_the_same_bound():
-    """The page gives one number for both."""
+    """The docs give one number for both."""
     assert bodies.WAIT_S_MAX * 1000 == commands.LEASE_MS_MAX
 
 
-def test_the_page_of_concepts_tells_what_the_states_become():
-    """Its table is gone through from top to bottom, each line from one node's view after the other."""
+def test_mesi_example_in_the_concepts_page_matches_the_transitions():
+    """Replays the table row by row and compares the state of every node."""
     page = (DOCS / "concepts.md").read_text("utf-8")
     rows = re.findall(r"^\| (node\d) (writes|reads) \| (\w) \| (\w) \| (\w) \|$", page, re.MULTILINE)
     states: dict[str, State] = {"node1": "I", "node2": "I", "node3": "I"}

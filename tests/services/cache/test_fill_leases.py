@@ -1,5 +1,7 @@
-"""Leases to fill an absent key, beside what the random twin knows (test_machine_random.py): who was told of one, what
-is remembered, and what old entries mean."""
+"""Tests fill lease details that `test_machine_random.py` does not cover, such as limits and shared leases.
+
+A fill lease gives one caller the right to compute the value of an absent key.
+"""
 
 from itertools import permutations
 
@@ -15,8 +17,8 @@ def ask(
     return Fill(key, "node1", lease_ms, asker, claim, beside)
 
 
-def test_invalidations_beyond_what_is_remembered_count_as_of_any_tag(monkeypatch):
-    """Goal: the memory is bounded, and what was forgotten is taken for the worst."""
+def test_forgotten_invalidation_counts_for_every_tag(monkeypatch):
+    """The history of invalidations is bounded, so the state machine assumes the worst for older leases."""
     monkeypatch.setattr(fill_leases, "INVALIDATED_MAX", 3)
     log = Log()
     old = log.apply(ask("old"))["lease"]
@@ -28,7 +30,7 @@ def test_invalidations_beyond_what_is_remembered_count_as_of_any_tag(monkeypatch
     assert log.apply(Put("new", b"1", "node1", tags=("other",), lease=new))["ok"]
 
 
-def test_invalidations_are_forgotten_with_the_last_lease_that_is_older():
+def test_invalidation_is_forgotten_when_no_older_lease_remains():
     log = Log()
     for command in (Invalidate("before"), ask("a"), Invalidate("t"), ask("b")):
         log.apply(command)
@@ -38,7 +40,7 @@ def test_invalidations_are_forgotten_with_the_last_lease_that_is_older():
     assert dict(log.machine._fill_leases._invalidated) == {}
 
 
-def test_waiters_hear_of_an_expiry_that_no_command_met():
+def test_waiters_are_notified_of_a_lease_expiry_without_a_command():
     log = Log()
     log.apply(ask())
 
@@ -48,21 +50,21 @@ def test_waiters_hear_of_an_expiry_that_no_command_met():
     assert (log.machine.next_due_ms(), log.machine.statistics().fill_leases) == (None, 0)
 
 
-def test_a_lease_that_was_told_to_several_nodes_ends_with_the_last_that_gives_it_back():
-    """Goal: none of them knows which one's answer reached the client."""
+def test_lease_granted_to_several_nodes_ends_when_all_return_it():
+    """No node knows which node's response reached the client."""
     for order in permutations((1, 2, 3)):
         log = Log()
         for number in (1, 2, 3):
             log.apply(ask(asker=f"node{number}:boot", claim="c", beside=True))
         for position, told in enumerate(order, 1):
-            # Twice, as by a node that does not know whether it was done.
+            # Return the lease twice, as a node does after an unknown outcome.
             for _ in range(2):
                 log.apply(ReturnLeases((("k", 1, told),)))
 
             assert log.machine.lease_token("k") == (1 if position < 3 else None), order
 
 
-def test_a_node_that_was_told_a_lease_anew_gives_back_what_it_was_told_last():
+def test_node_must_return_the_latest_grant_of_a_lease():
     log = Log()
     for asker in ("node1:boot", "node2:boot", "node1:boot"):
         log.apply(ask(asker=asker, claim="c", beside=True))
@@ -75,8 +77,8 @@ def test_a_node_that_was_told_a_lease_anew_gives_back_what_it_was_told_last():
     assert log.machine.fill_leases_of("node1:boot") == []
 
 
-def test_a_lease_is_told_to_so_many_nodes(monkeypatch):
-    """Goal: the row of a lease is bounded. Who had it already is told all the same."""
+def test_number_of_nodes_per_lease_is_limited(monkeypatch):
+    """This bounds the size of a lease record. A node that already has the lease can still get it again."""
     monkeypatch.setattr(fill_leases, "TOLD_BESIDE_MAX", 1)
     log = Log()
     told = [log.apply(ask(asker=f"node{each}:boot", claim="c", beside=True)) for each in (1, 2, 3, 1)]
@@ -98,8 +100,8 @@ def test_leases_are_bounded():
     assert "lease" in log.apply(ask("c"))
 
 
-def test_a_restored_machine_has_the_same_leases_and_remembers_the_same_tags(monkeypatch):
-    """Those that were told to several nodes, too, and what was forgotten."""
+def test_restore_keeps_leases_and_the_invalidation_history(monkeypatch):
+    """Includes leases granted to several nodes and forgotten invalidations."""
     monkeypatch.setattr(fill_leases, "INVALIDATED_MAX", 5)
     log = Log()
     for step in range(60):

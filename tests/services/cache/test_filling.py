@@ -1,4 +1,5 @@
-"""The stampede guard over HTTP: one caller fills, the others wait or come back."""
+"""Tests stampede protection over HTTP. One caller gets a fill lease to compute the value, and others wait or retry.
+"""
 
 import asyncio
 from typing import Any
@@ -24,7 +25,7 @@ def ask(cluster: Cluster, node: str = "node1", **fields: Any) -> asyncio.Task:
 
 
 async def in_line(cluster: Cluster, count: int, node: str = "node1") -> None:
-    """So many callers wait at the node, and nothing is under way."""
+    """Waits until `count` callers are waiting at the node and no `Fill` is in progress."""
     await eventually(
         lambda: (
             lines(cluster, node).waiting == count
@@ -33,7 +34,7 @@ async def in_line(cluster: Cluster, count: int, node: str = "node1") -> None:
     )
 
 
-async def test_one_caller_gets_the_lease_and_the_others_are_told_to_come_back(cluster):
+async def test_one_caller_gets_the_lease_and_the_others_get_a_retry_time(cluster):
     first = await cluster.post("/cache/get", {"key": "k", "wait": 0})
     second = await cluster.post("/cache/get", {"key": "k", "wait": 0}, "node2")
     third = await cluster.get("/cache/read?key=k&wait=0", "node3")
@@ -46,7 +47,7 @@ async def test_one_caller_gets_the_lease_and_the_others_are_told_to_come_back(cl
     assert cluster.metric("cache_leases_granted_total", "node2") == 0
 
 
-async def test_waiting_callers_at_every_node_are_served_what_the_one_put(cluster):
+async def test_waiting_callers_on_all_nodes_get_the_filled_value(cluster):
     token = (await cluster.post("/cache/get", {"key": "k", "wait": 5}))["lease"]
     waiting = [ask(cluster, node, wait=30) for node in ("node1", "node2", "node2", "node3")]
     for node, count in (("node1", 1), ("node2", 2), ("node3", 1)):
@@ -58,12 +59,12 @@ async def test_waiting_callers_at_every_node_are_served_what_the_one_put(cluster
 
     assert [(each["val"], each["version"]) for each in answers] == [([7], filled["version"])] * 4
     assert [each["state"] for each in answers] == ["M", "S", "S", "S"]
-    # The put, and one question from each of three nodes, however many wait there.
+    # One entry for the put and one `Fill` per node, regardless of the number of callers.
     assert cluster.log.index == index + 4
     assert cluster.metric("cache_fill_waiting") == 0
 
 
-async def test_a_stampede_costs_an_entry_for_each_round_trip_and_not_for_each_caller(cluster):
+async def test_stampede_costs_one_entry_per_round_trip_and_not_per_caller(cluster):
     cluster.log.way = asyncio.Event()
     asked = [ask(cluster, wait=0.01) for _ in range(50)]
     await eventually(lambda: lines(cluster).waiting == 50)
@@ -75,7 +76,7 @@ async def test_a_stampede_costs_an_entry_for_each_round_trip_and_not_for_each_ca
     assert cluster.log.index <= 2
 
 
-async def test_a_late_fill_is_refused_with_the_reason_and_counted(cluster):
+async def test_late_fill_is_rejected_with_lease_lost_and_counted(cluster):
     token = (await cluster.post("/cache/get", {"key": "k", "wait": 0}))["lease"]
     await cluster.post("/cache/put", {"key": "k", "val": "new"}, "node2")
 
@@ -87,8 +88,8 @@ async def test_a_late_fill_is_refused_with_the_reason_and_counted(cluster):
     assert (await cluster.post("/cache/get", {"key": "k"}))["val"] == "new"
 
 
-async def test_who_has_time_left_waits_through_an_election(cluster, monkeypatch):
-    """Goal: the lease ends just when there is no leader; who waits hears of the next one and not of an error."""
+async def test_caller_with_time_left_waits_through_an_election(cluster, monkeypatch):
+    """Only a caller whose `wait` ends before a leader is elected gets `no_leader`."""
     monkeypatch.setattr(filling, "RETRY_S", 0.01)
     cluster.log.broken = NoLeader("none")
     patient = ask(cluster, wait=30)
@@ -102,7 +103,7 @@ async def test_who_has_time_left_waits_through_an_election(cluster, monkeypatch)
     assert cluster.metric("cache_fill_waiting") == 0
 
 
-async def test_a_lease_that_ended_while_its_answer_was_on_the_way_is_not_given(cluster):
+async def test_lease_that_ends_before_its_response_is_sent_is_not_returned(cluster):
     cluster.log.way = asyncio.Event()
     asked = ask(cluster, wait=30)
     await eventually(lambda: cluster.log.index == 1)
@@ -116,8 +117,8 @@ async def test_a_lease_that_ended_while_its_answer_was_on_the_way_is_not_given(c
     assert lines(cluster)._given == {}
 
 
-async def test_callers_ask_again_behind_a_snapshot(cluster):
-    """Goal: what ended the lease may lie in what the snapshot skipped."""
+async def test_callers_check_again_after_a_snapshot_is_installed(cluster):
+    """The snapshot may skip the entry that ended the lease."""
     await cluster.post("/cache/get", {"key": "k", "wait": 0})
     waiting = ask(cluster, "node2", wait=30)
     await in_line(cluster, 1, "node2")
@@ -128,8 +129,8 @@ async def test_callers_ask_again_behind_a_snapshot(cluster):
     assert (await waiting)["val"] == 1
 
 
-async def test_a_retry_with_its_key_gets_the_lease_again_at_any_node(cluster):
-    """Goal: the answer to the first try was lost on the way to the client; the lease is not."""
+async def test_retry_with_the_same_key_gets_the_same_lease_on_any_node(cluster):
+    """A lost response must not cost the client its lease."""
     key = {"headers": {"Idempotency-Key": "once"}}
     first = await cluster.post("/cache/get", {"key": "k", "lease_ttl": 60}, **key)
     cluster.log.advance(20_000)
@@ -145,8 +146,8 @@ async def test_a_retry_with_its_key_gets_the_lease_again_at_any_node(cluster):
     assert (await cluster.post("/cache/get", {"key": "k", "wait": 0}, **key))["val"] == 1
 
 
-async def test_a_retry_that_stands_behind_others_in_line_gets_its_lease(cluster):
-    """Goal: one question for all who wait at a node, and still everybody's own lease."""
+async def test_retry_behind_other_waiting_callers_gets_its_lease(cluster):
+    """A node sends one `Fill` for all its waiting callers, but each caller must still get its own lease."""
     await cluster.post("/cache/get", {"key": "k", "lease_ttl": 60}, headers={"Idempotency-Key": "mine"})
     others = [ask(cluster, "node2", wait=30), ask(cluster, "node2", wait=30, lease_ttl=5)]
     await in_line(cluster, 2, "node2")
@@ -158,8 +159,8 @@ async def test_a_retry_that_stands_behind_others_in_line_gets_its_lease(cluster)
     assert [(await each)["val"] for each in others] == [1, 1]
 
 
-async def test_a_retry_in_line_gets_the_lease_that_its_first_try_takes_only_now(cluster):
-    """Goal: the node asked for somebody else, and hears that the lease is that of one who waits here."""
+async def test_waiting_retry_gets_the_lease_of_its_delayed_first_attempt(cluster):
+    """The node sends a `Fill` for another caller and learns that the lease belongs to the waiting retry."""
     key = {"headers": {"Idempotency-Key": "mine"}}
     token = (await cluster.post("/cache/get", {"key": "k", "wait": 0}, "node3"))["lease"]
     other = ask(cluster, wait=30)
@@ -176,7 +177,7 @@ async def test_a_retry_in_line_gets_the_lease_that_its_first_try_takes_only_now(
     assert (await other)["val"] == 1
 
 
-async def test_a_key_that_is_none_is_refused(cluster):
+async def test_invalid_idempotency_key_is_rejected(cluster):
     key = {"Idempotency-Key": "x" * 129}
 
     refused = await cluster.post("/cache/get", {"key": "k", "wait": 0}, status=400, headers=key)
@@ -185,7 +186,7 @@ async def test_a_key_that_is_none_is_refused(cluster):
     assert cluster.log.index == 0
 
 
-async def test_callers_are_bounded(cluster, monkeypatch):
+async def test_number_of_waiting_callers_is_limited(cluster, monkeypatch):
     monkeypatch.setattr(filling, "WAITING_MAX", 1)
     await cluster.post("/cache/get", {"key": "k", "wait": 0})
     waiting = ask(cluster, wait=30)
@@ -205,7 +206,7 @@ async def test_leases_of_the_cluster_are_bounded(cluster):
     assert (await cluster.post("/cache/get", {"key": "k", "wait": 0}, status=429))["reason"] == "quota"
 
 
-async def test_a_reader_may_wait_for_nothing_because_it_could_not_fill(cluster):
+async def test_reader_role_cannot_wait_because_it_cannot_fill(cluster):
     here = cluster.hosts["node1"]
     here.settings = load_settings(
         {

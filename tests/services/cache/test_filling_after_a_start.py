@@ -1,4 +1,4 @@
-"""A node that has just started knows less than the others, and takes no lease from anybody for that."""
+"""Tests that a newly started node, whose state is still behind, does not cancel a fill lease that a client holds."""
 
 import asyncio
 
@@ -7,9 +7,11 @@ import aiohttp
 from services.testing.world import mufakat_world
 
 
-def test_a_retry_elsewhere_keeps_its_lease_though_the_first_node_has_just_started():
-    """Goal: a client asks a node that has not applied its log yet, leaves, and is told the lease by another. What the
-    first node then hears for nobody, it gives back for itself alone."""
+def test_retry_on_another_node_keeps_its_lease_while_the_first_node_starts():
+    """A client calls a node that has not applied its log yet, disconnects, and gets the lease from another node.
+
+    The first node later receives the same lease, but has no caller for it. It must return only its own grant.
+    """
     body = {"key": "k", "lease_ttl": 20, "wait": 5}
     claim = {"Idempotency-Key": "of both"}
     with mufakat_world(seed=3, groups=("cache",)) as world:

@@ -1,5 +1,8 @@
-"""Callers who come, go, fill, give up and forget, at three nodes at once, with answers that take their time. Time is
-turns of the event loop, so a seed gives one course of events."""
+"""Tests fill leases with random callers on three nodes, with delayed and lost results.
+
+Callers disconnect, fill the key, give the lease up or abandon it. Delays are counted in iterations of the event
+loop, so each seed is deterministic.
+"""
 
 import asyncio
 from collections import Counter
@@ -23,7 +26,7 @@ from tests.services.cluster import Replica, SharedLog
 
 KEYS = ("a", "b")
 CALLERS = 150
-#: A lease that does not end by its time in a run.
+#: A lease duration that is too long to expire during a run.
 LONG_MS = 10_000_000
 
 
@@ -33,7 +36,7 @@ async def turns(count: int) -> None:
 
 
 class SlowReplica(Replica):
-    """Its answers take a moment, and now and then there is none."""
+    """A replica whose proposals are delayed and sometimes fail."""
 
     def __init__(self, node_id: str, log: SharedLog, chance: Random) -> None:
         super().__init__(node_id, log)
@@ -54,11 +57,11 @@ class SlowReplica(Replica):
 
 
 class WatchedLog(SharedLog):
-    """Looks whether what is given back is with a caller."""
+    """Asserts that `ReturnLeases` never ends a lease that a caller is using."""
 
     def __init__(self) -> None:
         super().__init__("cache")
-        #: Callers who were told of it and are about to use it, by token.
+        #: Number of callers that have received a lease and are about to use it, by token.
         self.having: Counter[int] = Counter()
 
     def append(self, command: bytes) -> dict[str, Any]:
@@ -72,7 +75,7 @@ class WatchedLog(SharedLog):
 
 
 class Crowd:
-    """Everything of one seed."""
+    """The nodes, callers and results of one seed."""
 
     def __init__(self, seed: int, version: int) -> None:
         self.chance = Random(seed)
@@ -81,7 +84,7 @@ class Crowd:
         self.nodes = {id: SlowReplica(id, self.log, self.chance) for id in NODES}
         self.lines = {id: FillLines(node, f"{id}:boot", self.background) for id, node in self.nodes.items()}
         self.log.apply(RaiseVersion(version))
-        #: Tokens in the order in which callers got them, and the claim of each caller.
+        #: The token and claim of each lease that a caller received, in order.
         self.tokens: list[tuple[int, str]] = []
         self.outcomes: dict[str, int] = {}
 
@@ -125,14 +128,14 @@ class Crowd:
         ]
         lease = self.nodes[node].machine.inner.fill_lease(key)
         if lease is None or lease.expires_at - self.log.time_ms < LONG_MS // 2:
-            # Who has a long lease does something with it: one that stands in the end was lost.
+            # Only short leases may be abandoned. A lease that remains at the end was therefore leaked by a node.
             uses += [Invalidate("t"), None]
         command = chance.choice(uses)
         if command is not None:
             self.log.apply(command)
 
     async def time(self) -> None:
-        """Cluster time goes on, also where nobody asks."""
+        """Advances cluster time, also while there are no requests."""
         while True:
             await turns(5)
             self.log.advance(self.chance.randrange(20))
@@ -143,7 +146,7 @@ class Crowd:
 
 @pytest.mark.parametrize("version", [FIRST_VERSION, KNOWN])
 @pytest.mark.parametrize("seed", range(6))
-async def test_nobody_waits_for_ever_and_no_lease_is_given_twice_or_lost(seed, version, monkeypatch):
+async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed, version, monkeypatch):
     monkeypatch.setattr(filling, "RETRY_S", 0)
     monkeypatch.setattr(withdrawals, "RETRY_S", 0)
     crowd = Crowd(seed, version)

@@ -1,4 +1,4 @@
-"""Leases that were given to callers who never heard of them: they go back, whatever was lost on the way."""
+"""Tests that a node returns a fill lease (the right to compute an absent value) if no caller receives it."""
 
 import asyncio
 import socket
@@ -22,13 +22,15 @@ def lines(cluster: Cluster, node: str = "node1") -> FillLines:
 
 
 def token(cluster: Cluster, key: str = "k") -> int | None:
-    """Of the lease that stands."""
+    """Returns the token of the key's current lease, or None."""
     return cluster.replica().machine.inner.lease_token(key)
 
 
-async def test_a_client_that_is_gone_when_its_answer_is_written_leaves_no_lease(cluster):
-    """Goal: the handler has its answer, and there is no connection any more to write it to. The server
-    does not cancel handlers here, so this one finds out by itself, as in the turn in which both fall together."""
+async def test_lease_is_returned_if_the_connection_closes_before_the_response(cluster):
+    """Handler cancellation is disabled, so the handler itself must notice the closed connection.
+
+    In production this happens if the result and the disconnect arrive in the same iteration of the event loop.
+    """
     cluster.log.way = asyncio.Event()
     server = cluster.clients["node1"].server
     server.runner.server.handler_cancellation = False
@@ -49,8 +51,8 @@ async def test_a_client_that_is_gone_when_its_answer_is_written_leaves_no_lease(
     assert lines(cluster)._given == {}
 
 
-async def test_a_client_that_hangs_up_just_before_its_answer_is_written_leaves_no_lease(cluster, monkeypatch):
-    """Goal: the event loop has not come to hear of it, as under load, and the answer could be written: to nobody."""
+async def test_lease_is_returned_if_the_client_hangs_up_just_before_the_write(cluster, monkeypatch):
+    """Under load, the event loop may not have noticed the disconnect yet, so the write itself would succeed."""
     server = cluster.clients["node1"].server
     with socket.create_connection((server.host, server.port)) as client:
 
@@ -66,16 +68,16 @@ async def test_a_client_that_hangs_up_just_before_its_answer_is_written_leaves_n
     assert token(cluster) is None
 
 
-async def test_a_question_that_is_decided_after_its_callers_were_told_gives_its_lease_back(cluster):
-    """Goal: "or later" of an unknown outcome: the entry is applied when nobody asks any more."""
+async def test_lease_from_a_fill_that_is_applied_late_is_returned(cluster):
+    """After an unknown outcome, the entry may be applied when no caller is waiting any more."""
     cluster.log.apply(Fill("k", "node1", 300_000, "node1:boot", ""))
 
     assert token(cluster) == 1
     await eventually(lambda: token(cluster) is None)
 
 
-async def test_what_many_callers_leave_behind_goes_back_in_few_entries(cluster):
-    """Goal: a mass disconnect costs its leader entries by the thousand leases, and not by the lease."""
+async def test_leases_of_many_disconnected_callers_are_returned_in_few_entries(cluster):
+    """A mass disconnect must not cost one log entry per lease."""
     cluster.log.way = asyncio.Event()
     keys = [f"k{number}" for number in range(300)]
     callers = [asyncio.create_task(lines(cluster).read(key, lease_ms=300_000, wait_s=30)) for key in keys]
@@ -90,8 +92,8 @@ async def test_what_many_callers_leave_behind_goes_back_in_few_entries(cluster):
     assert cluster.log.index <= len(keys) + 3
 
 
-async def test_leases_that_a_snapshot_brings_and_nobody_has_go_back(cluster):
-    """Goal: the entries that told this node of its leases lie in what the snapshot skipped."""
+async def test_leases_from_a_snapshot_are_returned_if_they_have_no_caller(cluster):
+    """The snapshot skips the entries that granted the leases to this node."""
     kept = await cluster.post("/cache/get", {"key": "kept", "lease_ttl": 300})
 
     with cluster.replica().behind_a_snapshot():
@@ -102,7 +104,7 @@ async def test_leases_that_a_snapshot_brings_and_nobody_has_go_back(cluster):
     assert (token(cluster, "kept"), token(cluster, "others")) == (kept["lease"], 3)
 
 
-async def test_a_node_that_has_closed_does_not_go_on_trying(cluster):
+async def test_closed_node_stops_retrying_to_return_a_lease(cluster):
     answer = await lines(cluster).read("k", lease_ms=300_000, wait_s=0)
     cluster.log.broken = Stopping("stopping")
     cluster.replica().close(cluster.log.broken)
@@ -113,8 +115,8 @@ async def test_a_node_that_has_closed_does_not_go_on_trying(cluster):
     assert token(cluster) == 1
 
 
-async def test_a_node_that_stops_answers_its_callers_at_once_and_gives_their_leases_back(cluster, monkeypatch):
-    """Goal: a question is under way and leadership changes hands just then; no lease is left behind."""
+async def test_stopping_node_responds_at_once_and_returns_its_leases(cluster, monkeypatch):
+    """No lease is leaked, even if the leader changes while a `Fill` is in progress."""
     monkeypatch.setattr(withdrawals, "RETRY_S", 0.01)
     cluster.log.way = asyncio.Event()
     bodies = [{"key": key, "wait": 300} for key in ("k", "l")]

@@ -1,4 +1,4 @@
-"""Values that are written in the same turn of a node's loop are one entry of the log, and nobody sees it."""
+"""Tests that writes from the same iteration of the event loop share a log entry without visible side effects."""
 
 import asyncio
 from functools import partial
@@ -24,7 +24,7 @@ def item(key: str, value: bytes = b"1", ttl_ms: int | None = None) -> tuple[str,
     return key, value, ttl_ms, None
 
 
-async def test_they_are_one_entry_that_every_node_shows(cluster, group_commit):
+async def test_batched_writes_are_one_entry_and_visible_on_every_node(cluster, group_commit):
     index = cluster.log.index
 
     written = [group_commit.write(item(key, ttl_ms=ttl_ms)) for key, ttl_ms in (("a", None), ("b", 5000))]
@@ -37,8 +37,8 @@ async def test_they_are_one_entry_that_every_node_shows(cluster, group_commit):
         assert [each["val"] for each in read] == [1, 1]
 
 
-async def test_who_writes_the_same_key_is_told_another_version(cluster, group_commit):
-    """Else the first could replace the second's value, by the version that it takes for its own."""
+async def test_writes_to_the_same_key_get_different_versions(cluster, group_commit):
+    """Otherwise the first writer could use its version in a compare-and-set to overwrite the second value."""
     items = [item("a", b"1"), item("b", b"2"), item("a", b"3")]
     first, beside, second = [group_commit.write(each) for each in items]
 
@@ -55,7 +55,7 @@ async def test_a_large_value_has_an_entry_of_its_own(cluster, group_commit):
     assert cluster.log.index == index + 2
 
 
-async def test_all_hear_why_nothing_was_written(cluster, group_commit):
+async def test_error_reaches_every_writer_in_the_batch(cluster, group_commit):
     cluster.replica().troubles = [NoLeader("nobody leads")]
 
     written = [group_commit.write(item(key)) for key in "ab"]
@@ -66,7 +66,7 @@ async def test_all_hear_why_nothing_was_written(cluster, group_commit):
 
 
 @pytest.mark.parametrize("over", [OverStream])
-async def test_who_goes_away_takes_nothing_from_the_others(cluster):
+async def test_cancelled_writer_does_not_affect_the_rest_of_the_batch(cluster):
     cluster.log.way, is_proposed = asyncio.Event(), asyncio.Event()
     cluster.replica().before_append = is_proposed.set
     leaving, staying = [
@@ -83,11 +83,11 @@ async def test_who_goes_away_takes_nothing_from_the_others(cluster):
 @pytest.mark.parametrize("over", [OverStream])
 @pytest.mark.parametrize("under_way_max", [ALONE_MAX, 2])
 @pytest.mark.parametrize("seed", range(20))
-async def test_what_is_asked_on_one_stream_is_done_in_that_order(cluster, seed, under_way_max, monkeypatch):
-    """Also where the stream asks for more than may be on its way into the log."""
+async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_way_max, monkeypatch):
+    """The order also holds if the stream sends more requests than flow control admits at once."""
     monkeypatch.setattr(gate, "ALONE_MAX", under_way_max)
     cluster.log.way = SimpleNamespace(wait=partial(asyncio.sleep, 0))
-    # From here on, there is a stream.
+    # The first request opens the stream.
     await cluster.post("/cache/delete", {"key": "a"})
     random, asked, values = Random(seed), [], {}
     for number in range(random.choice((12, 100))):

@@ -1,4 +1,4 @@
-"""The lines that a node may serve: bounded by number and by bytes, whatever the policy."""
+"""Tests that a node's locally cached lines are bounded in number and in bytes under every eviction policy."""
 
 import sys
 from collections import OrderedDict
@@ -22,8 +22,7 @@ def held_lines(policy: str, *, lines_max: int = 100, bytes_max: int = 1 << 30) -
     return make_held_lines(settings)
 
 
-def test_lru_does_what_its_twin_does():
-    """The same lines after every step of a random life."""
+def test_lru_matches_the_reference_model():
     chance, held, twin = Random(3), held_lines("lru", lines_max=20, bytes_max=600), OrderedDict()
 
     for _ in range(5_000):
@@ -47,8 +46,8 @@ def test_lru_does_what_its_twin_does():
 
 
 @pytest.mark.parametrize("policy", CACHE_POLICIES)
-def test_neither_bound_is_ever_passed(policy):
-    """A random life; what is held adds up, and what was dropped is not found."""
+def test_line_and_byte_limits_are_never_exceeded(policy):
+    """The byte count also matches the stored lines, and a dropped line is not found."""
     chance, held = Random(4), held_lines(policy, lines_max=30, bytes_max=1_500)
     keys = [f"k{number}" for number in range(200)]
 
@@ -70,7 +69,7 @@ def test_neither_bound_is_ever_passed(policy):
 
 
 @pytest.mark.parametrize("policy", CACHE_POLICIES)
-def test_a_line_larger_than_all_room_is_not_held_and_drives_nothing_out(policy):
+def test_oversized_line_is_not_cached_and_evicts_nothing(policy):
     held = held_lines(policy, bytes_max=2_000)
     held.put("small", HeldLine(1, 100))
 
@@ -80,8 +79,8 @@ def test_a_line_larger_than_all_room_is_not_held_and_drives_nothing_out(policy):
     assert held.find("small") is not None
 
 
-def test_with_tinylfu_what_is_read_once_does_not_drive_out_what_is_read_all_the_time():
-    """A scan over many keys passes by; under LRU it takes everything with it."""
+def test_tinylfu_keeps_hot_keys_during_a_scan():
+    """LRU loses all hot keys in the same scan."""
     left = {}
     for policy in CACHE_POLICIES:
         held = held_lines(policy, lines_max=100)
@@ -101,8 +100,8 @@ def test_with_tinylfu_what_is_read_once_does_not_drive_out_what_is_read_all_the_
     assert left["w-tinylfu"] >= 45
 
 
-def test_a_policy_whose_package_is_missing_stops_the_node_and_names_the_setting(monkeypatch):
-    """Not an ImportError from somewhere inside, and LRU goes on to work."""
+def test_missing_policy_package_raises_an_error_that_names_the_setting(monkeypatch):
+    """The error must not be a bare `ImportError`, and LRU must still work."""
     monkeypatch.setitem(sys.modules, "theine_core", None)
 
     with pytest.raises(SettingsError, match=r"MUFAKAT_CACHE_POLICY.*theine-core"):
@@ -110,8 +109,8 @@ def test_a_policy_whose_package_is_missing_stops_the_node_and_names_the_setting(
     held_lines("lru").put("a", HeldLine(1, 10))
 
 
-async def test_a_node_holds_as_many_lines_as_it_is_told():
-    """The settings reach the table, and a line that was dropped is read by a fill like any other."""
+async def test_node_respects_cache_lines_max():
+    """An evicted line can be read again with an ordinary fill."""
     log = SharedLog("cache")
     node = Replica("node1", log)
     here = Host(Settings(cache_lines_max=1), Metrics(), "boot", {"cache": node})

@@ -1,4 +1,4 @@
-"""A bounded node keeps the lines that are asked for."""
+"""Tests the hit ratio of a node's bounded local cache."""
 
 import pytest
 
@@ -7,8 +7,8 @@ from common.parsers import CACHE_POLICIES
 
 
 @pytest.mark.parametrize("policy", CACHE_POLICIES)
-def test_room_for_a_tenth_of_the_keys_hits_as_often_as_an_ideal_lru(policy):
-    """Zipf(1.0); `make bench-hit-ratio` has a longer trace. TinyLFU does not only as well, but better."""
+def test_cache_for_a_tenth_of_the_keys_hits_as_often_as_an_ideal_lru(policy):
+    """The keys follow Zipf(1.0). TinyLFU must beat the ideal LRU. `make bench-hit-ratio` runs a longer trace."""
     keys = trace(seed=2, requests=80_000)
 
     found, wanted = ours(keys, policy), ideal(keys)

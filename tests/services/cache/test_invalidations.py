@@ -1,4 +1,8 @@
-"""The leader's account: which answers wait, and for whom. What tags add is proven by test_coherence_walk.py."""
+"""Tests how the leader tracks which responses are withheld, and for which nodes.
+
+A response is withheld until every holder of an outdated copy has applied the change or lost its read lease.
+`test_coherence_walk.py` covers the correctness of tag invalidations.
+"""
 
 import random
 from collections.abc import Callable
@@ -17,7 +21,7 @@ from tests.services.cache.tools import Log
 
 
 class Leader:
-    """A leader's machine and account; the test says how far each node has applied, and who is dead."""
+    """A leader's state machine and `Invalidations`. The test controls each node's applied index and lease expiry."""
 
     def __init__(self) -> None:
         self.id = "leader"
@@ -37,7 +41,7 @@ class Leader:
         return 1000
 
     def apply(self, command: Any, after_ms: int = 0) -> int:
-        """Apply at the leader; returns the entry's index."""
+        """Applies a command on the leader and returns the index of its entry."""
         self.log.apply(command, after_ms)
         for topic, body in self.log.events:
             if topic in self.listeners:
@@ -59,8 +63,8 @@ def leader() -> Leader:
     return Leader()
 
 
-def test_an_invalidation_waits_for_every_holder_of_any_line_of_the_tag_and_for_no_other(leader, monkeypatch):
-    """Goal: those of lines that are swept by later entries too."""
+def test_tag_invalidation_waits_for_exactly_the_holders_of_its_lines(leader, monkeypatch):
+    """This includes the holders of lines that a later entry sweeps."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 1)
     for key, node in (("a", "node1"), ("b", "node2")):
         leader.apply(Put(key, b"1", node, tags=("t",)))
@@ -71,7 +75,7 @@ def test_an_invalidation_waits_for_every_holder_of_any_line_of_the_tag_and_for_n
     assert (leader.held(), leader.wanted()) == ((invalidation,), {"node1", "node2"})
 
 
-def test_a_node_that_does_not_lead_keeps_no_account_and_starts_anew(leader):
+def test_tracking_stops_with_leadership_and_restarts_empty(leader):
     leader.apply(Put("k", b"1", "node1"))
     leader.apply(Put("k", b"2", "node2"))
 
@@ -94,9 +98,11 @@ class CountedKey(str):
         return str.__hash__(self)
 
 
-def test_what_is_held_for_a_node_that_has_stopped_is_looked_at_once(leader):
-    """3,000 writes of one key while one holder applies nothing, until its lease ends: each step looks
-    at what it sets free and not at all that is held."""
+def test_stalled_holder_does_not_cause_quadratic_work(leader):
+    """One holder applies none of 3,000 writes to a key, and then its lease expires.
+
+    Each step must visit only the responses that it releases, and not all withheld responses.
+    """
     key = CountedKey("k")
     leader.apply(Put(key, b"1", "node3"))
     writes = 3_000
@@ -116,7 +122,7 @@ def test_what_is_held_for_a_node_that_has_stopped_is_looked_at_once(leader):
     assert CountedKey.looks < 100 * writes
 
 
-def test_a_turn_ticks_off_a_bounded_number_of_applies(leader, monkeypatch):
+def test_one_turn_settles_a_bounded_number_of_invalidations(leader, monkeypatch):
     monkeypatch.setattr(invalidations, "SETTLED_PER_TURN_MAX", 3)
     leader.apply(PutMany(tuple((key, b"1", None, None) for key in "abcdefgh"), "node1"))
     deletes = [leader.apply(Delete(key)) for key in "abcdefgh"]
@@ -128,9 +134,11 @@ def test_a_turn_ticks_off_a_bounded_number_of_applies(leader, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_the_account_agrees_with_a_list_of_all_that_is_owed(seed):
-    """The twin looks through everything each time. The leader never waits for itself; lines end by their time, too,
-    and a refusal tells a version like a read."""
+def test_withheld_responses_match_the_reference_model(seed):
+    """The model scans a list of all pending invalidations, and the leader never waits for itself.
+
+    The run includes expiring lines and rejected writes, which reveal a version just as a read does.
+    """
     choose = random.Random(seed)
     leader = Leader()
     owed: list[tuple[str, int, str]] = []

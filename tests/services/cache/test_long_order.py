@@ -1,4 +1,4 @@
-"""An order that is cut into pieces, against a dict."""
+"""Compares `LongOrder`, an insertion-ordered collection that is split into pieces, with a dict."""
 
 import random
 
@@ -18,8 +18,8 @@ def short_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_random_calls_do_as_a_dict(seed: int):
-    """Texts come by themselves and many at one index, and go from anywhere."""
+def test_random_operations_match_a_dict(seed: int):
+    """Keys are added singly or many at one index, and are removed from any position."""
     rng = random.Random(seed)
     order: LongOrder[int] = LongOrder()
     twin: dict[str, int] = {}
@@ -56,8 +56,8 @@ def test_recent_lines_are_in_the_order_of_their_last_use(seed: int):
         assert (lines.values(), len(lines)) == (list(twin.values()), len(twin))
 
 
-def test_pieces_stay_few():
-    """Goal: a few texts that stay among many that go do not keep a piece each."""
+def test_number_of_pieces_stays_small():
+    """When most keys are removed, the few survivors must not keep one piece each."""
     order: LongOrder[None] = LongOrder()
     for index in range(1, 10_000):
         order.add(index, f"{index}", None)
@@ -68,7 +68,7 @@ def test_pieces_stay_few():
     assert len(order._pieces) < 2 * len(order) / long_order.PIECE_MAX + 3
 
 
-def test_a_short_set_becomes_a_long_one():
+def test_small_set_grows_into_a_long_order():
     texts: long_order.Texts = {}
     for index in range(1, 10):
         texts = add_text(texts, index, f"{index}")

@@ -1,4 +1,4 @@
-"""The cache's machine: what its random twin (test_machine_random.py) does not know, which is bounds and moments."""
+"""Tests limits and timing of the cache state machine, which `test_machine_random.py` does not cover."""
 
 import pytest
 
@@ -12,8 +12,8 @@ from services.replicated.versions import BOUNDED_SINCE
 from tests.services.cache.tools import Log, observable
 
 
-def test_a_transition_tells_what_became_of_the_line():
-    """Watchers and the account of invalidations live by it. A read that changes no state tells nothing."""
+def test_transition_reports_the_change_of_the_line():
+    """Watchers and invalidation tracking depend on transitions. A read that changes no state emits no transition."""
     log = Log()
     log.apply(Put("k", b"1", "node1"))
     log.apply(Fill("k", "node2"))
@@ -30,11 +30,11 @@ def test_a_transition_tells_what_became_of_the_line():
     assert [(each.cause, each.version_after, each.after.holders) for each in log.transitions] == [("delete", 0, ())]
 
 
-# Whole numbers
+# Integers
 
 
 @pytest.mark.parametrize("value", [b'"5"', b"5.0", b"5e1", b"null", b"[]", b"true", b"9223372036854775808"])
-def test_incr_refuses_what_is_no_whole_number_of_64_bits(value):
+def test_incr_rejects_a_value_that_is_not_a_64_bit_integer(value):
     log = Log()
     log.apply(Put("k", value, "node1"))
 
@@ -44,7 +44,7 @@ def test_incr_refuses_what_is_no_whole_number_of_64_bits(value):
     assert log.machine.line("k").value == value
 
 
-def test_incr_refuses_to_leave_64_bits():
+def test_incr_rejects_an_overflow():
     log = Log()
     log.apply(Put("k", b"9223372036854775806", "node1"))
 
@@ -59,7 +59,8 @@ def test_incr_refuses_to_leave_64_bits():
 
 @pytest.mark.parametrize(("version", "swept"), [(BOUNDED_SINCE - 1, 300), (BOUNDED_SINCE, 112)])
 def test_an_entry_sweeps_fewer_lines_that_have_many_tags(version, swept):
-    """From that version of the log on: replicas of earlier releases apply the same entries."""
+    """The rule starts at `BOUNDED_SINCE`, because replicas of earlier releases must apply older entries
+    identically."""
     log = Log()
     tags = [tuple(f"{number}-{tag}" for tag in range(16)) for number in range(300)]
     log.apply(PutMany(tuple((f"{number}", b"1", 1_000, None, each) for number, each in enumerate(tags)), "node1"))
@@ -72,11 +73,11 @@ def test_an_entry_sweeps_fewer_lines_that_have_many_tags(version, swept):
     assert (log.machine.next_due_ms() is None) == (swept == 300)
 
 
-def test_advance_sweeps_what_expired_and_says_when_it_will():
+def test_advance_sweeps_an_expired_line_at_next_due_ms():
     log = Log()
     log.apply(Put("k", b"1", "node1", ttl_ms=10_001))
     log.advance(10_001)
-    # Gone already, but its room is not due yet.
+    # The line is no longer visible, but its sweep is not due yet.
     assert (log.machine.line("k"), log.machine.statistics().lines) == (None, 1)
 
     log.advance(log.machine.next_due_ms() - log.time_ms)
@@ -86,7 +87,7 @@ def test_advance_sweeps_what_expired_and_says_when_it_will():
 
 
 def test_a_mass_expiry_is_swept_in_bounded_steps():
-    """Goal: one entry never takes as long as a million lines would; what is left is due at once."""
+    """The work per entry is bounded. The remaining lines are due immediately."""
     log = Log()
     for number in range(SWEPT_PER_ENTRY_MAX + 10):
         log.apply(Put(f"k{number}", b"1", "node1", ttl_ms=1000))
@@ -98,8 +99,8 @@ def test_a_mass_expiry_is_swept_in_bounded_steps():
     assert log.machine.statistics().lines == 0
 
 
-def test_a_command_sweeps_little_beside_its_own_work():
-    """Goal: who asks behind the end of a million lines does not wait for all of that. Yet more goes than comes."""
+def test_command_sweeps_only_a_few_lines_per_key():
+    """A request after a mass expiry must not wait for the whole sweep, but it sweeps more lines than it adds."""
     log = Log()
     log.apply(PutMany(tuple((f"k{number}", b"1", 1000, None) for number in range(1000)), "node1"))
     log.time_ms += 5000
@@ -129,7 +130,7 @@ def test_lines_are_evicted_until_the_bytes_fit_but_never_the_newest():
     assert [(each.cause, each.key) for each in log.transitions] == [("write", "big"), ("evict", "c"), ("evict", "d")]
 
 
-#: What a line of 8 bytes counts for; the bytes of 4,000 of these; and a value for which 3,001 of them must go.
+#: The accounted size of an 8-byte line, the size of 4,000 such lines, and a value that evicts 3,001 of them.
 SMALL_BYTES = 8 + LINE_OVERHEAD_BYTES
 FULL_BYTES = 4_000 * SMALL_BYTES
 LARGE = b"x" * (3_000 * SMALL_BYTES - LINE_OVERHEAD_BYTES)
@@ -137,7 +138,7 @@ LARGE = b"x" * (3_000 * SMALL_BYTES - LINE_OVERHEAD_BYTES)
 
 @pytest.fixture(scope="module")
 def crowded() -> Log:
-    """4,000 lines of 8 bytes filled the store, and then a large one came."""
+    """A cache that was full with 4,000 lines of 8 bytes and then received one large line."""
     log = Log(CacheMachine(bytes_max=FULL_BYTES))
     for number in range(4_000):
         log.apply(Put(f"{number:07}", b"1", "node1"))
@@ -146,8 +147,8 @@ def crowded() -> Log:
     return log
 
 
-def test_a_store_whose_evictions_are_behind_takes_no_more(crowded):
-    """So it is never over its bound by more than a sixteenth and one entry. What frees room is always taken."""
+def test_writes_are_rejected_while_eviction_is_behind(crowded):
+    """The cache never exceeds its limit by more than a sixteenth plus one entry. Deletes are always accepted."""
     log = crowded.restored(bytes_max=FULL_BYTES)
 
     refused = log.apply(Put("a", b"1", "node1"))
@@ -157,8 +158,8 @@ def test_a_store_whose_evictions_are_behind_takes_no_more(crowded):
     assert log.apply(Put("a", b"1", "node1"))["ok"]
 
 
-def test_batches_with_many_tags_leave_room_for_others():
-    """An entry evicts no fewer lines than it adds, so nobody is refused, however fast they come."""
+def test_eviction_keeps_up_with_batches_that_have_many_tags():
+    """An entry evicts at least as many lines as it adds, so no write is rejected at any write rate."""
     log = Log(CacheMachine(lines_max=2_000))
     for first in range(0, 8_000, 500):
         keys = [f"key-{number}" for number in range(first, first + 500)]
@@ -170,8 +171,7 @@ def test_batches_with_many_tags_leave_room_for_others():
 
 
 def test_one_entry_evicts_a_bounded_number_of_lines(crowded):
-    """A value for which 3,000 lines must go; the rest is due at once, and the bound holds again in the end. The same
-    goes on behind a snapshot."""
+    """The remaining evictions are due immediately, until the cache is within its limit. A restored replica agrees."""
     again = crowded.restored(bytes_max=FULL_BYTES)
     evicted = [crowded.machine.statistics().evicted]
     while crowded.machine.next_due_ms() is not None:
@@ -190,24 +190,24 @@ def test_one_entry_evicts_a_bounded_number_of_lines(crowded):
 
 
 @pytest.mark.parametrize("records", [[], [["line", "k"]], [["machine", 0, 0, 0], ["queue", "q"]]])
-def test_a_snapshot_of_something_else_is_refused(records):
+def test_snapshot_of_another_service_is_rejected(records):
     with pytest.raises(ValueError):
         CacheMachine().restore(records)
 
 
 @pytest.mark.parametrize("holders", [[("a", "M"), ("b", "S")], [("a", "E"), ("b", "E")], [("a", "I")]])
-def test_a_corrupt_directory_is_refused(holders):
+def test_corrupt_directory_is_rejected(holders):
     with pytest.raises(AssertionError):
         Directories().of(holders)
 
 
-def test_a_move_that_cannot_happen_is_an_error():
+def test_illegal_mesi_transition_raises():
     with pytest.raises(IllegalTransition):
         next_state("M", Event.OWN_FILL_SHARED)
 
 
-def test_tags_and_leases_tell_requests_apart():
-    """An `Idempotency-Key` names one of them."""
+def test_tags_and_lease_are_part_of_the_fingerprint():
+    """Requests that differ in these fields must not match under one `Idempotency-Key`."""
     plain = Put("k", b"1", "node1")
     asked = plain, Put("k", b"1", "node1", tags=("t",)), Put("k", b"1", "node1", lease=1)
 

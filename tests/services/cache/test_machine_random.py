@@ -1,4 +1,4 @@
-"""Random commands against a dumb twin, and the protocol's invariants."""
+"""Compares the cache state machine with a reference model on random commands and checks the MESI invariants."""
 
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -44,13 +44,13 @@ class TwinLine:
 
 
 class Twin:
-    """The cache as one would write it on a napkin: no buckets, no shared directories, everything searched."""
+    """Reference model of the cache. It uses linear scans and has no buckets or shared directories."""
 
     def __init__(self) -> None:
         self.lines: dict[str, TwinLine] = {}
         #: key -> (token, expires_at, asker, claim, told)
         self.leases: dict[str, tuple[int, int, str, str, int]] = {}
-        #: tag -> index, never forgotten.
+        #: tag -> index of its last invalidation. The model never forgets a tag.
         self.invalidated: dict[str, int] = {}
 
     def apply(self, index: int, now: int, command: Any) -> dict[str, Any]:
@@ -196,7 +196,7 @@ class Twin:
 
 
 def draw(chance: Random, twin: Twin, ttls: tuple[int | None, ...]) -> Any:
-    """A command that often concerns something: the version that is there, the lease that stands."""
+    """Returns a random command that often uses the key's current version or lease."""
 
     def item(key: str) -> tuple:
         version = chance.choice((None, None, None, twin._version(key), 7))
@@ -235,7 +235,7 @@ def draw(chance: Random, twin: Twin, ttls: tuple[int | None, ...]) -> Any:
 
 
 def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str, int]) -> None:
-    """At most one M or E; M or E excludes S; a version is the index of the last write; counts agree."""
+    """Checks that M or E excludes all other holders, that a version is the last write's index, and the counts."""
     machine = log.machine
     census = {node: dict.fromkeys("MESI", 0) for node in NODES}
     for line in lines_of(machine):
@@ -255,16 +255,18 @@ def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str
 
 
 def _has_gone_by(machine: CacheMachine, time_ms: int) -> bool:
-    """Whether the room of a line is still taken that is gone by then."""
+    """Returns True if a line that is expired or invalidated at `time_ms` has not been swept yet."""
     deadlines = [line.expires_at for line in lines_of(machine)]
     is_expired = any(expires_at is not None and expires_at <= time_ms for expires_at in deadlines)
     return is_expired or bool(machine._tags.to_sweep)
 
 
 @pytest.mark.parametrize("swept", [0, 2, 1000])
-def test_the_machine_agrees_with_its_twin(swept, monkeypatch):
-    """Goal: every answer, every line and every lease, after every command, also after a detour through a snapshot. An
-    entry sweeps away so many lines that are gone."""
+def test_state_machine_matches_the_reference_model(swept, monkeypatch):
+    """Compares results, lines and leases after every command, also across snapshot restores.
+
+    `swept` is the number of lines that one entry sweeps.
+    """
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", swept)
     met: set[str] = set()
 
@@ -276,8 +278,11 @@ def test_the_machine_agrees_with_its_twin(swept, monkeypatch):
 
 
 def walk(chance: Random, met: set[str]) -> None:
-    """One life. The twin drops what is gone at once. The machine may hold it a little longer, and the room that it
-    takes may cost another line its place or its pin: the walk ends where that may be so."""
+    """Runs one random sequence of commands.
+
+    The model drops expired and invalidated lines immediately, but the state machine sweeps them later. An unswept
+    line can cause an eviction or a rejected pin, so the run stops when that may have happened.
+    """
     ttls = chance.choice(((None,), (None, 1, 15, 16, 100, 5000)))
     log, twin = Log(CacheMachine(lines_max=LINES_MAX)), Twin()
     last_write: dict[str, int] = {}
@@ -287,7 +292,7 @@ def walk(chance: Random, met: set[str]) -> None:
         leases = dict(twin.leases)
         answer = log.apply(command, after_ms)
         if isinstance(command, Invalidate) and unswept and not command.exact:
-            # How many lines went is counted without a look at which of them had expired.
+            # An inexact count may include lines that had already expired.
             answer = {**answer, "invalidated": None}
         expected = twin.apply(log.index, log.time_ms, command)
         if answer.get("invalidated", 0) is None:
@@ -314,7 +319,7 @@ def walk(chance: Random, met: set[str]) -> None:
             key: lease[0] for key, lease in twin.leases.items()
         }
         ended = {key for key, lease in leases.items() if lease[1] > log.time_ms and key not in twin.leases}
-        assert ended <= set(log.ended()), "who waits is not told"
+        assert ended <= set(log.ended()), "waiting callers were not notified"
         if number % 5 == 0:
             restored = copy(log.machine, lines_max=LINES_MAX)
             assert observable(restored) == observable(log.machine)
@@ -322,7 +327,7 @@ def walk(chance: Random, met: set[str]) -> None:
 
 
 def digest(seed: int) -> str:
-    """Of all answers of a long life, and of what it leaves."""
+    """Returns a hash of all results and the final state of a long random run."""
     chance, log, twin = Random(seed), Log(CacheMachine(lines_max=LINES_MAX)), Twin()
     answers = []
     for _ in range(3_000):

@@ -1,4 +1,4 @@
-"""The cache over HTTP: three nodes behind one log that lives in memory."""
+"""Tests the cache routes on three nodes that share an in-memory log."""
 
 
 import pytest
@@ -10,7 +10,7 @@ from tests.services.cache.tools import MISS, NODES
 
 
 async def test_the_writer_reads_its_value_from_memory_as_owner(cluster):
-    """Goal: the recorded use of a role-separated cluster."""
+    """Follows a recorded session of a role-separated cluster."""
     value = {"name": "Arya", "score": 99}
 
     written = await cluster.post("/cache/put", {"key": "user:42", "val": value})
@@ -19,7 +19,7 @@ async def test_the_writer_reads_its_value_from_memory_as_owner(cluster):
     assert written == {"ok": True, "version": 1, "state": "M"}
     assert read == {"ok": True, "hit": True, "val": value, "state": "M", "version": 1, "source": "local"}
     assert cluster.log.index == 1
-    # The answer is kept beside the line, as long as nothing of it changes.
+    # The response is cached with the line until the line changes.
     assert await cluster.post("/cache/get", {"key": "user:42"}) == read
     await cluster.post("/cache/get", {"key": "user:42"}, "node2")
     assert await cluster.post("/cache/get", {"key": "user:42"}) == {**read, "state": "S"}
@@ -34,8 +34,8 @@ async def test_the_writer_reads_its_value_from_memory_as_owner(cluster):
         ("wait=1", None, 200),
     ],
 )
-async def test_no_other_page_takes_a_lease_by_a_get(cluster, query, site, status):
-    """Goal: an `<img>` on a foreign page kept everybody from filling a key. Who is no browser reads as documented."""
+async def test_cross_site_get_cannot_take_a_lease(cluster, query, site, status):
+    """An `<img>` on another site could otherwise block all fills of a key. Non-browser clients are not affected."""
     headers = {} if site is None else {"Sec-Fetch-Site": site}
 
     async with cluster.clients["node1"].get(f"/cache/read?key=k&{query}", headers=headers) as response:
@@ -45,16 +45,16 @@ async def test_no_other_page_takes_a_lease_by_a_get(cluster, query, site, status
 
 
 @pytest.mark.parametrize("path", ["read?key=k&lease_ttl=5", "watch?key=k"])
-async def test_a_head_takes_no_lease_and_watches_nothing(cluster, path):
-    """Goal: nobody would ever see the number of the lease, and the stream could never end."""
+async def test_head_request_cannot_take_a_lease_or_watch(cluster, path):
+    """A HEAD response has no body, so the lease token would be lost and the event stream could never end."""
     async with cluster.clients["node1"].head(f"/cache/{path}") as response:
         assert response.status == 405
 
     assert cluster.log.index == 0
 
 
-async def test_a_stale_read_asks_nobody_and_says_that_it_may_be_stale(cluster):
-    """Goal: a node without its peers still answers whoever can live with that; a line that it holds is not stale."""
+async def test_stale_read_contacts_no_peer_and_is_marked_stale(cluster):
+    """A node without its peers can still serve clients that accept stale data. A local hit is not marked as stale."""
     await cluster.post("/cache/put", {"key": "k", "val": 1})
     index = cluster.log.index
 
@@ -72,7 +72,7 @@ async def test_a_stale_read_asks_nobody_and_says_that_it_may_be_stale(cluster):
 
 
 async def test_an_absent_key_costs_no_log_entry(cluster):
-    """Goal: once the node has run for long enough to know of every removal that a holder may not have heard of."""
+    """The node must have run long enough to know all removals that another holder may not have applied yet."""
     cluster.log.time_ms += 10_000
 
     assert await cluster.post("/cache/get", {"key": "k"}) == MISS
@@ -82,7 +82,7 @@ async def test_an_absent_key_costs_no_log_entry(cluster):
 
 
 async def test_values_come_back_as_they_were_sent(cluster):
-    """Goal: numbers that no machine type holds and the spelling of a document survive."""
+    """The JSON text is preserved, including numbers that fit no native type."""
     body = b'{"key": "k", "val": [null, 1.10, 123456789012345678901234567890, "\xc3\xa9\\u00e9"]}'
     async with cluster.clients["node1"].post(
         "/cache/put", data=body, headers={"Content-Type": "application/json"}
@@ -93,7 +93,7 @@ async def test_values_come_back_as_they_were_sent(cluster):
         assert b'[null, 1.10, 123456789012345678901234567890, "\xc3\xa9\\u00e9"]' in await response.read()
 
 
-async def test_a_ttl_ends_a_value_at_every_node(cluster):
+async def test_value_expires_on_every_node(cluster):
     await cluster.post("/cache/put", {"key": "k", "val": 1, "ttl": 1.5})
 
     cluster.log.time_ms += 1499
@@ -138,7 +138,7 @@ async def test_mput_and_mget_take_one_entry_each(cluster):
 
 
 async def test_mget_of_many_absent_keys_takes_one_read_round(cluster):
-    """And no entry."""
+    """The reads write no log entry."""
     cluster.log.advance(60_000)
     await cluster.post("/cache/put", {"key": "k", "val": 1})
     before = cluster.log.index
@@ -149,7 +149,7 @@ async def test_mget_of_many_absent_keys_takes_one_read_round(cluster):
     assert (cluster.replica().read_rounds, cluster.log.index) == (1, before)
 
 
-async def test_mget_bounds_the_bytes_of_its_answer(cluster, monkeypatch):
+async def test_mget_response_size_is_limited(cluster, monkeypatch):
     monkeypatch.setattr(reading, "MGET_BYTES_MAX", 10)
     await cluster.post("/cache/put", {"key": "a", "val": "x" * 9})
 
@@ -159,7 +159,7 @@ async def test_mget_bounds_the_bytes_of_its_answer(cluster, monkeypatch):
 
 
 async def test_a_read_ignores_the_idempotency_key(cluster):
-    """Goal: a client that puts one key on every request does not read the past."""
+    """A client that sends the same key with every request must not get old values."""
     headers = {"Idempotency-Key": "once"}
     await cluster.post("/cache/put", {"key": "k", "val": 1})
     await cluster.post("/cache/get", {"key": "k"}, "node2", headers=headers)
@@ -168,7 +168,7 @@ async def test_a_read_ignores_the_idempotency_key(cluster):
     assert (await cluster.post("/cache/get", {"key": "k"}, "node2", headers=headers))["val"] == 2
 
 
-#: What is wrong in a put that is in order but for that.
+#: Invalid fields, each of which is added to an otherwise valid put.
 WRONG = (
     ("value", 1), ("tll", 5), ("ttl", 0), ("ttl", 4e7), ("if_version", -1), ("key", 7), ("key", "x" * 10_000),
     ("lease", 0), ("tags", ["t"] * (TAGS_PER_LINE_MAX + 1)), ("tags", [""]), ("tags", ["\0k"]), ("tags", "t"),
@@ -199,7 +199,7 @@ WRONG = (
         ("invalidate", {"tag": "t", "key": "k"}, "key"),
     ],
 )
-async def test_a_bad_request_is_refused_and_names_the_field(cluster, path, body, named):
+async def test_bad_request_is_rejected_and_names_the_field(cluster, path, body, named):
     refused = await cluster.post(f"/cache/{path}", body, status=400)
 
     assert refused["reason"] == "bad_request"
@@ -244,8 +244,8 @@ async def test_lines_are_listed_in_pages(cluster):
     assert (await cluster.get("/cache/lines?limit=0", status=400))["reason"] == "bad_request"
 
 
-async def test_what_is_read_and_written_is_counted(cluster):
-    """A hit is a read that found its key, wherever: in memory, by a fill, stale, as one of many."""
+async def test_metrics_count_reads_and_writes(cluster):
+    """Any read that finds its key is a hit. This covers local hits, fills, stale reads and `mget`."""
     for key in "abc":
         await cluster.post("/cache/put", {"key": key, "val": 1})
 
@@ -270,8 +270,8 @@ async def test_what_is_read_and_written_is_counted(cluster):
     assert cluster.metric("cache_transitions_total", **{"from": "M", "to": "S"}) == 2
 
 
-async def test_a_line_whose_time_is_over_is_not_shown(cluster):
-    """Nor is it read: the time to live ends also where no entry has told the machine of the time."""
+async def test_expired_line_is_not_listed(cluster):
+    """The TTL applies even if no entry has advanced the state machine's time."""
     await cluster.post("/cache/put", {"key": "short", "val": 1, "ttl": 1})
     await cluster.post("/cache/put", {"key": "long", "val": 1, "ttl": 60})
 

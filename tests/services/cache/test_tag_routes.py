@@ -1,4 +1,4 @@
-"""Tags over HTTP: what a reader can still see behind an invalidation, and what is refused."""
+"""Tests tag invalidation over HTTP, and that no reader sees an invalidated line."""
 
 
 
@@ -8,7 +8,7 @@ from services.replicated.versions import RaiseVersion
 from tests.services.cache.tools import MISS, NODES
 
 
-async def test_an_invalidation_takes_the_lines_from_every_node(cluster):
+async def test_invalidation_removes_the_lines_on_every_node(cluster):
     await cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["users", "eu"]})
     await cluster.post("/cache/write", {"key": "b", "value": 1, "tags": ["users"]}, "node2")
     await cluster.post("/cache/mput", {"items": [{"key": "c", "val": 1, "tags": ["eu"]}, {"key": "d", "val": 1}]})
@@ -29,7 +29,7 @@ async def test_an_invalidation_takes_the_lines_from_every_node(cluster):
 
 
 async def test_a_value_that_another_tag_removed_does_not_count_again(cluster, monkeypatch):
-    """Whether or not its room was taken back. A request from before an upgrade still fits its key."""
+    """This holds even if the line is not swept yet. A request from before an upgrade still matches its key."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
     key = {"headers": {"Idempotency-Key": "k"}}
     await cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["s", "t"]})
@@ -45,7 +45,7 @@ async def test_a_value_that_another_tag_removed_does_not_count_again(cluster, mo
 
 
 async def test_no_node_serves_a_line_that_is_not_swept_yet(cluster, monkeypatch):
-    """Goal: a local hit looks at the tags, whether or not the line's room was taken back."""
+    """A local hit checks the line's tags, so it does not depend on the sweep."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
     for number in range(5):
         await cluster.post("/cache/put", {"key": f"k{number}", "val": 1, "tags": ["t"]})
@@ -62,7 +62,7 @@ async def test_no_node_serves_a_line_that_is_not_swept_yet(cluster, monkeypatch)
 
 
 async def test_an_unswept_line_is_read_by_a_fill_and_not_by_read_index(cluster, monkeypatch):
-    """Goal: only a fill waits for the holders of what the invalidation removed."""
+    """Only a fill waits for the holders of the invalidated lines."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
     await cluster.post("/cache/put", {"key": "k", "val": 1, "tags": ["t"]})
     cluster.log.time_ms += 100_000

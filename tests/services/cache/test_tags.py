@@ -1,4 +1,4 @@
-"""Invalidation by tag, beside what the random twin knows (test_machine_random.py): steps, counts and cost."""
+"""Tests the sweep steps, counts and cost of tag invalidation, which `test_machine_random.py` does not cover."""
 
 import pytest
 
@@ -13,8 +13,8 @@ def put(key: str, *tags: str, node: str = "node1", ttl_ms: int | None = None) ->
 
 
 @pytest.mark.parametrize(("exact", "most", "count"), [(True, 9, 1), (True, 3, 4), (False, 9, 4)])
-def test_lines_that_were_gone_already_do_not_count(monkeypatch, exact, most, count):
-    """By another tag, or by their time; unless there are too many, or nodes take part that know no better."""
+def test_exact_count_omits_expired_and_already_invalidated_lines(monkeypatch, exact, most, count):
+    """The count is inexact if the tag has too many lines, or if older nodes do not support `exact`."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
     monkeypatch.setattr(store, "COUNTED_MAX", most)
     log = Log()
@@ -28,7 +28,7 @@ def test_lines_that_were_gone_already_do_not_count(monkeypatch, exact, most, cou
     assert answer["invalidated"] == told.lines == count
 
 
-def test_the_holders_of_any_line_of_the_tag_are_told():
+def test_invalidation_event_lists_the_holders_of_all_tagged_lines():
     log = Log()
     for command in (put("a", "t", node="node3"), put("b", "t"), Fill("b", "node2"), put("c", node="node4")):
         log.apply(command)
@@ -39,7 +39,7 @@ def test_the_holders_of_any_line_of_the_tag_are_told():
     assert (told.holders, told.lines) == (("node1", "node2", "node3"), 2)
 
 
-def test_the_sweep_goes_on_at_every_entry_until_it_is_done(monkeypatch):
+def test_sweep_continues_with_every_entry_until_it_is_done(monkeypatch):
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 2)
     log = Log()
     for number in range(9):
@@ -57,7 +57,7 @@ def test_the_sweep_goes_on_at_every_entry_until_it_is_done(monkeypatch):
 
 
 class CountedList(list):
-    """Counts how many of its items are looked at."""
+    """A list that counts the accesses to its items."""
 
     looked_at = 0
 
@@ -72,7 +72,7 @@ class CountedList(list):
 
 
 def test_a_line_is_found_among_many_dead_generations_of_its_tag(monkeypatch):
-    """A tag that is put and invalidated in turn while nothing is swept: no command looks at all that went before."""
+    """The tag is used and invalidated repeatedly without a sweep. No command may scan all earlier generations."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
     log = Log()
     for number in range(300):

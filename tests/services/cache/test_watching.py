@@ -1,4 +1,4 @@
-"""`/cache/watch`: what a watcher is told, in which order, and what becomes of one that is too slow."""
+"""Tests the events of `/cache/watch`, their order, and the handling of slow watchers."""
 
 import asyncio
 import json
@@ -20,24 +20,24 @@ from tests.helpers import WITHIN_SECONDS, eventually
 from tests.services.cluster import Cluster
 from tests.services.over_stream import Over, as_it_is
 
-#: Room of a socket whose client takes nothing.
+#: Socket buffer size for a client that does not read.
 SOCKET_BYTES = 4096
 
 
 @pytest.fixture
 def over() -> Over:
-    """Events are server-sent here. What the stream tells has a test of its own."""
+    """Uses plain HTTP with server-sent events. The WebSocket stream has a separate test."""
     return as_it_is
 
 
 class Stream:
-    """A client's side of one stream."""
+    """The client side of a server-sent event stream."""
 
     def __init__(self, response: ClientResponse) -> None:
         self._response = response
 
     async def block(self) -> dict[str, Any]:
-        """The next event or comment, by field; data decoded."""
+        """Returns the fields of the next event or comment, with `data` decoded from JSON."""
         fields: dict[str, Any] = {}
         while True:
             line = await asyncio.wait_for(self._response.content.readline(), WITHIN_SECONDS)
@@ -50,7 +50,7 @@ class Stream:
             fields[name] = json.loads(value) if name == "data" else value
 
     async def told(self, count: int) -> list[tuple[str, str, int]]:
-        """So many changes as `(event, key, version)`."""
+        """Returns the next `count` changes as `(event, key, version)`."""
         blocks = [await self.block() for _ in range(count)]
         return [(each["event"], each["data"]["key"], each["data"]["version"]) for each in blocks]
 
@@ -65,11 +65,11 @@ async def watch(cluster: Cluster, query: str, node: str = "node1", **headers: st
 
 @contextmanager
 def unread(cluster: Cluster, path: str) -> Iterator[None]:
-    """A request to node1 whose answer nobody takes. What the sockets hold is little: it is full after some events."""
+    """Sends a request to node1 and never reads the response. The small socket buffers fill after a few events."""
     server = cluster.clients["node1"].server
     for site in server.runner.sites:
         for listening in site._server.sockets:
-            # Connections inherit it.
+            # Accepted connections inherit the buffer size.
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BYTES)
     with socket.socket() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BYTES)
@@ -82,7 +82,7 @@ def hub(cluster: Cluster, node: str = "node1") -> Changes:
     return cluster.hosts[node].parts[Changes]
 
 
-async def test_a_watcher_of_a_key_is_told_of_its_changes_and_no_others(cluster):
+async def test_watcher_receives_only_the_changes_of_its_key(cluster):
     async with watch(cluster, "key=k", "node2") as stream:
         begin = await stream.block()
         await cluster.post("/cache/put", {"key": "other", "val": 1})
@@ -106,8 +106,8 @@ async def test_a_watcher_of_a_key_is_told_of_its_changes_and_no_others(cluster):
 
 
 @pytest.mark.parametrize("query", ["key=k&since=1", "key=k&since=1-0", "prefix=&since=1"])
-async def test_a_watcher_goes_on_behind_a_version(cluster, query):
-    """Goal: read a line, then watch from its version on: nothing is missed in between."""
+async def test_watcher_resumes_after_a_version(cluster, query):
+    """A client can read a line and then watch from its version without missing a change."""
     for number in range(3):
         await cluster.post("/cache/put", {"key": "k", "val": number})
 
@@ -119,8 +119,8 @@ async def test_a_watcher_goes_on_behind_a_version(cluster, query):
     assert cluster.replica().read_rounds == 0
 
 
-async def test_a_browser_goes_on_at_another_node_in_the_middle_of_an_entry(cluster):
-    """Goal: every node numbers the changes of an entry alike; the header is above what the address says."""
+async def test_browser_resumes_on_another_node_in_the_middle_of_an_entry(cluster):
+    """All nodes number the changes of an entry identically. `Last-Event-ID` takes precedence over `since`."""
     await cluster.post("/cache/mput", {"items": [{"key": key, "val": 1} for key in "abc"]})
     async with watch(cluster, "prefix=&since=0") as stream:
         await stream.block()
@@ -132,7 +132,7 @@ async def test_a_browser_goes_on_at_another_node_in_the_middle_of_an_entry(clust
     assert ids == ["1-0", "1-1"]
 
 
-async def test_what_the_client_saw_at_a_node_that_was_ahead_is_not_told_again(cluster):
+async def test_lagging_node_does_not_repeat_events_that_the_client_has_seen(cluster):
     cluster.replica().behind = asyncio.Event()
     async with watch(cluster, "key=k&since=2") as stream:
         await stream.block()
@@ -148,8 +148,9 @@ async def test_what_the_client_saw_at_a_node_that_was_ahead_is_not_told_again(cl
     ("query", "headers"),
     [("key=k", {"Last-Event-ID": "99999999-0"}), ("key=k&since=5000", {}), ("prefix=&since=2", {})],
 )
-async def test_a_position_that_no_node_has_reached_is_told_as_a_gap(cluster, query, headers):
-    """Goal: after a wipe a browser comes with the last event of another history, and is not left in silence."""
+async def test_position_in_the_future_is_reported_as_a_gap(cluster, query, headers):
+    """After the cluster's data is wiped, a browser reconnects with an event id of the old log. It must be notified.
+    """
     await cluster.post("/cache/put", {"key": "k", "val": 0})
 
     async with watch(cluster, query, **headers) as stream:
@@ -163,8 +164,8 @@ async def test_a_position_that_no_node_has_reached_is_told_as_a_gap(cluster, que
     assert cluster.metric("cache_watch_gaps_total") == 1
 
 
-async def test_a_position_is_judged_once_a_leader_can_tell(cluster, monkeypatch):
-    """Goal: a watcher that connects during an election stays connected, and is told afterwards."""
+async def test_position_is_checked_when_a_leader_is_available(cluster, monkeypatch):
+    """A watcher that connects during an election stays connected and receives the gap afterwards."""
     monkeypatch.setattr(watching, "RETRY_S", 0.01)
     replica = cluster.replica()
     replica.unreadable = NoLeader("none")
@@ -178,8 +179,8 @@ async def test_a_position_is_judged_once_a_leader_can_tell(cluster, monkeypatch)
         assert (await stream.block())["data"]["reason"] == "future"
 
 
-async def test_who_names_no_position_is_told_of_nothing_that_was_before(cluster):
-    """Goal: a node that has just started applies old entries, and nobody takes their changes for new ones."""
+async def test_watcher_without_a_position_gets_no_old_changes(cluster):
+    """A newly started node applies old entries, and their changes must not be reported as new."""
     replica = cluster.replica()
     replica.behind = asyncio.Event()
 
@@ -196,8 +197,8 @@ async def test_who_names_no_position_is_told_of_nothing_that_was_before(cluster)
         assert await stream.told(1) == [("write", "k", 2)]
 
 
-async def test_who_names_no_position_waits_for_a_leader(cluster, monkeypatch):
-    """Goal: a browser is let in, since it would not come again after a refusal, and hears that the node is there."""
+async def test_watcher_without_a_position_waits_for_a_leader(cluster, monkeypatch):
+    """A browser does not reconnect after an error response, so the node accepts it and sends heartbeats."""
     monkeypatch.setattr(watching, "RETRY_S", 0.01)
     replica = cluster.replica()
     replica.unreadable = NoLeader("none")
@@ -211,8 +212,8 @@ async def test_who_names_no_position_waits_for_a_leader(cluster, monkeypatch):
     assert block["event"] == "ready"
 
 
-def test_a_position_from_before_a_restore_is_older_than_what_is_kept():
-    """Goal: a restored group goes on at higher positions; whoever comes with one of before has missed something."""
+def test_position_from_before_a_restore_is_reported_as_a_gap():
+    """A restored group continues at higher positions, so a client with an older position has missed changes."""
     hub = Changes(FakeNode(applied_index=1_000_000), Counter())
 
     watcher = hub.watch(key="k", prefix="", since=(500, 0))
@@ -222,7 +223,7 @@ def test_a_position_from_before_a_restore_is_older_than_what_is_kept():
     assert not hub.is_ahead(watcher)
 
 
-async def test_who_asks_for_more_than_is_kept_is_told_of_the_gap(cluster, monkeypatch):
+async def test_position_older_than_the_history_is_reported_as_a_gap(cluster, monkeypatch):
     monkeypatch.setattr(changes, "HISTORY_MAX", 2)
     for number in range(4):
         await cluster.post("/cache/put", {"key": "k", "val": number})
@@ -241,7 +242,7 @@ async def test_who_asks_for_more_than_is_kept_is_told_of_the_gap(cluster, monkey
     assert cluster.metric("cache_watch_gaps_total") == 1
 
 
-async def test_a_snapshot_makes_a_gap(cluster):
+async def test_installed_snapshot_causes_a_gap(cluster):
     async with watch(cluster, "key=k") as stream:
         await stream.block()
         hub(cluster)._on_restored(type("Meta", (), {"index": 90}))
@@ -253,8 +254,8 @@ async def test_a_snapshot_makes_a_gap(cluster):
         assert (await stream.block())["event"] == "gap"
 
 
-async def test_a_slow_watcher_loses_what_it_has_not_taken_and_apply_goes_on(cluster, monkeypatch):
-    """Goal: what waits is bounded, the loss is said, and what comes after it is told again."""
+async def test_slow_watcher_gets_a_gap_and_does_not_block_writes(cluster, monkeypatch):
+    """The buffer is bounded. After the gap event, the watcher receives new changes again."""
     monkeypatch.setattr(changes, "BUFFER_MAX", 3)
     watcher = hub(cluster).watch(key="k", prefix="", since=None)
     for number in range(5):
@@ -268,8 +269,8 @@ async def test_a_slow_watcher_loses_what_it_has_not_taken_and_apply_goes_on(clus
     hub(cluster).leave(watcher)
 
 
-async def test_a_client_that_takes_nothing_is_let_go(cluster, monkeypatch, caplog):
-    """Goal: a socket that is full holds up its own stream and nothing else, and puts no traceback into the log."""
+async def test_client_that_does_not_read_is_disconnected(cluster, monkeypatch, caplog):
+    """A full socket blocks only its own stream and logs no traceback."""
     monkeypatch.setattr(events, "STALL_SECONDS_MAX", 0.2)
     key = "k" * 250
     with unread(cluster, f"/cache/watch?key={key}"):
@@ -294,7 +295,7 @@ async def test_a_silent_stream_has_heartbeats(cluster, monkeypatch):
         assert await stream.block() == {"": "heartbeat"}
 
 
-async def test_a_client_that_goes_is_forgotten(cluster):
+async def test_disconnected_watcher_is_removed(cluster):
     async with watch(cluster, "key=k") as one, watch(cluster, "prefix=k") as other:
         await one.block()
         await other.block()
@@ -312,7 +313,7 @@ async def test_a_client_that_goes_is_forgotten(cluster):
         (NoQuorum, "no_quorum"),
     ],
 )
-async def test_a_node_that_can_tell_no_more_ends_its_streams(cluster, why, reason):
+async def test_closed_node_ends_its_event_streams_with_the_reason(cluster, why, reason):
     async with watch(cluster, "key=k") as stream:
         await stream.block()
         await cluster.post("/cache/put", {"key": "k", "val": 1})
@@ -324,8 +325,8 @@ async def test_a_node_that_can_tell_no_more_ends_its_streams(cluster, why, reaso
 
 
 @pytest.mark.parametrize("is_begun", [True, False])
-async def test_a_stream_tells_that_its_node_stops(cluster, is_begun):
-    """As it does whoever waits there, behind the last event: the client goes on elsewhere, from its position on."""
+async def test_websocket_watch_ends_with_503_when_the_node_stops(cluster, is_begun):
+    """The error follows the last event, so the client can resume from its position on another node."""
     node = cluster.replica()
     async with cluster.clients["node1"].ws_connect("/stream") as socket:
         await socket.receive_json()
@@ -354,12 +355,12 @@ async def test_watchers_are_bounded(cluster, monkeypatch):
 @pytest.mark.parametrize(
     "query", ["", "key=k&prefix=k", "key=", "key=k&since=x", "key=k&since=1-2-3", "key=k&since=-1"]
 )
-async def test_a_wish_that_cannot_be_is_refused(cluster, query):
+async def test_invalid_watch_query_is_rejected(cluster, query):
     assert (await cluster.get(f"/cache/watch?{query}", status=400))["reason"] == "bad_request"
 
 
-async def test_an_apply_costs_the_same_however_slow_the_watchers_are(monkeypatch):
-    """Goal: nothing that a watcher does not take is kept beyond its bound, nor what nobody was handed yet."""
+async def test_buffers_stay_bounded_with_a_slow_watcher(monkeypatch):
+    """This covers the watcher's buffer, the history and the changes that are not dispatched yet."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX", "UNDELIVERED_MAX"):
         monkeypatch.setattr(changes, bound, 10)
     hub = Changes(FakeNode(), Counter())
@@ -375,8 +376,8 @@ async def test_an_apply_costs_the_same_however_slow_the_watchers_are(monkeypatch
     assert len(hub._history) == 10
 
 
-async def test_a_watch_that_hears_news_and_is_cancelled_in_one_turn_ends():
-    """Goal: a watch ends with its client, also where something happens just then."""
+async def test_cancellation_wins_over_a_simultaneous_change():
+    """A watch must end when its client disconnects, even if a change arrives at the same moment."""
     hub = Changes(FakeNode(), Counter())
     watcher = hub.watch(key="k", prefix="", since=None)
     waiting = asyncio.create_task(watcher.wait_news(60))
@@ -391,9 +392,11 @@ async def test_a_watch_that_hears_news_and_is_cancelled_in_one_turn_ends():
         await waiting
 
 
-async def test_an_apply_costs_the_same_however_many_watch(monkeypatch):
-    """500 watchers of everything, and 1,000 lines that change: not one is looked at before the turn is over, and
-    then some thousand changes are handed out before others run."""
+async def test_apply_cost_is_independent_of_the_number_of_watchers(monkeypatch):
+    """1,000 lines change while 500 watchers watch all keys.
+
+    Applying the entries touches no watcher. The changes are dispatched afterwards, in bounded batches.
+    """
     offers: list[int] = []
     offer = Changes._offer
     monkeypatch.setattr(Changes, "_offer", lambda *offered: (offers.append(1), offer(*offered)))
@@ -415,7 +418,7 @@ async def test_an_apply_costs_the_same_however_many_watch(monkeypatch):
     assert [len(watcher.take(10_000)) for watcher in watchers] == [1_000] * 500
 
 
-async def test_who_joins_before_the_history_was_handed_out_is_told_of_it_once():
+async def test_watcher_that_joins_before_dispatch_gets_each_change_once():
     hub = Changes(FakeNode(), Counter())
     first = hub.watch(key="k", prefix="", since=None)
     for index in range(1, 4):
@@ -442,7 +445,7 @@ class FakeNode:
 
 
 class Quiet:
-    """As much of a transition as keeping it needs."""
+    """A stub transition with only the fields that `Changes` needs to store it."""
 
     key = "k"
 
@@ -450,8 +453,8 @@ class Quiet:
         self.index = index
 
 
-async def test_changes_of_one_entry_are_counted_on_whatever_came_between():
-    """Goal: every node counts alike, so a watcher goes on at another one in the middle of an entry."""
+async def test_changes_of_one_entry_are_numbered_across_event_batches():
+    """All nodes must use the same numbers, so that a watcher can resume on another node in the middle of an entry."""
     hub = Changes(FakeNode(), Counter())
     watcher = hub.watch(key="k", prefix="", since=None)
 
@@ -465,7 +468,7 @@ async def test_changes_of_one_entry_are_counted_on_whatever_came_between():
 
 
 async def test_the_history_ends_in_the_middle_of_an_entry(monkeypatch):
-    """Goal: who asks for as many changes as are kept gets them all, and who asks for more hears that it did."""
+    """A watcher that resumes at the start of the history gets all of it. An earlier position gets a gap."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX"):
         monkeypatch.setattr(changes, bound, 3)
     node = FakeNode()

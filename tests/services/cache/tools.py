@@ -1,4 +1,4 @@
-"""What the cache's tests share: the log of a machine, and its whole state as one value."""
+"""Shared helpers for the cache tests: a log for one state machine, and a comparable view of its state."""
 
 from typing import Any
 
@@ -9,13 +9,13 @@ from services.cache.replicated.machine import CacheMachine
 from services.cache.replicated.store import LEASE_ENDED_TOPIC, TRANSITION_TOPIC
 from tests.services.log import MachineLog
 
-#: What a get answers about an absent key.
+#: The response of a get for an absent key.
 MISS = {"ok": False, "reason": "not_found", "hit": False, "val": None, "state": "I"}
 NODES = ("node1", "node2", "node3")
 
 
 class Log(MachineLog):
-    """The log of one machine, and what its last entry told."""
+    """Applies commands to one cache state machine and exposes the events of the last entry."""
 
     def __init__(self, machine: CacheMachine | None = None) -> None:
         super().__init__(machine or CacheMachine())
@@ -25,23 +25,23 @@ class Log(MachineLog):
         return [each for topic, body in self.events if topic == TRANSITION_TOPIC for each in body]
 
     def restored(self, **bounds: int) -> "Log":
-        """The log as it goes on at a node that was restored from a snapshot."""
+        """Returns a log at the same position whose state machine is restored from a snapshot."""
         again = Log(copy(self.machine, **bounds))
         again.index, again.time_ms = self.index, self.time_ms
         return again
 
     def ended(self) -> list[str]:
-        """Keys whose leases the last entry ended."""
+        """Returns the keys whose fill leases ended in the last entry."""
         return [body for topic, body in self.events if topic == LEASE_ENDED_TOPIC]
 
 
 def lines_of(machine: CacheMachine) -> list[Line]:
-    """All that take room, gone or not."""
+    """Returns all stored lines, including expired and invalidated lines that are not swept yet."""
     return [*machine._lines.values(), *machine._pinned.by_key.values()]
 
 
 def observable(machine: CacheMachine) -> dict[str, Any]:
-    """Everything replicated or observable of a machine, the orders and the deadlines included."""
+    """Returns all replicated or observable state, including orderings and deadlines."""
     deadlines, leases, tags = machine._deadlines, machine._fill_leases, machine._tags
     return {
         "snapshot": list(machine.snapshot()),
@@ -60,7 +60,7 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
 
 
 def copy(machine: CacheMachine, **bounds: int) -> CacheMachine:
-    """A machine restored from a snapshot of `machine`, which was packed on its way."""
+    """Returns a state machine restored from a serialized snapshot of `machine`."""
     restored = CacheMachine(**bounds)
     restored.restore(unpack(pack(list(machine.snapshot()))))
     return restored

@@ -1,4 +1,4 @@
-"""Helpers that drive a `QueueMachine` the way a log does."""
+"""Test driver that applies commands to a `QueueMachine` as the Raft log would."""
 
 from typing import Any
 
@@ -9,12 +9,12 @@ from tests.services.log import MachineLog
 
 
 class Driver(MachineLog):
-    """Applies one command per call; `events` holds every event so far."""
+    """Applies one command per call and collects all events in `events`."""
 
     def __init__(self, machine: QueueMachine | None = None, time_ms: int = 1_000_000) -> None:
         super().__init__(machine or QueueMachine())
         self.time_ms = time_ms
-        #: The version of the log that is in force.
+        #: The active log version.
         self.version = KNOWN
 
     __call__ = MachineLog.apply
@@ -26,7 +26,7 @@ class Driver(MachineLog):
         return self.context
 
     def restored(self) -> "Driver":
-        """A driver of a machine made from this one's snapshot."""
+        """Returns a new driver whose state machine is restored from a snapshot of the current state."""
         machine = QueueMachine()
         machine.restore(list(self.machine.snapshot()))
         twin = Driver(machine, self.time_ms)
@@ -34,5 +34,5 @@ class Driver(MachineLog):
         return twin
 
     def state(self) -> list[Any]:
-        """All replicated state."""
+        """Returns all replicated state as snapshot records."""
         return list(self.machine.snapshot())

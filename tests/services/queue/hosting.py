@@ -1,4 +1,4 @@
-"""A host whose queue group is one machine in memory: what a route needs, without Raft."""
+"""Serves the queue routes from a single in-memory state machine, without Raft."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -20,17 +20,16 @@ from tests.services.over_stream import Over, as_it_is
 
 
 class LoneNode(Replica):
-    """Applies each proposal in a later turn of the loop, as a group of one would."""
+    """Applies each proposal in a later iteration of the event loop, like a single-node Raft group."""
 
     def __init__(self) -> None:
         super().__init__("node1", SharedLog("queue"))
-        #: How many proposals were ever made.
+        #: Total number of proposals.
         self.proposed = 0
-        #: Those that nobody awaited to their end.
+        #: Number of proposals whose caller was cancelled before the result arrived.
         self.deserted = 0
-        #: Commands that were applied.
         self.applied: list[bytes] = []
-        #: Proposals wait until it is set.
+        #: Proposals block until this event is set.
         self.open = asyncio.Event()
         self.open.set()
 
@@ -52,46 +51,46 @@ class LoneNode(Replica):
         return self.apply(command)
 
     def apply(self, command: bytes) -> Any:
-        """Apply an entry now, as one that another node proposed."""
+        """Applies a command immediately, as if another node had proposed it."""
         self.applied.append(command)
         return self.log.append(command)[self.id]
 
 
 class Queues:
-    """A served host, its node, and shorthands for its clients."""
+    """A running test server, with its node and shortcuts for requests."""
 
     def __init__(self, client: Any, node: LoneNode, host: Host) -> None:
         self.client = client
         self.node = node
         self.host = host
-        #: Where consumers wait.
+        #: Holds the waiting consumers.
         self.room: WaitingRoom = host.parts[WaitingRoom]
 
     def upgrade(self) -> "Queues":
-        """All nodes know what this one does."""
+        """Raises the log version to the newest version."""
         self.node.apply(encode_command(RaiseVersion(KNOWN)))
         return self
 
     async def post(self, path: str, body: Any = None, **options: Any) -> tuple[int, Any]:
-        """Status and JSON of the answer."""
+        """Returns the status and JSON body of the response."""
         async with self.client.post("/queue/" + path, json={} if body is None else body, **options) as response:
             return response.status, await response.json()
 
     async def ok(self, path: str, body: Any = None, **options: Any) -> Any:
-        """JSON of an answer whose status is 200."""
+        """Asserts status 200 and returns the JSON body of the response."""
         status, answer = await self.post(path, body, **options)
         assert status == 200, answer
         return answer
 
     async def get(self, path: str, **query: Any) -> tuple[int, Any]:
-        """Status and JSON of the answer."""
+        """Returns the status and JSON body of the response."""
         async with self.client.get("/queue/" + path, params=query) as response:
             return response.status, await response.json()
 
 
 @asynccontextmanager
 async def queues(over: Over = as_it_is, **settings: Any) -> AsyncIterator[Queues]:
-    """A host of the queue group alone, on a loopback port. `over` makes a client that asks in another way."""
+    """Serves only the queue group on a loopback port. `over` can wrap the client to use another transport."""
     node = LoneNode()
     metrics = Metrics()
     known = Settings(**{"groups": ("queue",), "cluster": {"node1": ("127.0.0.1", 8100)}, **settings})

@@ -1,4 +1,4 @@
-"""The work is done and the next is put in, or neither."""
+"""Tests `ack` with `then`, which atomically acknowledges a message and enqueues follow-up messages."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -18,8 +18,8 @@ async def served(over: Any) -> AsyncIterator[Queues]:
         yield served
 
 
-async def test_both_happen_in_one_step(served: Queues) -> None:
-    """Sent again under its key, it is done once. An id that the message had is free for the next."""
+async def test_ack_and_enqueue_happen_in_one_step(served: Queues) -> None:
+    """A retry with the same idempotency key has no effect. A follow-up message may reuse the `dedup_id`."""
     again = {"queue": "default", "payload": 2, "dedup_id": "order-1", "delay": 9}
     key = {"headers": {"Idempotency-Key": "a"}}
 
@@ -31,21 +31,21 @@ async def test_both_happen_in_one_step(served: Queues) -> None:
     assert (stats["acknowledged_total"], stats["in_flight"], stats["delayed"]) == (1, 0, 1)
 
 
-async def test_what_is_put_in_by_it_counts_as_put_in(served: Queues) -> None:
+async def test_follow_up_messages_count_in_the_push_metric(served: Queues) -> None:
     for receipt in ("99", None):
         await served.ok("ack", {"msg_id": "1", "receipt": receipt, "then": [PAID, PAID]})
 
-    assert served.host.metrics.served.queue_push == 3, "the one that was acknowledged, and two"
+    assert served.host.metrics.served.queue_push == 3, "the acknowledged message and two follow-ups"
 
 
-async def test_who_has_lost_the_message_puts_nothing_in(served: Queues) -> None:
+async def test_ack_with_a_stale_receipt_enqueues_nothing(served: Queues) -> None:
     answer = await served.ok("ack", {"msg_id": "1", "receipt": "99", "then": [PAID]})
 
     assert answer == {"ok": False, "reason": "stale_receipt"}
     assert not (await served.get("stats", queue="paid"))[1]["exists"]
 
 
-async def test_a_full_queue_leaves_the_message_with_its_consumer(served: Queues) -> None:
+async def test_message_stays_in_flight_if_the_target_queue_is_full(served: Queues) -> None:
     await served.ok("config", {"queue": "paid", "max_messages": 1})
 
     status, answer = await served.post("ack", {"msg_id": "1", "then": [PAID, PAID]})
@@ -54,8 +54,8 @@ async def test_a_full_queue_leaves_the_message_with_its_consumer(served: Queues)
     assert (await served.get("stats"))[1]["in_flight"] == 1
 
 
-async def test_the_next_step_has_the_room_of_the_one_before(served: Queues) -> None:
-    """Work that goes on in its own queue would else stand still when that is full."""
+async def test_follow_up_message_can_use_the_space_of_the_acknowledged_message(served: Queues) -> None:
+    """Otherwise a multi-step job that uses a single queue would get stuck when the queue is full."""
     await served.ok("config", {"max_messages": 1})
 
     answer = await served.ok("ack", {"msg_id": "1", "then": [{"queue": "default", "payload": 2}]})
@@ -65,7 +65,7 @@ async def test_the_next_step_has_the_room_of_the_one_before(served: Queues) -> N
     assert (status, refused["reason"]) == (429, "quota")
 
 
-async def test_it_goes_with_one_message(served: Queues) -> None:
+async def test_then_requires_a_single_msg_id(served: Queues) -> None:
     status, answer = await served.post("ack", {"messages": ["1"], "then": [PAID]})
 
     assert (status, answer["detail"]) == (400, "The field `then` goes with one `msg_id`.")

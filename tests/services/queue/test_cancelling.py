@@ -1,4 +1,4 @@
-"""Messages that are taken back: by their senders, at any moment of their lives."""
+"""Tests the cancellation of messages in every state."""
 
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -21,7 +21,7 @@ from services.queue.replicated.commands import (
 from tests.services.queue.driving import Driver
 from tests.services.queue.hosting import Queues, queues
 
-#: How a delivery ends without an ack.
+#: All ways in which a delivery can end without an ack.
 ENDS: dict[str, Callable[[Driver, int, str], Any]] = {
     "nack": lambda queue, id, receipt: queue(Nack(id, receipt)),
     "nack with a delay": lambda queue, id, receipt: queue(Nack(id, receipt, 5)),
@@ -48,8 +48,8 @@ def cancelled_in_flight() -> tuple[Driver, int, str]:
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
 @pytest.mark.parametrize("end", ENDS.values(), ids=ENDS)
-def test_a_cancelled_message_never_comes_again(end: Callable[..., Any], is_restarted: bool) -> None:
-    """However its delivery ends, also on a replica that begins with a snapshot. It ends once in the counters."""
+def test_cancelled_message_is_never_redelivered(end: Callable[..., Any], is_restarted: bool) -> None:
+    """The counters record the message exactly once, as purged."""
     queue, *delivery = cancelled_in_flight()
     if is_restarted:
         queue = queue.restored()
@@ -64,8 +64,8 @@ def test_a_cancelled_message_never_comes_again(end: Callable[..., Any], is_resta
     assert (held.counters.enqueued, held.counters.purged, held.counters.expired) == (1, 1, 0)
 
 
-def test_an_ack_of_a_cancelled_message_still_counts() -> None:
-    """The work was done, and whoever asks is told so. The refusal before it changed nothing."""
+def test_ack_of_a_cancelled_message_still_counts() -> None:
+    """The consumer has done the work, so the counters report an ack. The rejected `Extend` has no effect."""
     queue, *delivery = cancelled_in_flight()
 
     extended = queue(Extend(*delivery))
@@ -76,8 +76,8 @@ def test_an_ack_of_a_cancelled_message_still_counts() -> None:
     assert (counters.acknowledged, counters.purged) == (1, 0)
 
 
-def test_a_message_past_its_time_is_not_cancelled() -> None:
-    """It lies behind one that lives, and only its room is still taken: nobody would have got it."""
+def test_cancelling_an_expired_message_returns_not_found() -> None:
+    """The expired message is still stored because it is behind a live message, but it can no longer be delivered."""
     queue = Driver()
     queue(Enqueue("q", b"lives", ttl_ms=9_000))
     queue(Enqueue("q", b"too old"))
@@ -89,8 +89,11 @@ def test_a_message_past_its_time_is_not_cancelled() -> None:
     ]  # fmt: skip
 
 
-async def test_each_message_is_told_what_became_of_it(served: Queues) -> None:
-    """Those that wait or are delayed are gone, one with a consumer is its last, and dead letters have a purge."""
+async def test_cancel_returns_a_result_for_each_message(served: Queues) -> None:
+    """Ready and delayed messages are removed, and an in-flight message is not redelivered.
+
+    Dead letters are not affected, because `purge` removes them.
+    """
     for value in ("done", "dead", "in flight"):
         await served.ok("enq", {"value": value})
     done, dead, in_flight = (await served.ok("deq", {"max": 3}))["messages"]
@@ -111,8 +114,8 @@ async def test_each_message_is_told_what_became_of_it(served: Queues) -> None:
     assert (await served.get("stats"))[1]["purged_total"] == 2
 
 
-async def test_a_repeated_deq_leaves_out_what_was_cancelled(served: Queues) -> None:
-    """Whoever asks again has not begun it."""
+async def test_retried_deq_omits_cancelled_messages(served: Queues) -> None:
+    """A consumer that retries the request has not started to process the messages."""
     ids = (await served.ok("enq_batch", {"messages": [{"value": 1}, {"value": 2}]}))["msg_ids"]
     key = {"headers": {"Idempotency-Key": "get"}}
     await served.ok("deq", {"max": 2}, **key)
@@ -123,8 +126,8 @@ async def test_a_repeated_deq_leaves_out_what_was_cancelled(served: Queues) -> N
     assert [each["msg_id"] for each in again["messages"]] == ids[1:]
 
 
-async def test_a_group_with_older_nodes_refuses(over: Any) -> None:
-    """They would stop at such an entry."""
+async def test_cancel_is_rejected_until_all_nodes_are_upgraded(over: Any) -> None:
+    """Older nodes would stop at the unknown log entry."""
     async with queues(over) as served:
         status, answer = await served.post("cancel", {"msg_ids": ["1"]})
 

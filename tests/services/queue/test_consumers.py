@@ -1,4 +1,4 @@
-"""Who has a message: told by a peek at any node, and forgotten with the delivery."""
+"""Tests that the queue records the consumer of each delivery and that `peek` reports it."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -22,24 +22,24 @@ async def served() -> AsyncIterator[Queues]:
         yield served
 
 
-async def who_has(served: Queues, state: str = "in_flight") -> list[tuple[Any, Any]]:
+async def consumers_of(served: Queues, state: str = "in_flight") -> list[tuple[Any, Any]]:
     _, answer = await served.get("peek", queue="q", state=state)
     return [(each["consumer"], each["node"]) for each in answer["messages"]]
 
 
-async def test_a_peek_names_who_has_a_message_and_who_asked_without_a_name_by_address(served: Queues) -> None:
+async def test_peek_shows_the_consumer_name_or_else_the_client_address(served: Queues) -> None:
     await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": n} for n in range(4)]})
     await served.ok("deq", {"queue": "q", "consumer": "worker-3"})
     await served.ok("deq", {"queue": "q"})
     consumer = await Consumer.connect(served, credit=1, consumer="worker-4")
     await eventually(lambda: consumer.messages)
 
-    assert await who_has(served) == [(name, "node1") for name in ("worker-3", "127.0.0.1", "worker-4")]
-    assert await who_has(served, "ready") == [(None, None)]
+    assert await consumers_of(served) == [(name, "node1") for name in ("worker-3", "127.0.0.1", "worker-4")]
+    assert await consumers_of(served, "ready") == [(None, None)]
     await consumer.close()
 
 
-async def test_a_name_that_is_none_is_refused(served: Queues) -> None:
+async def test_too_long_consumer_name_is_rejected(served: Queues) -> None:
     status, refused = await served.post("deq", {"queue": "q", "consumer": "x" * 257})
 
     assert (status, refused["detail"]) == (
@@ -47,8 +47,8 @@ async def test_a_name_that_is_none_is_refused(served: Queues) -> None:
     )  # fmt: skip
 
 
-async def test_as_long_as_a_node_may_not_know_the_name_it_is_not_written() -> None:
-    """In the middle of an upgrade messages are delivered as before."""
+async def test_consumer_name_is_not_logged_until_all_nodes_are_upgraded() -> None:
+    """Delivery keeps working during a rolling upgrade."""
     async with queues() as served:
         await served.ok("push", {"queue": "q", "payload": 0})
 
@@ -58,8 +58,8 @@ async def test_as_long_as_a_node_may_not_know_the_name_it_is_not_written() -> No
         assert served.node.applied[-1] == encode_command(Dequeue("q", waits=True))
 
 
-def test_messages_of_one_consumer_share_its_name_also_after_a_restore() -> None:
-    """A message costs a reference more, and no text."""
+def test_messages_share_one_consumer_object_even_after_a_restore() -> None:
+    """Each message stores only a reference, not a copy of the name."""
     driver = Driver()
     for _ in range(9):
         driver(Enqueue("q", b"1"))
@@ -71,7 +71,7 @@ def test_messages_of_one_consumer_share_its_name_also_after_a_restore() -> None:
         assert len({id(message.consumer) for _, message in each.machine.store.messages.items()}) == 1
 
 
-def test_who_comes_when_too_many_have_messages_gets_some_and_is_not_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_consumers_over_the_limit_get_messages_but_are_not_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(messages, "CONSUMERS_MAX", 2)
     driver = Driver()
     for _ in range(5):

@@ -1,4 +1,4 @@
-"""A message with a date comes at that date by the wall clock of the leader, whatever happens to cluster time."""
+"""Tests that a message with a date is delivered by the leader's wall clock, independently of cluster time."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -26,8 +26,8 @@ def taken(queue: Driver) -> list[bytes]:
     return [each["payload"] for each in queue(Dequeue("q", 9))["messages"]]
 
 
-def test_only_the_clock_of_the_leader_ends_the_delay() -> None:
-    """Also after a restore from a snapshot or a backup. No entries are needed for cluster time in the meantime."""
+def test_only_the_wall_clock_of_the_leader_ends_the_delay() -> None:
+    """The date survives a restore. The waiting message needs no log entries that advance cluster time."""
     queue = Driver()
     queue(Enqueue("q", b"1", date_ms=DATE_MS))
     queue = queue.restored()
@@ -50,7 +50,7 @@ def test_a_clock_that_was_ahead_has_no_effect_on_later_messages() -> None:
     assert taken(queue) == []
 
 
-def test_overdue_messages_come_by_date_over_several_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overdue_messages_become_ready_in_date_order_over_several_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delays, "DUE_ALONE_MAX", 2)
     queue = Driver()
     for number in (3, 1, 2):
@@ -63,11 +63,11 @@ def test_overdue_messages_come_by_date_over_several_entries(monkeypatch: pytest.
     assert taken(queue) == [b"3"]
 
 
-# Whole nodes
+# Tests on a simulated cluster
 
 
 def play(story: Callable[[SimulatedCluster], Awaitable[None]]) -> None:
-    """Run a story in the evening, on three nodes that can all store dates."""
+    """Runs a scenario on three nodes that support dates, starting at `EVENING`."""
     with simulated_cluster(now=EVENING) as cluster:
         nodes = cluster.world.nodes.values()
 
@@ -79,7 +79,7 @@ def play(story: Callable[[SimulatedCluster], Awaitable[None]]) -> None:
 
 
 async def lateness_s(cluster: SimulatedCluster, due: datetime) -> float:
-    """Wait for the next message; how long after `due` it came."""
+    """Waits for the next message and returns how many seconds after `due` it arrived."""
     async with mufakat.connect(cluster.addresses) as client:
         for _ in range(24):
             if (message := await client.queue("mail").take(wait=3_600)) is not None:
@@ -90,7 +90,7 @@ async def lateness_s(cluster: SimulatedCluster, due: datetime) -> float:
 
 
 async def send_in_every_way(cluster: SimulatedCluster) -> int:
-    """Send messages for the morning; their number."""
+    """Sends messages for `MORNING` with each send operation and returns their number."""
     async with mufakat.connect(cluster.addresses) as client:
         queue = client.queue("mail")
         await queue.send("first step")
@@ -103,7 +103,7 @@ async def send_in_every_way(cluster: SimulatedCluster) -> int:
 
 
 @pytest.mark.parametrize(("ends_h", "late_s_max"), [(-4, 0.2), (2, 10)], ids=["before the date", "after the date"])
-def test_an_outage_does_not_move_a_date(ends_h: int, late_s_max: float) -> None:
+def test_outage_does_not_shift_a_date(ends_h: int, late_s_max: float) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         count = await send_in_every_way(cluster)
         end = MORNING + timedelta(hours=ends_h)
@@ -119,7 +119,7 @@ def test_an_outage_does_not_move_a_date(ends_h: int, late_s_max: float) -> None:
     play(story)
 
 
-def test_suspended_machines_do_not_move_a_date() -> None:
+def test_suspended_hosts_do_not_shift_a_date() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         due = cluster.datetime.now(UTC) + timedelta(seconds=10)
         async with mufakat.connect(cluster.addresses) as client:
@@ -147,7 +147,7 @@ def test_a_date_sooner_than_the_next_poll_is_on_time() -> None:
     play(story)
 
 
-def test_a_message_for_now_is_ready_after_the_answer() -> None:
+def test_message_dated_now_is_ready_when_the_response_arrives() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         async with mufakat.connect(cluster.addresses) as client:
             queue = client.queue("mail")
@@ -159,7 +159,7 @@ def test_a_message_for_now_is_ready_after_the_answer() -> None:
     play(story)
 
 
-def test_a_date_that_has_just_passed_keeps_the_order_of_a_group() -> None:
+def test_date_that_has_just_passed_keeps_the_message_group_order() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         async with mufakat.connect(cluster.addresses) as client:
             passed = (cluster.datetime.now(UTC) - timedelta(seconds=10)).isoformat()

@@ -1,4 +1,4 @@
-"""Dead letters that go to another queue."""
+"""Tests the `dead_letter_queue` setting, which moves dead letters to another queue."""
 
 from services.queue.replicated import queries
 from services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue, Redrive, Reject
@@ -7,15 +7,15 @@ from tests.services.queue.driving import Driver
 
 
 def failing(queue: Driver, payload: bytes = b"1", **more: object) -> str:
-    """Put a message into `q` and reject it; gives its id."""
+    """Enqueues a message in `q`, delivers and rejects it, and returns its id."""
     message_id: str = queue(Enqueue("q", payload, **more))["msg_id"]
     (delivery,) = queue(Dequeue("q", consumer="worker", node="n1"))["messages"]
     queue(Reject(int(message_id), delivery["receipt"], "no such address"))
     return message_id
 
 
-def test_a_dead_letter_goes_to_the_queue_that_is_set() -> None:
-    """There it is a message like any other, and says where it comes from and why."""
+def test_dead_letter_moves_to_the_configured_queue() -> None:
+    """The dead letter becomes an ordinary message that records its source queue and the failure reason."""
     queue = Driver()
     queue(Configure("q", dead_letter_queue="failed"))
     message_id = failing(queue, headers=b'{"n":1}', dedup_id="once", until_done=True)
@@ -34,7 +34,7 @@ def test_a_dead_letter_goes_to_the_queue_that_is_set() -> None:
     assert (stats["dead"], stats["dead_lettered_total"], stats["moved_total"]) == (0, 1, 1)
 
 
-def test_who_waits_there_hears_of_it() -> None:
+def test_moved_dead_letter_wakes_consumers_of_the_target_queue() -> None:
     queue = Driver()
     queue(Configure("q", dead_letter_queue="failed"))
     queue(Enqueue("q", b"1"))
@@ -46,8 +46,8 @@ def test_who_waits_there_hears_of_it() -> None:
     assert queue.events == [("queue:failed", 1)]
 
 
-def test_it_stays_where_that_queue_is_full_or_gone_or_its_own() -> None:
-    """Nothing is lost, and a redrive has it back."""
+def test_dead_letter_stays_if_the_target_is_full_deleted_or_the_same_queue() -> None:
+    """No message is lost, and a redrive requeues all of them."""
     queue = Driver()
     queue(Configure("q", dead_letter_queue="failed"))
     queue(Delete("failed"))
@@ -65,7 +65,7 @@ def test_it_stays_where_that_queue_is_full_or_gone_or_its_own() -> None:
     assert queue(Redrive("q"))["moved"] == 4
 
 
-def test_the_rest_of_its_group_goes_on() -> None:
+def test_message_group_continues_after_a_dead_letter_moves() -> None:
     queue = Driver()
     queue(Configure("q", dead_letter_queue="failed"))
     queue(Enqueue("q", b"1", group="a"))
@@ -77,8 +77,8 @@ def test_the_rest_of_its_group_goes_on() -> None:
     assert [each["payload"] for each in queue(Dequeue("failed", max=9))["messages"]] == [b"1"]
 
 
-def test_two_queues_that_take_each_others_dead_letters_pass_a_message_on() -> None:
-    """Each time somebody has to fail on it: no entry goes round in a circle."""
+def test_two_queues_can_be_each_others_dead_letter_queue() -> None:
+    """Each move requires a failed delivery, so applying an entry cannot loop forever."""
     queue = Driver()
     queue(Configure("q", max_deliveries=1, dead_letter_queue="other"))
     queue(Configure("other", max_deliveries=1, dead_letter_queue="q"))
@@ -90,8 +90,8 @@ def test_two_queues_that_take_each_others_dead_letters_pass_a_message_on() -> No
     assert len(queue(Dequeue("other"))["messages"]) == 1
 
 
-def test_a_message_that_moves_lives_as_long_as_a_new_one() -> None:
-    """It may have been tried for longer than messages live there."""
+def test_ttl_restarts_when_a_dead_letter_moves() -> None:
+    """The message may already be older than the TTL of the target queue."""
     queue = Driver()
     queue(Configure("failed", message_ttl_ms=5000))
     queue(Configure("q", dead_letter_queue="failed"))
@@ -106,8 +106,8 @@ def test_a_message_that_moves_lives_as_long_as_a_new_one() -> None:
     assert queue(Dequeue("failed"))["messages"] == []
 
 
-def test_the_queue_for_dead_letters_is_not_forgotten() -> None:
-    """Nobody may have used it for a year."""
+def test_idle_dead_letter_queue_is_not_removed() -> None:
+    """A dead letter queue can be unused for a long time."""
     queue = Driver()
     queue(Configure("q", dead_letter_queue="failed"))
     queue(Enqueue("plain", b"1"))

@@ -1,4 +1,4 @@
-"""A `dedup_id` is taken until its message is done, or for a while: nothing is put in twice."""
+"""Tests deduplication. A `dedup_id` is reserved until its message is done, or for a time window."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -31,8 +31,8 @@ def once(payload: bytes = b"1", *, until_done: bool = True, **more: Any) -> Enqu
 
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
-def test_an_id_is_taken_until_its_message_is_done(is_restarted: bool) -> None:
-    """While it waits, is delayed or with a consumer. The payload may be another, such as with the time of day."""
+def test_dedup_id_is_reserved_until_the_message_is_done(is_restarted: bool) -> None:
+    """The id is reserved while the message is delayed, ready or in flight. The payloads do not have to match."""
     queue = Driver()
     first = queue(once(b"1", delay_ms=1_000))["msg_id"]
     answers = [queue(once(b"2"))]
@@ -48,7 +48,7 @@ def test_an_id_is_taken_until_its_message_is_done(is_restarted: bool) -> None:
     assert queue(once()) == {"ok": True, "msg_id": "2"}
 
 
-def test_a_dead_letter_does_not_take_its_id() -> None:
+def test_dead_letter_releases_its_dedup_id() -> None:
     """Otherwise a failed job would block new ones until an operator removes it."""
     queue = Driver()
     queue(once(b"1"))
@@ -60,8 +60,8 @@ def test_a_dead_letter_does_not_take_its_id() -> None:
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
 @pytest.mark.parametrize("is_with_consumer", [False, True])
-def test_what_nobody_gets_any_more_does_not_take_its_id(is_with_consumer: bool, is_restarted: bool) -> None:
-    """Else the next would be lost with it: one that is too old while it is delayed, or was cancelled too late."""
+def test_undeliverable_message_releases_its_dedup_id(is_with_consumer: bool, is_restarted: bool) -> None:
+    """The first message expires while delayed, or is cancelled in flight. The second message must not be lost too."""
     queue = Driver()
     queue(Configure("q", message_ttl_ms=10_000))
     queue(once(b"1", delay_ms=0 if is_with_consumer else 60_000))
@@ -82,8 +82,8 @@ def test_what_nobody_gets_any_more_does_not_take_its_id(is_with_consumer: bool, 
 
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
-def test_an_id_is_taken_for_a_window_whatever_becomes_of_its_message(is_restarted: bool) -> None:
-    """Then its room is given back, with no further request."""
+def test_dedup_id_stays_reserved_for_the_window_even_after_an_ack(is_restarted: bool) -> None:
+    """The memory of the id is freed when the window ends, without a further request."""
     queue = Driver()
     queue(Configure("q", dedup_window_ms=2_000))
     queue(once(until_done=False))
@@ -102,8 +102,8 @@ def test_an_id_is_taken_for_a_window_whatever_becomes_of_its_message(is_restarte
     assert queue(once(until_done=False)) == {"ok": True, "msg_id": "2"}
 
 
-def test_ids_that_are_taken_for_a_window_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Until then duplicates are recognised; a queue that is deleted gives its share back."""
+def test_memory_for_dedup_windows_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Duplicates are still detected at the limit. Deleting a queue frees the memory of its ids."""
     queue = Driver()
     monkeypatch.setattr("services.queue.replicated.room.DEDUP_BYTES_MAX", 2 * (300 + len("order-1")))
     queue(once(until_done=False))
@@ -117,8 +117,8 @@ def test_ids_that_are_taken_for_a_window_have_a_limit(monkeypatch: pytest.Monkey
     assert queue(Enqueue("q", b"", dedup_id="order-3"))["ok"]
 
 
-async def test_a_batch_names_those_that_were_there(served: Queues) -> None:
-    """Also those of the batch itself. Another queue has ids of its own."""
+async def test_batch_response_lists_the_duplicates(served: Queues) -> None:
+    """Duplicates within the batch count too. Each queue has its own set of ids."""
     first = await served.ok("enq", {"value": 1, "dedup_id": "a"})
 
     wanted = (("a", "default"), ("b", "x"), ("b", "x"))
@@ -132,7 +132,7 @@ async def test_a_batch_names_those_that_were_there(served: Queues) -> None:
     assert (await served.get("peek"))[1]["messages"][0]["dedup_id"] == "a"
 
 
-async def test_how_long_needs_an_id(served: Queues) -> None:
+async def test_dedup_mode_requires_a_dedup_id(served: Queues) -> None:
     status, answer = await served.post("enq", {"value": 1, "dedup": "window"})
 
     assert (status, answer["reason"]) == (400, "bad_request")

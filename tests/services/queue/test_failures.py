@@ -1,4 +1,4 @@
-"""Work that fails: when it is tried again, and what is known of why."""
+"""Tests the retry backoff of failed messages and the recorded failure details."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -18,12 +18,12 @@ async def served(over: Any) -> AsyncIterator[Queues]:
         yield served.upgrade()
 
 
-def test_the_pause_between_two_deliveries_grows() -> None:
+def test_retry_delay_grows_up_to_the_maximum() -> None:
     settings = QueueSettings(retry_ms=1_000, retry_factor=3.0, retry_ms_max=20_000)
 
     assert [settings.pause_ms(deliveries) for deliveries in range(1, 6)] == [1_000, 3_000, 9_000, 20_000, 20_000]
     assert QueueSettings(retry_ms=5, retry_factor=1.0).pause_ms(1_000_000) == 5
-    assert QueueSettings(retry_ms=7_200_000).pause_ms(3) == 7_200_000, "what was asked for, though it grows no longer"
+    assert QueueSettings(retry_ms=7_200_000).pause_ms(3) == 7_200_000, "a delay above the maximum does not grow"
 
 
 @pytest.mark.parametrize(
@@ -35,9 +35,9 @@ def test_the_pause_between_two_deliveries_grows() -> None:
         (lambda queue, receipt: queue.advance(30_000), 1_000),
         (lambda queue, receipt: queue(GiveBack(((1, receipt),), seen=True)), 1_000),
     ],
-    ids=["nack", "nack with a delay", "nobody began it", "time-out", "lost consumer"],
+    ids=["nack", "nack with a delay", "nack as unseen", "time-out", "lost consumer"],
 )
-def test_a_queue_says_how_long_a_message_stays_away(end: Any, pause_ms: int) -> None:
+def test_failed_message_is_redelivered_after_the_retry_delay(end: Any, pause_ms: int) -> None:
     queue = Driver()
     queue(Configure("q", retry_ms=1_000))
     queue(Enqueue("q", b"1"))
@@ -51,8 +51,8 @@ def test_a_queue_says_how_long_a_message_stays_away(end: Any, pause_ms: int) -> 
     assert len(queue(Dequeue("q"))["messages"]) == 1
 
 
-async def test_a_dead_letter_says_how_often_when_by_whom_and_why(served: Queues) -> None:
-    """Rejected, given back too often, or never acknowledged at all. A redrive begins anew."""
+async def test_dead_letter_records_deliveries_time_consumer_and_reason(served: Queues) -> None:
+    """Covers a reject, a nack at the delivery limit and a visibility timeout. A redrive clears the details."""
     await served.ok("config", {"max_deliveries": 1})
     await served.ok("enq_batch", {"messages": [{"value": place} for place in range(3)]})
     rejected, failed, _ = (await served.ok("deq", {"max": 3, "visibility": 5, "consumer": "mailer-2"}))["messages"]
@@ -73,7 +73,7 @@ async def test_a_dead_letter_says_how_often_when_by_whom_and_why(served: Queues)
     assert not any("failed" in each for each in again["messages"])
 
 
-async def test_a_message_that_waits_says_why_it_came_back(served: Queues) -> None:
+async def test_peek_shows_the_failure_reason_of_a_requeued_message(served: Queues) -> None:
     await served.ok("enq", {"value": 1})
     await served.ok("deq")
 

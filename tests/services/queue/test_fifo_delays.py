@@ -1,4 +1,4 @@
-"""In a FIFO queue, a delay does not change the order of a group."""
+"""Tests that a delay does not change the order within a message group of a FIFO queue."""
 
 import pytest
 
@@ -10,7 +10,7 @@ QUEUE = "orders.fifo"
 
 
 def send(queue: Driver, *delays_ms: int) -> None:
-    """One message of the same group for each delay. Its payload is its number."""
+    """Enqueues one message per delay, all in one message group. The payload is the index of the message."""
     for number, delay_ms in enumerate(delays_ms):
         queue(Enqueue(QUEUE, b"%d" % number, delay_ms=delay_ms, group="g"))
 
@@ -26,7 +26,7 @@ def take(queue: Driver) -> list[int]:
 
 @pytest.mark.parametrize("is_batch", [False, True], ids=["single", "batch"])
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
-def test_a_delayed_message_holds_up_only_the_later_ones_of_its_group(is_batch: bool, is_restarted: bool) -> None:
+def test_delayed_message_blocks_only_later_messages_of_its_message_group(is_batch: bool, is_restarted: bool) -> None:
     queue = Driver()
     (send_batch if is_batch else send)(queue, 0, 9_000, 1_000, 0)
     queue(Enqueue(QUEUE, b"9", group="other"))
@@ -39,7 +39,7 @@ def test_a_delayed_message_holds_up_only_the_later_ones_of_its_group(is_batch: b
     assert take(queue) == [1, 2, 3]
 
 
-def test_the_group_continues_when_its_delayed_message_is_cancelled() -> None:
+def test_message_group_continues_when_its_delayed_message_is_cancelled() -> None:
     queue = Driver()
     send(queue, 9_000, 0)
     assert take(queue) == []
@@ -50,7 +50,7 @@ def test_the_group_continues_when_its_delayed_message_is_cancelled() -> None:
     assert take(queue) == [1]
 
 
-def test_entries_of_earlier_versions_keep_their_effect() -> None:
+def test_older_log_versions_keep_the_old_order() -> None:
     queue = Driver()
     queue.version = FIFO_SINCE - 1
     send(queue, 9_000, 0)

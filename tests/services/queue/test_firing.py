@@ -1,4 +1,4 @@
-"""What the replicated machine does with schedules: commands that name times, by a wall clock that it never sees."""
+"""Tests schedules in the state machine, which reads no wall clock and gets all times from commands."""
 
 import random
 from typing import Any
@@ -22,7 +22,7 @@ def found(queues: Driver, name: str = "report") -> Scheduled:
 
 
 def fire(queues: Driver, *due: int, missed_ms: int = 0, next_ms: int = 0, revision: int | None = None) -> int:
-    """How many messages came of it."""
+    """Applies a `Fire` command and returns the number of messages that it enqueued."""
     before = queues.machine.store.next_id
     named = found(queues).revision if revision is None else revision
     settled_ms = max([*due, missed_ms])
@@ -30,8 +30,7 @@ def fire(queues: Driver, *due: int, missed_ms: int = 0, next_ms: int = 0, revisi
     return queues.machine.store.next_id - before
 
 
-def test_each_due_time_has_its_message():
-    """As it was said: in its queue, with its priority."""
+def test_each_due_time_enqueues_one_message():
     queues = Driver()
     assert queues(WEEKLY) == {"ok": True, "next_ms": 200}
 
@@ -44,8 +43,8 @@ def test_each_due_time_has_its_message():
     assert (schedule.outcome, schedule.fired, schedule.refused) == ("fired", 2, 0)
 
 
-def test_what_two_leaders_say_of_one_time_counts_once():
-    """Goal: nothing fires twice after a failover. So does nothing that was worked out before a change."""
+def test_firing_with_an_outdated_revision_is_ignored():
+    """A due time must not fire twice after a failover. A firing computed before a schedule change is ignored too."""
     queues = Driver()
     queues(WEEKLY)
     earlier = found(queues).revision
@@ -59,8 +58,8 @@ def test_what_two_leaders_say_of_one_time_counts_once():
     assert all(fire(queues, 300, revision=each) == 0 for each in range(found(queues).revision))
 
 
-def test_a_schedule_that_is_said_again_goes_on():
-    """Goal: a program may say its schedules at each start. With another message the times go on, too."""
+def test_declaring_a_schedule_again_keeps_its_progress():
+    """A program may declare its schedules at every start. A new payload also keeps the progress."""
     queues = Driver()
     queues(WEEKLY)
     fire(queues, 200, next_ms=300)
@@ -74,8 +73,8 @@ def test_a_schedule_that_is_said_again_goes_on():
     assert (found(queues).settled_ms, found(queues).next_ms, found(queues).fired) == (250, 999, 0)
 
 
-def test_a_time_at_which_the_queue_was_full_stays_open():
-    """And is counted once, however often it is tried again."""
+def test_due_time_stays_pending_while_the_queue_is_full():
+    """The rejection is counted once, regardless of the number of retries."""
     queues = Driver()
     queues(commands.Configure("jobs", max_messages=1))
     queues(WEEKLY)
@@ -91,7 +90,7 @@ def test_a_time_at_which_the_queue_was_full_stays_open():
     assert (found(queues).outcome, found(queues).settled_ms, found(queues).refused) == ("fired", 300, 1)
 
 
-def test_a_time_that_was_missed_is_told():
+def test_missed_due_time_is_recorded():
     queues = Driver()
     queues(WEEKLY)
 
@@ -99,8 +98,8 @@ def test_a_time_that_was_missed_is_told():
     assert (found(queues).outcome, found(queues).last_ms, found(queues).settled_ms) == ("missed", 200, 200)
 
 
-def test_there_is_a_limit_to_schedules_and_to_their_bytes(monkeypatch: pytest.MonkeyPatch):
-    """What is there can still be changed, and what ends makes room."""
+def test_number_and_size_of_schedules_are_limited(monkeypatch: pytest.MonkeyPatch):
+    """An existing schedule can still be changed at the limit. Deleting a schedule frees its space."""
     queues = Driver()
     monkeypatch.setattr(firing, "SCHEDULES_MAX", 1)
     monkeypatch.setattr(firing, "SCHEDULES_BYTES_MAX", 2_000)
@@ -115,19 +114,19 @@ def test_there_is_a_limit_to_schedules_and_to_their_bytes(monkeypatch: pytest.Mo
     assert queues(replace(WEEKLY, name="other"))["ok"]
 
 
-def test_a_group_without_schedules_has_nothing_of_them_in_its_snapshots():
-    """Goal: what it writes is what it wrote before there were any."""
+def test_snapshot_without_schedules_has_no_schedule_records():
+    """The snapshot must be the same as in releases that had no schedules."""
     queues = Driver()
     queues(commands.Enqueue("jobs", b"1"))
 
     assert {record[0] for record in queues.state()} == {"group", "queue", "messages", "order"}
 
 
-# Against a simple twin
+# Comparison with a reference model
 
 
 class TwinSchedules:
-    """One schedule of one name at a time, each firing looked through from its beginning."""
+    """Reference model that stores one schedule per name and records the payload of every firing."""
 
     def __init__(self) -> None:
         self.said: dict[str, Schedule] = {}
@@ -146,8 +145,8 @@ class TwinSchedules:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_random_schedules_do_as_a_simple_twin(seed: int):
-    """Through snapshots, with firings that come twice and late."""
+def test_random_schedule_commands_match_the_reference_model(seed: int):
+    """The run includes snapshot restores and duplicate or late firings."""
     rng = random.Random(seed)
     queues, twin = Driver(), TwinSchedules()
     said_before: list[Any] = []

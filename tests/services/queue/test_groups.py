@@ -1,4 +1,4 @@
-"""Messages of one group come in order, one after the other, and hold up nobody else."""
+"""Tests message groups, which deliver their messages one at a time, in order, without blocking other messages."""
 
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -32,7 +32,7 @@ async def served(over: Any) -> AsyncIterator[Queues]:
 
 
 def put_in(queue: Driver, *groups: str) -> None:
-    """Messages of these groups, each with its place among them."""
+    """Enqueues one message for each given message group. The payload is the index of the message."""
     for place, group in enumerate(groups):
         queue(Enqueue("q", b"%d" % place, group=group))
 
@@ -45,8 +45,8 @@ def payloads(messages: list[dict[str, Any]]) -> list[int]:
     return [int(each["payload"]) for each in messages]
 
 
-def test_groups_take_turns() -> None:
-    """A group with many messages delays one with a single message by no more than its own turn."""
+def test_message_groups_are_served_fairly() -> None:
+    """A large message group delays a small one by at most one message."""
     queue = Driver()
     put_in(queue, "large", "large", "large", "small", "")
 
@@ -60,7 +60,7 @@ def test_groups_take_turns() -> None:
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
 @pytest.mark.parametrize("pause_ms", [0, 5_000])
-def test_a_message_that_comes_back_holds_up_its_group_and_nobody_else(pause_ms: int, is_restarted: bool) -> None:
+def test_requeued_message_blocks_only_its_own_message_group(pause_ms: int, is_restarted: bool) -> None:
     queue = Driver()
     put_in(queue, "a", "a", "b")
     (first,) = take(queue)
@@ -84,8 +84,8 @@ def test_a_message_that_comes_back_holds_up_its_group_and_nobody_else(pause_ms: 
     ],
     ids=["ack", "reject", "cancel"],
 )
-def test_the_next_comes_once_one_has_ended(end: Any) -> None:
-    """And whoever waits hears of it then, and not before."""
+def test_next_message_is_ready_when_the_previous_one_ends(end: Any) -> None:
+    """Waiting consumers are woken at that moment and not earlier."""
     queue = Driver()
     put_in(queue, "a", "a")
     (first,) = take(queue)
@@ -97,8 +97,11 @@ def test_the_next_comes_once_one_has_ended(end: Any) -> None:
     assert payloads(take(queue)) == [1]
 
 
-def test_one_request_may_bring_several_of_a_group_in_order() -> None:
-    """After one of each group. If one of them comes back, it waits for the others, and is the next."""
+def test_one_request_can_get_several_messages_of_a_message_group_in_order() -> None:
+    """The request first gets one message from each message group.
+
+    A requeued message waits until the other deliveries of its message group end, and is then delivered first.
+    """
     queue = Driver()
     put_in(queue, "a", "a", "a", "a", "b", "b")
 
@@ -113,8 +116,8 @@ def test_one_request_may_bring_several_of_a_group_in_order() -> None:
     assert payloads(take(queue, 9, several=True)) == [0, 3]
 
 
-def test_a_message_with_a_delay_holds_nobody_up() -> None:
-    """It takes its place in the group when it can be delivered."""
+def test_delayed_message_does_not_block_its_message_group() -> None:
+    """The message joins its message group when the delay ends."""
     queue = Driver()
     queue(Enqueue("q", b"0", delay_ms=1_000, group="a"))
     put_in(queue, "", "a")
@@ -124,10 +127,10 @@ def test_a_message_with_a_delay_holds_nobody_up() -> None:
     assert take(queue, 9) == []
     queue(Extend(3, visibility_ms=500))
     queue.advance(500)
-    assert payloads(take(queue, 9)) == [0], "the one that was put in first"
+    assert payloads(take(queue, 9)) == [0], "the message that was enqueued first"
 
 
-def test_who_has_to_wait_for_a_group_is_not_told_that_too_many_are_with_consumers() -> None:
+def test_consumer_blocked_by_a_message_group_gets_no_in_flight_limit_error() -> None:
     queue = Driver()
     queue.machine.limits.set([("in_flight_per_queue_max", 1)])
     put_in(queue, "a", "a")
@@ -136,8 +139,8 @@ def test_who_has_to_wait_for_a_group_is_not_told_that_too_many_are_with_consumer
     assert queue(Dequeue("q", waits=True)) == {"waiting": True}
 
 
-def test_what_is_too_old_in_a_group_goes_at_once() -> None:
-    """Else each would take an entry of the log, and who asks meanwhile would be told that there is nothing."""
+def test_expired_messages_of_a_message_group_are_dropped_together() -> None:
+    """Otherwise each message would need its own log entry, and consumers would see an empty queue in the meantime."""
     queue = Driver()
     queue(Configure("q", message_ttl_ms=10_000))
     put_in(queue, *["a"] * 100)
@@ -149,7 +152,7 @@ def test_what_is_too_old_in_a_group_goes_at_once() -> None:
     assert queue.machine.store.queues["q"].counters.expired == 100
 
 
-def test_a_message_with_a_delay_gives_its_group_no_earlier_place() -> None:
+def test_delayed_message_does_not_move_its_message_group_forward() -> None:
     queue = Driver()
     messages = tuple(("q", b"%d" % place, 0, delay_ms, 0) for place, delay_ms in enumerate((9_000, 0, 0)))
     queue(EnqueueBatch(messages, tuple((group, "", False, b"") for group in "aba")))
@@ -157,8 +160,7 @@ def test_a_message_with_a_delay_gives_its_group_no_earlier_place() -> None:
     assert payloads(take(queue, 9)) == [1, 2]
 
 
-def test_a_group_costs_as_much_however_many_there_are() -> None:
-    """Bytes are counted, and given back."""
+def test_message_group_bytes_are_counted_and_freed() -> None:
     queue = Driver()
     put_in(queue, "a", "ü")
 
@@ -169,7 +171,7 @@ def test_a_group_costs_as_much_however_many_there_are() -> None:
     assert queue.machine.used()["bytes_max"] == 0
 
 
-async def test_who_wants_several_of_a_group_has_them_in_their_order(served: Queues) -> None:
+async def test_several_per_group_delivers_messages_in_order(served: Queues) -> None:
     messages = [{"payload": number, "group": "customer-7"} for number in range(3)]
     await served.ok("enq_batch", {"messages": messages})
 
@@ -185,8 +187,8 @@ async def test_who_wants_several_of_a_group_has_them_in_their_order(served: Queu
     assert [each["payload"] for each in several["messages"]] == [0, 1, 2]
 
 
-async def test_a_group_waits_until_every_node_knows_of_groups(over: Any) -> None:
-    """Older nodes would stop at such an entry."""
+async def test_message_groups_are_rejected_until_all_nodes_are_upgraded(over: Any) -> None:
+    """Older nodes would stop at the unknown log entry."""
     async with queues(over) as served:
         status, answer = await served.post("enq", {"value": 1, "group": "a"})
 
@@ -197,8 +199,8 @@ async def test_a_group_waits_until_every_node_knows_of_groups(over: Any) -> None
 @pytest.mark.parametrize(
     "name", [lambda place: f"group{place}", lambda place: "one"], ids=["many groups", "one large group"]
 )
-def test_what_groups_hold_does_not_matter_to_the_next_request(name: Callable[[int], str]) -> None:
-    """A message of another group goes its whole way, behind 1,000 and behind 20,000."""
+def test_request_cost_is_independent_of_the_message_group_backlog(name: Callable[[int], str]) -> None:
+    """Measures enqueue, delivery and ack with a backlog of 1,000 and of 20,000 messages."""
 
     def cost(there: int) -> int:
         queue = Driver()

@@ -1,4 +1,4 @@
-"""The list of queues: in every order, searched, added up, and at what cost."""
+"""Tests the queue listing: sorting, filters, totals and cost."""
 
 from collections.abc import AsyncIterator
 
@@ -21,7 +21,7 @@ async def served(over: Over) -> AsyncIterator[Queues]:
 
 @pytest.fixture
 async def filled(served: Queues) -> Queues:
-    """By name: messages that are ready, in flight, delayed and dead."""
+    """Creates four queues with different numbers of ready, in-flight, delayed and dead messages."""
     numbers = {"mail-eu": (1, 0, 2, 3), "mail-us": (2, 1, 0, 0), "Mail": (0, 0, 1, 0), "reports": (2, 3, 0, 1)}
     for name, (ready, in_flight, delayed, dead) in numbers.items():
         served.node.log.advance(1_000)
@@ -50,8 +50,8 @@ async def filled(served: Queues) -> Queues:
         ("oldest", ["mail-eu", "mail-us", "reports", "Mail"]),
     ],
 )
-async def test_a_list_begins_with_the_most(filled: Queues, sort: str, names: list[str]) -> None:
-    """Also when it is asked for one by one."""
+async def test_listing_is_sorted_by_the_requested_field(filled: Queues, sort: str, names: list[str]) -> None:
+    """Pagination with one queue per page gives the same order."""
     _, whole = await filled.get("list", sort=sort)
     assert [each["queue"] for each in whole["queues"]] == names
     assert whole["next"] is None
@@ -64,8 +64,7 @@ async def test_a_list_begins_with_the_most(filled: Queues, sort: str, names: lis
     assert shown == names
 
 
-async def test_totals_are_of_all_that_the_filter_lets_through(filled: Queues) -> None:
-    """Not of the one page."""
+async def test_totals_cover_all_matching_queues_and_not_only_the_page(filled: Queues) -> None:
     _, some = await filled.get("list", contains="ail-", totals="true", limit=1)
     _, one = await filled.get("list", contains="ail-", prefix="mail-e", totals="true", sort="dead")
     _, none = await filled.get("list", contains="nobody")
@@ -76,15 +75,15 @@ async def test_totals_are_of_all_that_the_filter_lets_through(filled: Queues) ->
     assert none == {"ok": True, "queues": [], "next": None}
 
 
-async def test_a_page_of_another_order_is_no_beginning(served: Queues) -> None:
+async def test_cursor_of_another_sort_order_is_rejected(served: Queues) -> None:
     status, answer = await served.get("list", sort="dead", after="mail")
 
     assert (status, answer["reason"]) == (400, "bad_request")
     assert "`after`" in answer["detail"]
 
 
-async def test_a_page_ends_where_labels_are_long(served: Queues, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that each answer has a bound in bytes."""
+async def test_page_ends_early_if_labels_are_long(served: Queues, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This bounds the size of each response."""
     monkeypatch.setattr(listing, "DELIVERY_BYTES_MAX", 1_000)
     for name in "abc":
         await served.ok("config", {"queue": name, "labels": {"long": "x" * 400}})
@@ -98,8 +97,8 @@ async def test_a_page_ends_where_labels_are_long(served: Queues, monkeypatch: py
 
 
 @pytest.mark.parametrize("sort", ["name", "dead", "oldest"])
-def test_a_slice_costs_the_same_however_many_queues_there_are(sort: str) -> None:
-    """With 5,000 queues, nobody waits longer for his turn than with 500. And each queue costs little."""
+def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort: str) -> None:
+    """A step blocks other requests no longer with 5,000 queues than with 500. The cost per queue is also small."""
 
     def steps(queues: int) -> int:
         driver = Driver()
@@ -111,5 +110,5 @@ def test_a_slice_costs_the_same_however_many_queues_there_are(sort: str) -> None
 
     few, many = steps(500), steps(5_000)
 
-    # What Python clears away meanwhile takes some, too.
+    # The margin allows for garbage collection during the measurement.
     assert many < 1.1 * few < listing.TOGETHER * 400

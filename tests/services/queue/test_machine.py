@@ -1,4 +1,4 @@
-"""Limits of the queues, and steps that are bounded. What the commands mean: `test_machine_random`."""
+"""Tests the queue limits and the bounded work per log entry. `test_machine_random` covers command semantics."""
 
 import pytest
 
@@ -37,14 +37,14 @@ def put(driver: Driver, count: int, queue: str = "q", payload: bytes = b"1") -> 
 
 
 def full(count: int, ttl_ms: int = 0) -> QueueMachine:
-    """A machine with so many messages in a queue."""
+    """Returns a state machine with `count` messages in the queue `q`."""
     machine = QueueMachine()
     machine.apply(ApplyContext(1, 1), EnqueueBatch((("q", b"1", 0, 0, ttl_ms),) * count))
     return machine
 
 
 def bury(driver: Driver, count: int, queue: str = "q", payload: bytes = b"1") -> list[int]:
-    """Put messages in, deliver and reject them; gives the ids."""
+    """Creates dead letters by enqueuing, delivering and rejecting messages. Returns their ids."""
     put(driver, count, queue, payload)
     ids = [int(message["msg_id"]) for message in driver(Dequeue(queue, count))["messages"]]
     for message_id in ids:
@@ -60,8 +60,8 @@ def taken(driver: Driver, count: int = 10) -> list[bytes]:
     return [message["payload"] for message in driver(Dequeue("q", count))["messages"]]
 
 
-def test_a_delivery_that_was_extended_since_is_not_given_back(queue: Driver) -> None:
-    """Its consumer goes on through another node."""
+def test_give_back_skips_a_delivery_that_was_extended_in_the_meantime(queue: Driver) -> None:
+    """The consumer has continued through another node."""
     put(queue, 2)
     one, two = ((int(each["msg_id"]), each["receipt"]) for each in queue(Dequeue("q", 2, 1_000))["messages"])
     due_ms = queue.time_ms + 1_000
@@ -75,9 +75,9 @@ def test_a_delivery_that_was_extended_since_is_not_given_back(queue: Driver) -> 
 
 
 class TestLimits:
-    def test_what_does_not_fit_is_refused_and_changes_nothing(self, queue: Driver) -> None:
-        """Messages and bytes of a queue, bytes of all, number of queues, deliveries in flight; of a batch also what
-        would fit."""
+    def test_command_over_a_limit_is_rejected_and_changes_nothing(self, queue: Driver) -> None:
+        """Covers messages and bytes per queue, total bytes, the queue count and in-flight deliveries. A batch is
+        rejected as a whole."""
         queue(Configure("few", max_messages=1))
         queue(Configure("small", max_bytes=303))
         queue(Enqueue("few", b"1"))
@@ -98,8 +98,8 @@ class TestLimits:
         assert queue.state() == before
         assert queue(Enqueue("small", b"1"))["ok"]
 
-    def test_dead_letters_do_not_stop_a_queue_from_taking_in(self, queue: Driver) -> None:
-        """Neither by number nor by bytes: nothing that a producer or consumer can do would make room."""
+    def test_dead_letters_do_not_count_against_the_queue_limits(self, queue: Driver) -> None:
+        """Otherwise the queue could stay full, because producers and consumers cannot remove dead letters."""
         queue(Configure("q", max_messages=2, max_bytes=602))
         bury(queue, 2)
 
@@ -109,8 +109,8 @@ class TestLimits:
         assert "purge" in answers[2]["detail"]
         assert "max_messages" in answers[2]["detail"]
 
-    def test_dead_letters_of_all_queues_are_bounded_and_the_queue_with_the_most_gives(self, queue: Driver) -> None:
-        """They never fill the room of the group, either: at most half of it."""
+    def test_total_dead_letter_limit_evicts_from_the_queue_with_the_most(self, queue: Driver) -> None:
+        """Dead letters use at most half of `bytes_max`."""
         queue.machine.limits.set([("bytes_max", 4 * 400)])
         first = bury(queue, 2, "a", b"x" * 100)
         other = bury(queue, 1, "b", b"x" * 100)
@@ -124,11 +124,11 @@ class TestLimits:
         assert queue.machine.next_due_ms() > queue.time_ms
 
 
-class TestWhatOneEntryDoes:
-    """A million things that are due at once must not hold up the node: the rest follows with the next entries."""
+class TestWorkPerEntry:
+    """A large amount of due work must not block the node, so it is spread over several entries."""
 
-    def test_it_delivers_a_bounded_number_of_bytes(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
-        """What does not fit stays ready; one message always fits."""
+    def test_delivered_bytes_are_bounded(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+        """The remaining messages stay ready. At least one message is always delivered."""
         monkeypatch.setattr("services.queue.replicated.machine.DELIVERY_BYTES_MAX", 10)
         for payload in (b"x" * 50, b"y" * 6, b"z" * 6, b"!" * 6):
             queue(Enqueue("q", payload))
@@ -136,10 +136,11 @@ class TestWhatOneEntryDoes:
         assert [len(taken(queue)) for _ in range(3)] == [1, 2, 1]
 
     @pytest.mark.parametrize(("ttl_ms", "most", "dropped"), [(0, 9, 5), (10, 9, 5), (0, 2, 4)])
-    def test_what_it_drops_is_work(
+    def test_dropping_expired_messages_counts_as_work(
         self, queue: Driver, monkeypatch: pytest.MonkeyPatch, ttl_ms: int, most: int, dropped: int
     ) -> None:
-        """Else a node would apply any number of such entries in one turn, and be taken for dead meanwhile."""
+        """Otherwise a node could apply many such entries in one turn and block for so long that its peers consider
+        it dead."""
         monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", most)
         for _ in range(5):
             queue(Enqueue("q", b"old", ttl_ms=ttl_ms))
@@ -150,10 +151,10 @@ class TestWhatOneEntryDoes:
 
         assert context.work == dropped
 
-    def test_a_lowered_bound_of_dead_letters_is_reached_in_steps(
+    def test_lowered_dead_letter_limit_is_reached_in_steps(
         self, queue: Driver, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """`next_due_ms` is in the past until it is."""
+        """`next_due_ms` stays due until the limit is reached."""
         monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
         ids = bury(queue, 8)
         queue(Configure("q", max_dead=1))
@@ -165,10 +166,10 @@ class TestWhatOneEntryDoes:
 
         assert left == [ids[3:], ids[6:], ids[7:]]
 
-    def test_messages_that_are_suddenly_too_old_go_in_steps(
+    def test_messages_expired_by_a_lowered_ttl_are_dropped_in_steps(
         self, queue: Driver, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """Also for a consumer: what is too old is not given out, and not gone through at one time."""
+        """A dequeue never delivers an expired message, and it drops only a bounded number of them."""
         put(queue, 20)
         queue.advance(1_000)
         queue(Enqueue("q", b"new"))
@@ -185,7 +186,7 @@ class TestWhatOneEntryDoes:
 
 
 class TestBounds:
-    """One entry does a bounded amount of work. In a log of before, the same entry does as much as it always did."""
+    """Each entry does a bounded amount of work. Older log versions keep their original bounds."""
 
     @pytest.mark.parametrize(("version", "counts"), [(7, [2_000, 1_000]), (8, [1_000, 1_000, 1_000])])
     def test_a_purge_takes_several_entries(self, version: int, counts: list[int]) -> None:
@@ -198,10 +199,10 @@ class TestBounds:
         assert purged == counts
 
     @pytest.mark.parametrize(("version", "alone", "with_command"), [(7, 2_000, 2_000), (8, 400, 100)])
-    def test_deadlines_of_one_moment_are_handled_by_several_entries(
+    def test_simultaneous_deadlines_are_spread_over_several_entries(
         self, version: int, alone: int, with_command: int
     ) -> None:
-        """Fewer before a command, whose client waits."""
+        """An entry with a command handles fewer deadlines, because a client is waiting for the result."""
         for expired, command in ((alone, None), (with_command, Pop("another"))):
             machine = full(3_000, ttl_ms=10)
             context = ApplyContext(10, 1_000, version=version)
@@ -210,8 +211,8 @@ class TestBounds:
             assert machine.store.queues["q"].counters.expired == context.work == expired
             assert machine.next_due_ms() <= context.time_ms
 
-    def test_commands_that_share_an_entry_drop_old_messages_together(self) -> None:
-        """Each of them may drop as many before this version."""
+    def test_commands_in_one_entry_share_the_budget_for_expired_messages(self) -> None:
+        """Before log version 8, each command had the full budget."""
         machine = full(4_000)
         machine.store.set(machine.store.queues["q"], QueueSettings(message_ttl_ms=10))
 
@@ -227,14 +228,15 @@ class TestBounds:
 
 
 class TestSweeps:
-    """Redrive, purge and delete go on where the entry before stopped; what is put in meanwhile is not meant."""
+    """Redrive, purge and delete resume where the previous entry stopped. They skip messages enqueued in the
+    meantime."""
 
     @pytest.fixture(autouse=True)
     def few(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
         monkeypatch.setattr("services.queue.replicated.sweeps.LOOKED_AT_PER_ENTRY_MAX", 3)
 
-    def test_a_redrive(self, queue: Driver) -> None:
+    def test_redrive_resumes_and_skips_newer_dead_letters(self, queue: Driver) -> None:
         bury(queue, 3)
 
         first = queue(Redrive("q"))
@@ -246,8 +248,8 @@ class TestSweeps:
         assert [(each["moved"], each["more"]) for each in (first, second)] == [(2, True), (1, False)]
         assert dead(queue) == [4]
 
-    def test_a_purge(self, queue: Driver) -> None:
-        """It leaves what is with consumers, and other queues."""
+    def test_purge_resumes_and_skips_newer_messages(self, queue: Driver) -> None:
+        """The purge does not touch in-flight messages or other queues."""
         bury(queue, 1)
         put(queue, 1, payload=b"in flight")
         taken(queue)
@@ -267,11 +269,11 @@ class TestSweeps:
         assert (sum(purged), max(purged)) == (4, 2)
         assert [each.payload for each in kept if each.queue == "q"] == [b"in flight", *[b"new"] * (len(purged) - 1)]
         assert len([each for each in kept if each.queue == "other"]) == 7
-        assert queue(Purge("q", (DELAYED,)))["more"] is False, "it does not walk on where nothing is left to find"
+        assert queue(Purge("q", (DELAYED,)))["more"] is False, "the scan stops if no message can match"
 
-    def test_a_delete(self, queue: Driver) -> None:
-        """The queue of that name is a new one then. A delivery meanwhile does not stop it: the first entry has
-        looked."""
+    def test_delete_resumes_and_skips_newer_messages(self, queue: Driver) -> None:
+        """Newer messages belong to a new queue of the same name. Only the first entry checks for in-flight
+        messages, so a later delivery does not stop the delete."""
         put(queue, 5)
         queue(Configure("q", paused=True))
         first = queue(Delete("q"))
@@ -289,10 +291,10 @@ class TestSweeps:
         assert queue(Pop("q"))["item"] == b"new"
 
 
-class TestQueuesThatNobodyUses:
-    def test_one_that_is_empty_and_idle_is_forgotten(self, queue: Driver) -> None:
-        """A day after its last message left, with the first entry of an hour, on a restored replica as well; and
-        makes room for another."""
+class TestIdleQueues:
+    def test_empty_idle_queue_is_removed(self, queue: Driver) -> None:
+        """The first entry of each hour removes queues that have been empty for a day, also on a restored replica.
+        The removed queue no longer counts against `queues_max`."""
         queue.machine.limits.set([("queues_max", 1)])
         queue(Enqueue("q", b"1"))
         queue.advance(IDLE_MS)
@@ -309,8 +311,8 @@ class TestQueuesThatNobodyUses:
         assert queue.machine.store.queues == twin.machine.store.queues == {}
         assert queue(Enqueue("another", b"1"))["ok"]
 
-    def test_many_go_by_several_entries(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
-        """On a replica that is restored in between, too."""
+    def test_many_queues_are_removed_in_steps(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+        """A replica that is restored between the entries behaves the same."""
         monkeypatch.setattr("services.queue.replicated.machine.FORGOTTEN_PER_ENTRY_MAX", 2)
         for name in "abcde":
             queue(Enqueue(name, b"1"))
@@ -327,7 +329,7 @@ class TestQueuesThatNobodyUses:
         assert left == ["cde", "e", ""] * 2
         assert queue.state() == twin.state()
 
-    def test_one_in_use_or_configured_is_not(self, queue: Driver) -> None:
+    def test_used_or_configured_queue_is_not_removed(self, queue: Driver) -> None:
         put(queue, 1, "ready")
         bury(queue, 1, "dead")
         queue(Configure("configured", max_deliveries=3))

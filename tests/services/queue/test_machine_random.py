@@ -1,4 +1,4 @@
-"""Random lives of the queues, checked against a dumb twin, through snapshots."""
+"""Compares the queue state machine with a reference model on random commands, including snapshot restores."""
 
 import hashlib
 import random
@@ -14,18 +14,19 @@ from tests.services.queue.driving import Driver
 from tests.services.queue.twin import TwinQueues
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")
-#: Messages come here by failing alone, so it may be full.
+#: This queue receives only dead letters. The test may give it small limits, so it can be full.
 FAILED = "failed"
-#: Delays that several messages share.
+#: Fixed delays, so that several messages have the same delay.
 DELAYS_MS = (1_000, 4_000)
 WALL_MS = 1_797_796_800_000
 REASONS = ("", "no such address", "zu spät")
-#: And the nodes that they ask; the first does not say who it is.
+#: Pairs of consumer name and node. The first consumer is anonymous.
 CONSUMERS = (("", ""), ("worker-1", "node1"), ("worker-1", "node2"), ("wörker", "node2"))
 
 
 def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id: int) -> Any:
-    """Any command; acks and their like mostly name a delivery that was really made, new or old."""
+    """Returns a random command. Commands such as ack and nack usually refer to a real delivery, which may have
+    ended."""
     queue = rng.choice(QUEUES)
     any_queue = rng.choice((*QUEUES, FAILED))
     message_id, receipt = rng.randint(0, next_id + 1), "0"
@@ -111,19 +112,19 @@ def random_settings(rng: random.Random, queue: str) -> commands.Configure:
 
 
 def random_message(rng: random.Random) -> tuple[bytes, int, int, int]:
-    """Payload, priority, delay and time to live."""
+    """Returns a random payload, priority, delay and TTL."""
     delay_ms = rng.choice((0, 0, 0, rng.choice((rng.randint(1, 5000), *DELAYS_MS))))
     ttl_ms = rng.choice((0, 0, 0, rng.randint(1, 8000)))
     return b'{"n":%d}' % rng.randint(0, 10**9), rng.choice((0, 0, 0, 5, 9)), delay_ms, ttl_ms
 
 
 def random_date(rng: random.Random) -> int:
-    """Most messages have none."""
+    """Returns a random date, or 0 (no date) for most messages."""
     return WALL_MS + rng.randint(0, 9) if rng.random() < 0.15 else 0
 
 
 def random_more(rng: random.Random) -> tuple[str, str, bool, bytes]:
-    """Group, `dedup_id`, whether that is taken until the message is done, and headers."""
+    """Returns a random message group, `dedup_id`, `until_done` flag and headers."""
     group, dedup_id = rng.choice(("", "", "a", "b", "gröup")), rng.choice(("", "", "", "1", "2", "drei"))
     return group, dedup_id, rng.random() < 0.5, rng.choice((b"", b"", b'{"to":"x"}'))
 
@@ -134,7 +135,7 @@ def note_deliveries(answer: dict[str, Any], delivered: list[tuple[int, str]]) ->
 
 
 def ids_in(driver: Driver, queue: str, state: State) -> list[int]:
-    """What the real machine holds in a state, as `TwinQueues.ids` gives it."""
+    """Returns the ids of the real state machine's messages in `state`, in the format of `TwinQueues.ids`."""
     held = driver.machine.store.queues.get(queue)
     if held is None:
         return []
@@ -145,19 +146,19 @@ def ids_in(driver: Driver, queue: str, state: State) -> list[int]:
 
 
 def consumers_in(driver: Driver) -> dict[int, tuple[str, str] | None]:
-    """As `TwinQueues.consumers` gives it."""
+    """Returns the consumer of each message, in the format of `TwinQueues.consumers`."""
     messages = driver.machine.store.messages.items()
     return {id: (each.consumer.name, each.consumer.node) if each.consumer else None for id, each in messages}
 
 
 def first_deliveries_in(driver: Driver) -> dict[int, int]:
-    """When each message was first delivered, where somebody wanted to know."""
+    """Returns the time of the first delivery for each message that has recorded it."""
     messages = driver.machine.store.messages.items()
     return {id: each.details.first_ms for id, each in messages if each.details and each.details.first_ms}
 
 
 def assert_balanced(driver: Driver, queue: str) -> None:
-    """Each message that was put in is there, or has ended once."""
+    """Asserts that every enqueued message is either still stored or counted as removed exactly once."""
     held = driver.machine.store.queues.get(queue)
     if held is not None:
         counters = held.counters
@@ -166,7 +167,7 @@ def assert_balanced(driver: Driver, queue: str) -> None:
 
 
 def assert_groups_in_order(driver: Driver, twin: TwinQueues, queue: str) -> None:
-    """The same wait for others of their group."""
+    """Asserts that the state machine and the model agree on the messages that are blocked by their message group."""
     held = driver.machine.store.queues.get(queue)
     waiting = [] if held is None or held.groups is None else list(held.groups.waiting)
     ready = {m["id"]: m for m in twin.messages if m["queue"] == queue and m["state"] == "ready"}
@@ -175,10 +176,10 @@ def assert_groups_in_order(driver: Driver, twin: TwinQueues, queue: str) -> None
 
 
 @pytest.mark.parametrize("seed", range(24))
-def test_the_machine_does_what_the_twin_does(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every answer and every queue's content equal, through time jumps and restores from snapshots."""
+def test_state_machine_matches_the_reference_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All results and queue contents must be equal, also after time jumps and snapshot restores."""
     if seed % 3 == 0:
-        # As if there were many messages in each group, and many groups.
+        # Use the code paths for large message groups and for many message groups.
         monkeypatch.setattr(groups, "TUPLE_MAX", 1)
         monkeypatch.setattr(groups, "UNSORTED_MAX", 1)
         monkeypatch.setattr(spread, "SMALL_MAX", 1)
@@ -187,7 +188,7 @@ def test_the_machine_does_what_the_twin_does(seed: int, monkeypatch: pytest.Monk
     real, twin = Driver(), TwinQueues()
     real.joins = seed % 2 == 1
     delivered: list[tuple[int, str]] = []
-    #: How many messages those who wait were told of, by topic.
+    #: Number of messages announced to waiting consumers, by topic.
     told: Counter[str] = Counter()
     for queue in QUEUES[: seed % 4]:
         configured = commands.Configure(queue, max_deliveries=2, dead_letter_queue=FAILED)
@@ -197,14 +198,14 @@ def test_the_machine_does_what_the_twin_does(seed: int, monkeypatch: pytest.Monk
         if rng.random() < 0.3:
             real.advance(rng.choice((1, 200, 1024, 3000)))
             twin.advance(real.time_ms)
-            # What only comes to the head of its order with one entry is looked at by the next.
+            # A message that reaches the head of the queue in one entry is checked for expiry by the next entry.
             real.advance(0)
             twin.advance(real.time_ms)
             while (due_ms := real.machine.next_due_ms()) is not None and due_ms <= real.time_ms:
                 real.advance(0)
                 twin.advance(real.time_ms)
             due_ms, told_ms = twin.next_due_ms(), real.machine.next_due_ms()
-            assert told_ms == due_ms or due_ms - 1024 < told_ms < due_ms, "never late, and hardly early"
+            assert told_ms == due_ms or due_ms - 1024 < told_ms < due_ms, "never late, at most 1 s early"
         command = random_command(rng, delivered, twin.next_id)
         answer = real(command)
         note_deliveries(answer, delivered)
@@ -232,7 +233,7 @@ def test_the_machine_does_what_the_twin_does(seed: int, monkeypatch: pytest.Monk
 
 
 def digest(seed: int) -> str:
-    """A hash of every answer, event and record of one random life."""
+    """Returns a hash of all results, events and snapshot records of one random run."""
     rng = random.Random(seed)
     driver = Driver()
     delivered: list[tuple[int, str]] = []

@@ -1,4 +1,4 @@
-"""What messages and queues are marked with: headers, the time of the first delivery, labels."""
+"""Tests metadata in the state machine: message headers, the time of the first delivery and queue labels."""
 
 from services.queue.replicated import queries
 from services.queue.replicated.commands import (
@@ -29,8 +29,8 @@ def test_headers_come_with_each_delivery_and_count_as_bytes() -> None:
     assert "headers" not in queue(Pop("q"))
 
 
-def test_a_message_keeps_when_it_was_first_delivered() -> None:
-    """To whoever wanted to know. What is put back from the dead letters begins anew."""
+def test_message_records_the_time_of_its_first_delivery() -> None:
+    """The time is recorded only if the dequeue has `wall_ms`. A redrive resets it."""
     queue = Driver()
     queue(Configure("q", max_deliveries=2))
     queue(Enqueue("q", b"1"))
@@ -46,8 +46,8 @@ def test_a_message_keeps_when_it_was_first_delivered() -> None:
     assert take(11) == 11
 
 
-def test_an_answer_that_is_repeated_has_all_of_a_delivery() -> None:
-    """What is kept of it does not have what the message holds itself."""
+def test_replayed_result_contains_the_complete_delivery() -> None:
+    """The stored result omits the headers, because they can be read from the message."""
     queue = Driver()
     queue(Enqueue("q", b"1", headers=b'{"n":1}'))
     command = Dequeue("q")
@@ -58,7 +58,7 @@ def test_an_answer_that_is_repeated_has_all_of_a_delivery() -> None:
     assert queue.machine.repeat(queue.entry(), command, kept) == answer
 
 
-def test_labels_that_are_not_named_stay() -> None:
+def test_configure_keeps_labels_that_it_does_not_mention() -> None:
     queue = Driver()
     queue(Configure("q", labels=(("b", "2"), ("a", "1"))))
     queue(Configure("q", labels=(("b", None), ("c", "3"))))
@@ -70,8 +70,8 @@ def test_labels_that_are_not_named_stay() -> None:
     assert queue(Configure("new", begins=True)) == {"ok": True}
 
 
-def test_nothing_begins_a_queue_that_is_not_to() -> None:
-    """Who speaks of a queue that was deleted meanwhile would else begin another one, without its settings."""
+def test_command_with_begins_false_does_not_create_a_queue() -> None:
+    """Otherwise a request for a queue that was just deleted would create the queue again, without its settings."""
     queue = Driver()
     message = ("q", b"1", 0, 0, 0)
     gone = {"ok": False, "reason": "queue_gone"}
@@ -86,8 +86,8 @@ def test_nothing_begins_a_queue_that_is_not_to() -> None:
     assert len(queue.machine.store.queues["q"]) == 1
 
 
-def test_labels_have_an_end(monkeypatch) -> None:
-    """For a queue, and for all. What says less than before is always taken."""
+def test_label_bytes_are_limited_per_queue_and_in_total(monkeypatch) -> None:
+    """A change that shrinks the labels is always accepted."""
     queue = Driver()
     long = "x" * (LABEL_BYTES_PER_QUEUE_MAX - 201)
 
@@ -98,7 +98,7 @@ def test_labels_have_an_end(monkeypatch) -> None:
     assert not label("q", b="")
     monkeypatch.setattr("services.queue.replicated.room.LABEL_BYTES_MAX", LABEL_BYTES_PER_QUEUE_MAX + 300)
     assert not label("other", a="x" * 300)
-    assert "other" not in queue.machine.store.queues, "a refusal changes nothing"
+    assert "other" not in queue.machine.store.queues, "a rejected command changes nothing"
     assert label("q", a=long[1:])
     restored = queue.restored().machine.store
     assert restored.label_bytes == queue.machine.store.label_bytes == LABEL_BYTES_PER_QUEUE_MAX - 1

@@ -1,4 +1,4 @@
-"""Headers, labels and the queue for dead letters, as requests and answers have them."""
+"""Tests headers, labels and the `dead_letter_queue` setting in requests and responses."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -15,8 +15,8 @@ async def served(over: Any) -> AsyncIterator[Queues]:
         yield served.upgrade()
 
 
-async def test_headers_go_along_with_a_message(served: Queues) -> None:
-    """Whichever way it was put in; whoever says nothing hears nothing."""
+async def test_headers_are_returned_with_the_message(served: Queues) -> None:
+    """Covers every enqueue operation. A message without headers has no `headers` field in the response."""
     about = {"headers": {"trace": "4bf9", "n": [1, 2.50]}}
     await served.ok("enq", {"value": 1, **about})
     await served.ok("push", {"queue": "default", "payload": 2, **about})
@@ -41,7 +41,7 @@ async def test_headers_go_along_with_a_message(served: Queues) -> None:
         ({"headers": {"a": "x" * 65_536}}, 413, "`headers` has 65544 bytes of JSON; at most 65536"),
     ],
 )
-async def test_headers_are_an_object_of_a_bounded_size(
+async def test_headers_must_be_an_object_of_bounded_size(
     served: Queues, body: dict[str, Any], status: int, what: str
 ) -> None:
     answered, refused = await served.post("push", {"queue": "q", "payload": 1, **body})
@@ -49,7 +49,7 @@ async def test_headers_are_an_object_of_a_bounded_size(
     assert (answered, what in refused["detail"]) == (status, True), refused
 
 
-async def test_a_queue_has_labels_and_another_one_for_its_dead_letters(served: Queues) -> None:
+async def test_config_sets_labels_and_the_dead_letter_queue(served: Queues) -> None:
     labels = {"team": "post", "old": "1"}
     await served.ok("config", {"queue": "mail", "dead_letter_queue": "failed", "labels": labels})
     await served.ok("config", {"queue": "mail", "labels": {"old": None}})
@@ -80,14 +80,14 @@ async def test_a_queue_has_labels_and_another_one_for_its_dead_letters(served: Q
         ({"labels": {"a": "1", "x" * 300: "x"}}, "x` has 300 bytes"),
     ],
 )
-async def test_a_wrong_setting_changes_nothing(served: Queues, body: dict[str, Any], what: str) -> None:
+async def test_invalid_setting_changes_nothing(served: Queues, body: dict[str, Any], what: str) -> None:
     status, refused = await served.post("config", {"queue": "mail", "paused": True, **body})
 
     assert (status, what in refused["detail"]) == (400, True), refused
     assert (await served.get("list"))[1]["queues"] == []
 
 
-async def test_labels_beyond_their_bound_are_refused_with_what_helps(served: Queues) -> None:
+async def test_too_large_labels_are_rejected_with_a_hint(served: Queues) -> None:
     status, refused = await served.post("config", {"queue": "mail", "labels": {"a": "x" * 200_000}})
 
     assert (status, refused["reason"]) == (429, "quota")

@@ -1,4 +1,4 @@
-"""services/queue/node/measuring.py: the numbers of queues that a scrape is told, however many queues there are."""
+"""Tests the per-queue Prometheus metrics, whose number of series is bounded."""
 
 from collections.abc import Collection
 from typing import Any
@@ -17,15 +17,15 @@ from services.queue.replicated.commands import Delete, Dequeue, Enqueue
 from services.queue.replicated.machine import QueueMachine
 
 
-class Nobody:
-    """A node at which nobody waits."""
+class IdleNode:
+    """A stub node without waiting consumers."""
 
     def subscribe(self, topic: str, callback: Any) -> Any:
         return lambda: None
 
 
 class Queues:
-    """A machine, and what a scrape is told of it."""
+    """A queue state machine with a helper that collects its metrics."""
 
     def __init__(self, count: int = 0) -> None:
         self.machine = QueueMachine()
@@ -37,24 +37,24 @@ class Queues:
         return self.machine.apply(ApplyContext(1, self.time_ms), command)
 
     def measured(self, *named: str) -> dict[str, dict[str, float]]:
-        """By metric and queue."""
+        """Returns the metric values by metric name and queue name."""
         found: dict[str, dict[str, float]] = {}
-        room = WaitingRoom(Nobody())
+        room = WaitingRoom(IdleNode())
         for family, (queue,), number in measure(Metrics(), self.machine.store, room, named, self.time_ms):
             found.setdefault(family.name, {})[queue] = number
         return found
 
 
-def test_queues_beyond_the_labels_are_added_up() -> None:
-    """Goal: clients choose the names of queues, so they must not choose the number of series."""
+def test_queues_over_the_label_limit_are_aggregated() -> None:
+    """Clients choose the queue names, so the number of series needs a limit."""
     depth = Queues(QUEUE_LABELS_MAX + 7).measured()["queue_depth"]
 
     assert len(depth) == QUEUE_LABELS_MAX + 1
     assert depth[OTHER_QUEUES] == 7
 
 
-def test_only_the_queues_that_a_scrape_names_have_labels() -> None:
-    """Goal: who has ten thousand queues and looks at two gets two, whichever they are."""
+def test_only_queues_named_in_the_scrape_get_labels() -> None:
+    """An operator can monitor any two of ten thousand queues and gets labels for only these two."""
     queues = Queues(QUEUE_LABELS_MAX + 7)
     queues(Dequeue("queue 105"))
 
@@ -64,8 +64,8 @@ def test_only_the_queues_that_a_scrape_names_have_labels() -> None:
     assert found["queue_in_flight"] == {"queue 105": 1, "queue 1": 0, "no such": 0, OTHER_QUEUES: 0}
 
 
-def test_a_queue_keeps_its_label_while_it_is_there() -> None:
-    """Goal: a later queue takes a place that is free, and no other."""
+def test_queue_keeps_its_label_while_it_exists() -> None:
+    """A newer queue gets a label only when one becomes free."""
     queues = Queues(QUEUE_LABELS_MAX + 1)
     before = queues.measured()["queue_depth"].keys()
 
@@ -76,7 +76,7 @@ def test_a_queue_keeps_its_label_while_it_is_there() -> None:
     assert after - before == {f"queue {QUEUE_LABELS_MAX}"}
 
 
-def test_the_oldest_message_is_as_old_as_the_time_since_it_was_put_in() -> None:
+def test_oldest_age_counts_from_the_enqueue_time() -> None:
     queues = Queues(1)
     queues.time_ms += 2_500
     queues(Enqueue("queue 0", b"2", 0, 0, 0))
@@ -88,8 +88,8 @@ def rows(deliveries: Deliveries, *named: str) -> dict[str, int]:
     return dict(deliveries.rows(named))
 
 
-def test_no_count_of_deliveries_ever_falls() -> None:
-    """Goal: Prometheus takes a counter that falls for one that began anew, and counts all of it once more."""
+def test_delivery_counters_never_decrease() -> None:
+    """Prometheus treats a decrease as a counter reset and would count the whole value again."""
     deliveries = Deliveries()
     scrapes: tuple[Collection[str], ...] = ((), ("queue 5", "late"), ("queue 1500",))
     before: list[dict[str, int]] = [{} for _ in scrapes]

@@ -1,4 +1,4 @@
-"""Messages for a moment, as `not_before` says it."""
+"""Tests the `not_before` field in requests."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -24,7 +24,7 @@ async def served(over: Any) -> AsyncIterator[Queues]:
 
 
 def pass_to(served: Queues, after_s: float) -> None:
-    """Let it be so long after `NOW_S` by the wall clock of the node."""
+    """Sets the node's wall clock to `after_s` seconds after `NOW_S`."""
     served.host.outside = replace(SYSTEM, wall_us=lambda: round((NOW_S + after_s) * 1_000_000))
 
 
@@ -32,8 +32,8 @@ def pass_to(served: Queues, after_s: float) -> None:
     ("path", "body"),
     [("push", {"queue": "default", "payload": 1}), ("enq", {"value": 1}), ("enq_batch", {"payload": 1})],
 )
-async def test_a_message_comes_at_its_moment(served: Queues, path: str, body: dict[str, Any]) -> None:
-    """Until all members can store dates, it has a delay. It does not come a millisecond early."""
+async def test_message_is_delivered_exactly_at_not_before(served: Queues, path: str, body: dict[str, Any]) -> None:
+    """The date is converted to a delay, because the log version does not support dates yet."""
     message = {**body, "not_before": AT_EIGHT}
     await served.ok(path, {"messages": [message]} if path == "enq_batch" else message)
 
@@ -45,7 +45,7 @@ async def test_a_message_comes_at_its_moment(served: Queues, path: str, body: di
     assert (await served.ok("deq"))["ok"]
 
 
-async def test_a_moment_that_has_passed_is_now(served: Queues) -> None:
+async def test_date_in_the_past_means_no_delay(served: Queues) -> None:
     for moment in ("2026-12-20T20:00:00Z", "0001-01-01T00:00:00+14:00"):
         await served.ok("push", {"queue": "default", "payload": 1, "not_before": moment})
 
@@ -70,8 +70,8 @@ async def test_an_old_date_gets_a_warning(served: Queues, path: str, age_s: int,
     assert (await served.ok("deq"))["ok"] is (age_s >= 0)
 
 
-async def test_a_repeated_request_gets_the_warning_again(served: Queues) -> None:
-    """The first answer may have been lost."""
+async def test_retried_request_gets_the_warning_again(served: Queues) -> None:
+    """The first response may have been lost."""
     body = {"queue": "default", "payload": 1, "not_before": "2025-12-21T08:00:00Z"}
 
     first, again = [await served.ok("push", body, headers={"Idempotency-Key": "k"}) for _ in range(2)]
@@ -90,9 +90,11 @@ async def test_peek_counts_down_to_a_date_by_the_wall_clock(served: Queues) -> N
 
 
 @pytest.mark.parametrize("path", ["push", "enq_batch"])
-async def test_a_request_that_is_sent_again_later_is_the_same(served: Queues, path: str) -> None:
-    """Less is left until its moment then, or nothing. In another zone it is the same moment; another one is not, nor
-    is the delay that was left at first."""
+async def test_later_retry_with_the_same_date_is_replayed(served: Queues, path: str) -> None:
+    """A retry matches although the remaining delay is shorter or zero, and also in another time zone.
+
+    A different date does not match, and neither does a `delay` that equals the original remaining time.
+    """
     key = {"headers": {"Idempotency-Key": "k"}}
 
     def asked(**when: Any) -> dict[str, Any]:
@@ -125,7 +127,7 @@ async def test_a_request_that_is_sent_again_later_is_the_same(served: Queues, pa
     ],
     ids=["no zone", "no moment", "a delay, too", "too far away", "over by then"],
 )
-async def test_a_moment_that_cannot_be_is_refused(served: Queues, when: dict[str, Any], told: str) -> None:
+async def test_invalid_not_before_is_rejected(served: Queues, when: dict[str, Any], told: str) -> None:
     status, answer = await served.post("enq_batch", {"messages": [{"payload": 1, **when}]})
 
     assert (status, answer["reason"]) == (400, "bad_request")

@@ -1,4 +1,4 @@
-"""Moves: how fast the leader lets them go on, and how clients ask for them."""
+"""Tests the rate limit and the routes of moves, which transfer messages from one queue to another."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -25,8 +25,8 @@ def moving(move_id: int, per_second: int, moved: int = 0) -> Moving:
 
 
 @pytest.mark.parametrize("per_second", [1, 7, 500, 100_000])
-def test_a_move_is_no_faster_than_was_asked_for(per_second: int):
-    """Nor much slower, where the log is quick."""
+def test_move_does_not_exceed_the_requested_rate(per_second: int):
+    """The move also reaches that rate if the log is fast enough."""
     pace, now_s, moved = Pace(), 100.0, 0
     while now_s < 110:
         moved += sum(step.count_max for step in pace.steps([moving(1, per_second, moved)], now_s))
@@ -36,7 +36,7 @@ def test_a_move_is_no_faster_than_was_asked_for(per_second: int):
 
 
 def test_moves_share_an_entry():
-    """One that has no rate takes nothing from one that has; who is not due yet waits."""
+    """A move without a rate limit does not slow down a move with a limit. A move that is not due yet is skipped."""
     pace = Pace()
     assert pace.steps([], 5) == ()
     assert pace.steps([moving(1, 0), moving(2, 10, 7)], 5) == (Step(1, 0, COUNT_MAX // 2), Step(2, 7, 1))
@@ -45,8 +45,7 @@ def test_moves_share_an_entry():
     assert sum(step.count_max for step in pace.steps(many, 6)) == COUNT_MAX
 
 
-async def test_messages_are_moved(served: Queues):
-    """What it answers on the way."""
+async def test_move_can_be_started_cancelled_and_listed(served: Queues):
     for number in range(3):
         await served.ok("push", {"queue": "dead", "payload": number})
     asked = {"queue": "dead", "to": "jobs", "per_second": 5}
@@ -79,7 +78,7 @@ async def test_messages_are_moved(served: Queues):
         ({"per_second": 0}, "`per_second`"),
     ],
 )
-async def test_what_cannot_be_meant_is_refused(served: Queues, changed: dict[str, Any], told: str):
+async def test_invalid_move_is_rejected(served: Queues, changed: dict[str, Any], told: str):
     status, answer = await served.post("move", {"queue": "dead", "to": "jobs", **changed})
 
     assert (status, answer["reason"]) == (400, "bad_request")

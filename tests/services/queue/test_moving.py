@@ -1,4 +1,4 @@
-"""What the replicated machine does with moves: messages that go from one queue to another, step by step."""
+"""Tests moves in the state machine. A move transfers messages from one queue to another in steps."""
 
 import random
 from typing import Any
@@ -12,7 +12,7 @@ from tests.services.queue.driving import Driver
 
 
 def begin(queues: Driver, queue: str = "dead", to: str = "", per_second: int = 0) -> int:
-    """The id of the move."""
+    """Starts a move and returns its id."""
     return int(queues(Move(queue, to, per_second, 5))["move_id"])
 
 
@@ -23,14 +23,14 @@ def found(queues: Driver, move_id: int) -> Moving:
 
 
 def go_on(queues: Driver, move_id: int, count_max: int = 100) -> tuple[str, int, str | None]:
-    """How it stands then."""
+    """Applies one step and returns the move's state, number of moved messages and failure reason."""
     queues(MoveOn((Step(move_id, found(queues, move_id).moved, count_max),)))
     move = found(queues, move_id)
     return move.state, move.moved, move.trouble
 
 
 def ready(queues: Driver, queue: str) -> list[bytes]:
-    """Payloads in the order in which they are delivered, one by one; then the queue is empty."""
+    """Empties the queue and returns the payloads in delivery order."""
     payloads = []
     while "item" in (answer := queues(commands.Pop(queue))):
         payloads.append(answer["item"])
@@ -43,7 +43,7 @@ def put(queues: Driver, queue: str, *payloads: bytes, group: str = "") -> None:
 
 
 def fail(queues: Driver, queue: str, *payloads: bytes) -> None:
-    """Let messages of this queue become dead letters of `dead`."""
+    """Enqueues and rejects messages in `queue`, so that they end up in the dead letter queue `dead`."""
     queues(commands.Configure("dead"))
     queues(commands.Configure(queue, dead_letter_queue="dead"))
     put(queues, queue, *payloads)
@@ -52,8 +52,8 @@ def fail(queues: Driver, queue: str, *payloads: bytes) -> None:
         queues(commands.Reject(int(delivery["msg_id"]), delivery["receipt"], "no such address"))
 
 
-def test_dead_letters_go_back_to_where_each_came_from():
-    """As if they were new: nothing says any more that they failed."""
+def test_dead_letters_return_to_their_source_queues():
+    """The move clears their delivery count and failure details."""
     queues = Driver()
     fail(queues, "a", b"1", b"2")
     fail(queues, "b", b"3")
@@ -69,8 +69,8 @@ def test_dead_letters_go_back_to_where_each_came_from():
     assert queues.machine.store.messages.get(int(first["msg_id"])).details is None
 
 
-def test_a_message_that_fails_again_does_not_go_round():
-    """Goal: every move ends. What comes meanwhile stays."""
+def test_message_that_fails_again_is_not_moved_twice():
+    """Every move must end, so messages that arrive during the move stay in the queue."""
     queues = Driver()
     fail(queues, "a", b"1", b"2")
     move_id = begin(queues)
@@ -83,7 +83,7 @@ def test_a_message_that_fails_again_does_not_go_round():
     assert ready(queues, "dead") == [b"1"]
 
 
-def test_what_two_leaders_say_of_one_step_counts_once():
+def test_duplicate_step_from_two_leaders_is_applied_once():
     queues = Driver()
     put(queues, "dead", b"1", b"2", b"3")
     move_id = begin(queues, to="a")
@@ -94,8 +94,8 @@ def test_what_two_leaders_say_of_one_step_counts_once():
     assert ready(queues, "a") == [b"1"]
 
 
-def test_what_has_nowhere_to_go_keeps_its_place():
-    """And ends the move, which says why. A later one goes on there."""
+def test_message_that_cannot_be_moved_keeps_its_position():
+    """The move fails with a reason. A later move continues with that message."""
     queues = Driver()
     fail(queues, "a", b"1", b"2", b"3")
     queues(commands.Configure("a", max_messages=1))
@@ -111,8 +111,8 @@ def test_what_has_nowhere_to_go_keeps_its_place():
     assert ready(queues, "dead") == [b"5", b"6"]
 
 
-def test_groups_stay_in_order():
-    """One step moves a whole group, while groups take turns. What waits for a message that a consumer has stays."""
+def test_move_keeps_the_order_of_message_groups():
+    """One step can move whole message groups, alternating between them. Messages behind an in-flight message stay."""
     queues = Driver()
     put(queues, "dead", b"1", b"2", b"3", group="g")
     put(queues, "dead", b"4", b"5", group="h")
@@ -125,14 +125,14 @@ def test_groups_stay_in_order():
     assert ready(queues.restored(), "a") == [b"4", b"1", b"5", b"2", b"3"]
 
 
-def test_a_message_that_is_too_old_is_not_moved():
-    """The time to live of the other queue begins anew."""
+def test_expired_message_is_not_moved():
+    """For a moved message, the TTL of the target queue counts from the time of the move."""
     queues = Driver()
     queues(commands.Configure("a", message_ttl_ms=1_000))
     put(queues, "dead", b"1")
     queues.apply(commands.Enqueue("dead", b"2"), 5_000)
     move_id = begin(queues, to="a")
-    # What too many others kept from being dropped in time.
+    # Simulate an expired message that was not dropped yet because too many other messages were due.
     queues.machine.store.queues["dead"].settings = queues.machine.store.queues["a"].settings
 
     assert go_on(queues, move_id) == ("running", 1, None)
@@ -152,7 +152,7 @@ def test_a_message_keeps_its_own_time_to_live():
     assert ready(queues, "a") == []
 
 
-def test_one_move_takes_from_a_queue_at_one_time():
+def test_queue_has_at_most_one_running_move():
     queues = Driver()
     put(queues, "dead", b"1")
     move_id = begin(queues, to="a")
@@ -166,8 +166,8 @@ def test_one_move_takes_from_a_queue_at_one_time():
     assert found(queues, begin(queues, to="b")).state == "completed"
 
 
-def test_the_last_moves_are_remembered(monkeypatch: pytest.MonkeyPatch):
-    """So many of a queue, and so many of all. Those that run never make room for others."""
+def test_history_of_moves_is_bounded(monkeypatch: pytest.MonkeyPatch):
+    """There is a limit per queue and a total limit. Running moves are never evicted."""
     queues = Driver()
     of = queues.machine.store.moves.of
     assert [begin(queues) for _ in range(12)] == [*range(1, 13)]
@@ -183,24 +183,24 @@ def test_the_last_moves_are_remembered(monkeypatch: pytest.MonkeyPatch):
     assert queues(Move("b", "", 0, 5))["reason"] == "quota"
 
 
-def test_a_group_without_moves_has_nothing_of_them_in_its_snapshots():
-    """Goal: what it writes is what it wrote before there were any."""
+def test_snapshot_without_moves_has_no_move_records():
+    """The snapshot must be the same as in releases that had no moves."""
     queues = Driver()
     put(queues, "jobs", b"1")
 
     assert {record[0] for record in queues.state()} == {"group", "queue", "messages", "order"}
 
 
-# Against a simple twin
+# Comparison with a reference model
 
 
 class TwinQueues:
-    """Lists of payloads with where they came from, and the one move that takes from `dead`."""
+    """Reference model with a list of (payload, source queue) per queue and a single move out of `dead`."""
 
     def __init__(self) -> None:
         self.lists: dict[str, list[tuple[bytes, str]]] = {"a": [], "b": [], "dead": []}
         self.to = ""
-        #: Messages that may still be moved; 0: nothing runs.
+        #: Number of messages that the move may still transfer, or 0 if no move is running.
         self.left = 0
 
     def fail(self, queue: str) -> None:
@@ -222,8 +222,8 @@ class TwinQueues:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_random_moves_do_as_a_simple_twin(seed: int):
-    """Through snapshots, with steps that come twice and late."""
+def test_random_moves_match_the_reference_model(seed: int):
+    """The run includes snapshot restores and duplicate or late steps."""
     rng = random.Random(seed)
     queues, twin = Driver(), TwinQueues()
     for queue in ("a", "b"):

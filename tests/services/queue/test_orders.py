@@ -1,5 +1,4 @@
-"""The orders that the queues keep: of ready messages (`Fifo`) and of deadlines (`DeadlineCalendar`). And the table
-that is in no order (`SpreadTable`)."""
+"""Tests the data structures of the queue service: `Fifo`, `SortedSet`, `SpreadTable` and `DeadlineCalendar`."""
 
 import random
 
@@ -17,8 +16,7 @@ def drained(fifo: Fifo) -> list[int]:
     return list(iter(fifo.pop, None))
 
 
-def test_a_copy_keeps_what_was_there_at_its_time() -> None:
-    """Pops, appends and sweeps after it do not show."""
+def test_fifo_copy_is_not_affected_by_later_changes() -> None:
     fifo = Fifo()
     for message_id in range(5 * CHUNK_IDS + 10):
         fifo.append(message_id)
@@ -34,8 +32,8 @@ def test_a_copy_keeps_what_was_there_at_its_time() -> None:
     assert list(frozen) == list(range(1, 5 * CHUNK_IDS + 10))
 
 
-def test_stale_ids_stay_a_bounded_share() -> None:
-    """One message in a hundred lives long, the others expire unread: what is kept is near to what lives."""
+def test_fraction_of_stale_ids_is_bounded() -> None:
+    """99 % of the messages expire unread. The number of stored ids must stay close to the number of live messages."""
     rng = random.Random(1)
     fifo = Fifo()
     live: set[int] = set()
@@ -55,8 +53,8 @@ def test_stale_ids_stay_a_bounded_share() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_nobody_skips_more_than_a_chunk(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever was removed: the oldest, neighbours, or any. With ids that come late, or a second time."""
+def test_pop_skips_at_most_one_chunk_of_stale_ids(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test removes runs of ids at the head and at random positions, and appends some ids late or twice."""
     monkeypatch.setattr(fifo, "CHUNK_IDS", 8)
     rng = random.Random(seed)
     order, twin, gone = Fifo(), [], []
@@ -89,8 +87,7 @@ def test_nobody_skips_more_than_a_chunk(seed: int, monkeypatch: pytest.MonkeyPat
     assert len(order) <= 2 * len(twin) + 8
 
 
-def test_ids_that_come_together_lie_behind_each_other() -> None:
-    """Whatever the room in the chunk that is being filled."""
+def test_extend_keeps_the_order_across_chunk_boundaries() -> None:
     order, ids = Fifo(), list(range(1, 5 * CHUNK_IDS))
     for start, end in ((0, 1), (1, CHUNK_IDS), (CHUNK_IDS, 3 * CHUNK_IDS + 5), (3 * CHUNK_IDS + 5, 5 * CHUNK_IDS)):
         order.extend(ids[start:end])
@@ -99,8 +96,8 @@ def test_ids_that_come_together_lie_behind_each_other() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_many_ids_can_be_put_in_order_at_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Behind the others, or among them."""
+def test_add_all_keeps_the_set_sorted(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The new ids can fall after or between the existing ids."""
     monkeypatch.setattr(sorted_set, "CHUNK_MAX", 4)
     rng = random.Random(seed)
     ids: SortedSet[int] = SortedSet()
@@ -116,7 +113,7 @@ def test_many_ids_can_be_put_in_order_at_once(seed: int, monkeypatch: pytest.Mon
 
 
 def test_a_spread_table_keeps_its_entries_when_it_grows() -> None:
-    """And none of its dicts is large then."""
+    """Each of its internal dicts stays small."""
     table: SpreadTable[int] = SpreadTable()
     for number in range(3 * SMALL_MAX):
         table.set(str(number), number)
@@ -129,9 +126,8 @@ def test_a_spread_table_keeps_its_entries_when_it_grows() -> None:
 
 
 @pytest.mark.parametrize("unsorted_max", [UNSORTED_MAX, 3])
-def test_the_calendar_does_what_a_sorted_list_does(unsorted_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Against a dumb twin: a dict that is sorted whenever something is due. With large buckets, too, and where only
-    some of what is due is handled before more comes."""
+def test_calendar_matches_a_sorted_list(unsorted_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Covers large buckets, and new deadlines that arrive when only some of the due deadlines have been handled."""
     monkeypatch.setattr(deadlines, "UNSORTED_MAX", unsorted_max)
     rng = random.Random(3)
     calendar: DeadlineCalendar[int] = DeadlineCalendar()
@@ -159,8 +155,8 @@ def test_the_calendar_does_what_a_sorted_list_does(unsorted_max: int, monkeypatc
             assert next_ms is None or now_ms < next_ms <= min(twin.values()) < next_ms + 1024
 
 
-def test_a_large_bucket_is_in_order_before_it_begins(monkeypatch: pytest.MonkeyPatch) -> None:
-    """300,000 deadlines of one millisecond: no step puts more than `UNSORTED_MAX` of them in order."""
+def test_large_bucket_is_sorted_before_it_is_due(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With 300,000 equal deadlines, the bucket is sorted only once, when it exceeds `UNSORTED_MAX`."""
     sizes: list[int] = []
     in_order = deadlines._in_order
     monkeypatch.setattr(deadlines, "_in_order", lambda bucket: (sizes.append(len(bucket)), in_order(bucket))[1])

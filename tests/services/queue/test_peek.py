@@ -1,4 +1,4 @@
-"""What a look at a queue shows, page by page, and what it costs: as much as it shows, however much there is."""
+"""Tests the pagination and cost of `peek`. The cost must depend on the page size and not on the queue size."""
 
 import random
 
@@ -15,13 +15,13 @@ COUNT = 3_000
 
 
 def all_pages(driver: Driver, state: str, limit: int, contains: str = "", queue: str = "q") -> list[int]:
-    """The ids of all pages, each begun where the one before said."""
+    """Follows the cursor through all pages and returns the message ids."""
     ids: list[int] = []
     after = None
     while True:
         page = queries.peek(driver.machine.store, queue, state, limit, driver.time_ms, after, contains, wall_ms=0)
         ids += [int(message["msg_id"]) for message in page["messages"]]
-        assert len(ids) <= len(driver.machine.store.messages), "it goes round"
+        assert len(ids) <= len(driver.machine.store.messages), "the pagination does not end"
         if page["next"] is None:
             return ids
         after = queries.place_of(page["next"], state)
@@ -29,8 +29,8 @@ def all_pages(driver: Driver, state: str, limit: int, contains: str = "", queue:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_pages_show_everything_once_and_in_order(seed: int) -> None:
-    """Against the twin: priorities, messages that came back, delays that ended, what nobody can get any more."""
+def test_pages_show_every_message_once_and_in_order(seed: int) -> None:
+    """Compares with the reference model, covering priorities, redeliveries, ended delays and expired messages."""
     rng = random.Random(seed)
     real, twin = Driver(), TwinQueues()
     delivered: list[tuple[int, str]] = []
@@ -48,8 +48,7 @@ def test_pages_show_everything_once_and_in_order(seed: int) -> None:
                 assert shown == twin.shown(real.time_ms, QUEUES[0], state)
 
 
-def test_a_page_goes_on_behind_a_message_that_has_been_delivered_meanwhile() -> None:
-    """Everything before it has, too."""
+def test_cursor_stays_valid_after_its_message_is_delivered() -> None:
     driver = Driver()
     for _ in range(6):
         driver(Enqueue("q", b"1"))
@@ -73,7 +72,7 @@ def test_a_page_goes_on_behind_a_message_that_has_been_delivered_meanwhile() -> 
         (b'{"id":7,"said":"\\"yes\\""}', '"yes"', True),
     ],
 )
-def test_a_text_is_found_however_it_was_escaped(payload: bytes, text: str, found: bool) -> None:
+def test_search_finds_text_regardless_of_json_escapes(payload: bytes, text: str, found: bool) -> None:
     driver = Driver()
     driver(Enqueue("q", payload))
 
@@ -91,8 +90,8 @@ class CountedId(int):
 
 
 @pytest.mark.parametrize("state", ["ready", "delayed", "dead"])
-def test_the_first_of_many_are_found_without_sorting_them(state: str) -> None:
-    """3,000 messages that came back, wait for their delay, or are dead; old ones among the returned are skipped."""
+def test_first_page_is_found_without_sorting_all_messages(state: str) -> None:
+    """Uses 3,000 requeued, delayed or dead messages."""
     driver = Driver()
     for _ in range(COUNT):
         driver(Enqueue("q", b"1", delay_ms=60_000 if state == "delayed" else 0))
@@ -115,8 +114,8 @@ def test_the_first_of_many_are_found_without_sorting_them(state: str) -> None:
     assert CountedId.compared < 200
 
 
-def test_a_look_passes_so_many_ids_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also of messages that are gone, and of those without the text that is sought; then it says where to go on."""
+def test_peek_scans_a_bounded_number_of_ids_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Removed and non-matching messages count against the bounds. At a bound, `peek` returns a cursor."""
     driver = Driver()
     for number in range(10):
         driver(Enqueue("q", b'"%d%s"' % (number, b"." * 47)))

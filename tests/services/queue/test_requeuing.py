@@ -1,4 +1,4 @@
-"""A redriven or moved message keeps its `dedup_id` and goes to the end of its group."""
+"""Tests that a redriven or moved message keeps its `dedup_id` and goes to the end of its message group."""
 
 from collections.abc import Callable
 
@@ -12,7 +12,7 @@ from tests.services.queue.test_moving import begin, go_on, put, ready
 
 ONCE = Enqueue("q", b"1", dedup_id="index", until_done=True)
 
-#: Returns the dead letters of `q` to that queue.
+#: A function that sends the dead letters of `q` back to `q`.
 Requeue = Callable[[Driver], object]
 
 WAYS = pytest.mark.parametrize(
@@ -28,7 +28,10 @@ def reject_next(queue: Driver) -> None:
 
 
 def with_two_holders(queue: Driver, dead_letter_queue: str, requeue: Requeue) -> Driver:
-    """Message 1 fails, message 2 takes its id, and message 1 returns. The result is restored from a snapshot."""
+    """Creates two messages with the same `dedup_id` and returns a driver restored from a snapshot.
+
+    Message 1 fails, message 2 reserves the id, and then message 1 is requeued.
+    """
     queue(Configure("q", dead_letter_queue=dead_letter_queue))
     queue(ONCE)
     reject_next(queue)
@@ -39,7 +42,7 @@ def with_two_holders(queue: Driver, dead_letter_queue: str, requeue: Requeue) ->
 
 @WAYS
 @pytest.mark.parametrize(("done", "left"), [(1, 2), (2, 1)])
-def test_an_id_is_taken_until_all_its_messages_are_done(
+def test_dedup_id_is_reserved_until_all_its_messages_are_done(
     dead_letter_queue: str, requeue: Requeue, done: int, left: int
 ) -> None:
     queue = with_two_holders(Driver(), dead_letter_queue, requeue)
@@ -61,8 +64,8 @@ def test_a_cancelled_message_does_not_hide_another_with_its_id(dead_letter_queue
     assert queue(ONCE) == {"ok": True, "msg_id": "1", "duplicate": True}
 
 
-def test_a_message_takes_no_id_in_a_dead_letter_queue() -> None:
-    """Many queues can share that queue, and their ids are unrelated."""
+def test_message_reserves_no_dedup_id_in_a_dead_letter_queue() -> None:
+    """Many queues can share a dead letter queue, and their ids are unrelated."""
     queue = Driver()
     queue(Configure("q", dead_letter_queue="dead"))
     queue(ONCE)
@@ -71,7 +74,7 @@ def test_a_message_takes_no_id_in_a_dead_letter_queue() -> None:
     assert queue(Enqueue("dead", b"2", dedup_id="index", until_done=True)) == {"ok": True, "msg_id": "2"}
 
 
-def test_a_moved_message_takes_its_id_in_the_new_queue() -> None:
+def test_moved_message_reserves_its_dedup_id_in_the_target_queue() -> None:
     queue = Driver()
     queue(ONCE)
 
@@ -82,7 +85,7 @@ def test_a_moved_message_takes_its_id_in_the_new_queue() -> None:
 
 
 def with_a_requeued_head(queue: Driver, dead_letter_queue: str, requeue: Requeue) -> Driver:
-    """The first of four messages of a group fails and returns. Then a fifth is sent."""
+    """Rejects and requeues the first of four messages of a message group, then enqueues a fifth."""
     queue(Configure("q", dead_letter_queue=dead_letter_queue))
     put(queue, "q", b"0", b"1", b"2", b"3", group="g")
     reject_next(queue)
@@ -93,14 +96,14 @@ def with_a_requeued_head(queue: Driver, dead_letter_queue: str, requeue: Requeue
 
 @WAYS
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
-def test_a_message_goes_to_the_end_of_its_group(dead_letter_queue: str, requeue: Requeue, is_restarted: bool) -> None:
+def test_message_goes_last_in_its_message_group(dead_letter_queue: str, requeue: Requeue, is_restarted: bool) -> None:
     queue = with_a_requeued_head(Driver(), dead_letter_queue, requeue)
 
     assert ready(queue.restored() if is_restarted else queue, "q") == [b"1", b"2", b"3", b"0", b"4"]
 
 
 @WAYS
-def test_peek_pages_through_a_group_in_the_order_of_delivery(dead_letter_queue: str, requeue: Requeue) -> None:
+def test_peek_shows_a_message_group_in_delivery_order(dead_letter_queue: str, requeue: Requeue) -> None:
     queue = with_a_requeued_head(Driver(), dead_letter_queue, requeue)
 
     payloads, after = [], None
@@ -112,7 +115,7 @@ def test_peek_pages_through_a_group_in_the_order_of_delivery(dead_letter_queue: 
     assert (payloads, after) == ([b"1", b"2", b"3", b"0", b"4"], None)
 
 
-def test_a_dead_letter_queue_has_a_group_in_the_order_of_failure() -> None:
+def test_dead_letter_queue_orders_a_message_group_by_failure_time() -> None:
     queue = Driver()
     queue(Configure("q", dead_letter_queue="dead"))
     put(queue, "q", b"0", b"1", b"2", group="g")
@@ -125,7 +128,7 @@ def test_a_dead_letter_queue_has_a_group_in_the_order_of_failure() -> None:
 
 
 @WAYS
-def test_entries_of_earlier_versions_keep_their_effect(dead_letter_queue: str, requeue: Requeue) -> None:
+def test_older_log_versions_keep_the_old_behaviour(dead_letter_queue: str, requeue: Requeue) -> None:
     grouped, once = Driver(), Driver()
     grouped.version = once.version = REQUEUE_SINCE - 1
 

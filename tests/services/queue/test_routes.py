@@ -1,4 +1,4 @@
-"""How HTTP says the queues: shapes of requests and answers, in both vocabularies."""
+"""Tests the requests and responses of the queue routes, for both `enq`/`deq` and `push`/`pop`."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -24,8 +24,8 @@ async def served(over: Any) -> AsyncIterator[Queues]:
 @pytest.mark.parametrize(
     "payload", ['{ "a" : 1.0, "a": 12345678901234567890 }', "null", '"\\u00fc \\ud83d\\ude00"', "[]"]
 )
-async def test_payloads_travel_as_they_are(served: Queues, payload: str) -> None:
-    """Byte for byte: no number, space or escape is touched, null is a payload."""
+async def test_payload_is_returned_byte_for_byte(served: Queues, payload: str) -> None:
+    """Numbers, spaces and escapes are not normalized, and `null` is a valid payload."""
     headers = {"Content-Type": "application/json"}
     async with served.client.post(
         "/queue/push", data=f'{{"queue":"q","payload":{payload}}}', headers=headers
@@ -37,8 +37,8 @@ async def test_payloads_travel_as_they_are(served: Queues, payload: str) -> None
     assert f'"item":{payload}' in text
 
 
-async def test_delay_priority_and_ttl_are_seconds_and_reach_the_machine(served: Queues) -> None:
-    """Fractions count; a time to live that is shorter than a millisecond is not none."""
+async def test_delay_priority_and_ttl_reach_the_state_machine(served: Queues) -> None:
+    """Times are seconds and may have fractions. A TTL below one millisecond must not be rounded to "no TTL"."""
     await served.ok("enq", {"value": "late", "delay": 0.25})
     await served.ok("enq", {"value": "low"})
     await served.ok("enq", {"value": "high", "priority": 9})
@@ -52,8 +52,8 @@ async def test_delay_priority_and_ttl_are_seconds_and_reach_the_machine(served: 
     assert (await served.ok("deq"))["payload"]["value"] == "late"
 
 
-async def test_a_queue_whose_name_ends_with_a_space_goes_on_and_none_begins(served: Queues) -> None:
-    """Releases took such names, and programs use them."""
+async def test_trailing_space_is_allowed_only_for_an_existing_queue(served: Queues) -> None:
+    """Earlier releases accepted such names, and existing programs use them."""
     served.node.log.apply(Enqueue("jobs ", b"1"))
     served.node.log.apply(Configure("jobs ", paused=True))
 
@@ -74,7 +74,6 @@ async def test_a_queue_whose_name_ends_with_a_space_goes_on_and_none_begins(serv
 
 
 async def test_nack_extend_and_reject_by_id_and_receipt(served: Queues) -> None:
-    """Each ends or prolongs the delivery that the receipt names."""
     await served.ok("enq", {"value": 1})
     first = await served.ok("deq", {"visibility": 10})
     extended = await served.ok("extend", {"msg_id": "1", "receipt": first["receipt"], "visibility": 60})
@@ -95,8 +94,8 @@ async def test_nack_extend_and_reject_by_id_and_receipt(served: Queues) -> None:
     assert (await served.get("stats"))[1]["dead"] == 1
 
 
-async def test_a_nack_of_a_message_past_its_time_to_live_says_so(served: Queues) -> None:
-    """It was with its consumer for longer than it had to live: there is nothing to come back. Repeated as well."""
+async def test_nack_of_an_expired_message_returns_expired(served: Queues) -> None:
+    """The TTL ended during the delivery, so the message is not requeued. A retry gets the same response."""
     await served.ok("enq", {"value": 1, "ttl": 1})
     got = await served.ok("deq")
     served.node.log.advance(1000)
@@ -109,8 +108,8 @@ async def test_a_nack_of_a_message_past_its_time_to_live_says_so(served: Queues)
 
 
 @pytest.mark.parametrize("msg_id", ["2", "0", "01", "-1", "१", "x", "9" * 30])
-async def test_an_id_that_was_never_given_is_not_in_flight(served: Queues, msg_id: str) -> None:
-    """Whatever it looks like: only the service knows what its ids look like."""
+async def test_unknown_id_returns_not_in_flight(served: Queues, msg_id: str) -> None:
+    """Ids are opaque to clients, so a malformed id gets the same response."""
     await served.ok("enq", {"value": 1})
     await served.ok("deq")
 
@@ -138,7 +137,7 @@ async def test_an_id_that_was_never_given_is_not_in_flight(served: Queues, msg_i
     ],
 )
 async def test_a_bad_request_names_its_field(served: Queues, path: str, body: Any, named: str) -> None:
-    """400, and nothing was replicated. What the schema says: `tests/services/openapi`."""
+    """The status is 400 and nothing is replicated. `tests/services/openapi` covers the schema constraints."""
     status, answer = await served.post(path, body)
 
     assert (status, answer["ok"], answer["reason"]) == (400, False, "bad_request")
@@ -151,10 +150,10 @@ async def test_a_bad_request_names_its_field(served: Queues, path: str, body: An
     [("push", {"queue": "q", "payload": 1}, ""), ("enq", {"value": 1}, ""),
      ("enq_batch", {"payload": 1}, "messages[1].")],
 )  # fmt: skip
-async def test_no_message_ends_before_its_delay(
+async def test_ttl_must_be_longer_than_the_delay(
     served: Queues, path: str, body: dict[str, Any], place: str
 ) -> None:
-    """Nobody could ever get it: it would be lost without a word."""
+    """Otherwise the message would silently expire before any consumer could get it."""
 
     def asked(delay: float) -> dict[str, Any]:
         message = {**body, "delay": delay, "ttl": 5}
@@ -169,8 +168,8 @@ async def test_no_message_ends_before_its_delay(
     assert f"`{place}ttl`" in answer["detail"]
 
 
-async def test_what_is_too_much_is_refused(served: Queues) -> None:
-    """1 MiB of JSON passes, one byte more does not; a full queue says which of its limits was reached."""
+async def test_too_large_payload_and_full_queue_are_rejected(served: Queues) -> None:
+    """The payload limit is exactly 1 MiB of JSON. The error for a full queue names the limit that was reached."""
     largest = "x" * (served.host.settings.value_bytes_max - 2)
     await served.ok("config", {"queue": "q", "max_messages": 1})
 
@@ -182,8 +181,9 @@ async def test_what_is_too_much_is_refused(served: Queues) -> None:
     assert "1 messages" in full[1]["detail"]
 
 
-async def test_a_repeated_deq_leaves_out_the_deliveries_that_have_ended(served: Queues) -> None:
-    """Acknowledged, or somebody else's by now: the client that asks again must not take them for its own."""
+async def test_retried_deq_omits_deliveries_that_have_ended(served: Queues) -> None:
+    """The client must not process a message that was acknowledged or delivered to another consumer in the meantime.
+    """
     for value in range(3):
         await served.ok("push", {"queue": "q", "payload": value})
     key = {"Idempotency-Key": "get"}
@@ -198,8 +198,8 @@ async def test_a_repeated_deq_leaves_out_the_deliveries_that_have_ended(served: 
     assert again == {"ok": True, "messages": first["messages"][2:], "replayed": True}
 
 
-async def test_stats_and_the_list_tell_how_queues_stand(served: Queues) -> None:
-    """Counts by state, totals and settings; a queue that nobody used is empty, not an error."""
+async def test_stats_and_list_report_counts_totals_and_settings(served: Queues) -> None:
+    """An unknown queue is reported as empty, without an error."""
     await served.ok("enq", {"value": 1, "delay": 5})
     await served.ok("enq_batch", {"messages": [{"value": 1}, {"value": 2}]})
     await served.ok("deq")
@@ -222,7 +222,7 @@ async def test_stats_and_the_list_tell_how_queues_stand(served: Queues) -> None:
 
 
 async def test_peek_shows_each_state_and_delivers_nothing(served: Queues) -> None:
-    """Ready messages in order of delivery; ages and deadlines in seconds."""
+    """Ready messages are listed in delivery order. Deadlines are in seconds."""
     for value, fields in ((1, {}), (2, {}), (3, {"priority": 1}), (4, {"delay": 9}), (5, {"priority": 9})):
         await served.ok("enq", {"value": value, **fields})
     await served.ok("reject", {"msg_id": (await served.ok("deq"))["msg_id"]})
@@ -246,7 +246,7 @@ async def test_peek_shows_each_state_and_delivers_nothing(served: Queues) -> Non
     assert (status, refused["reason"]) == (400, "bad_request")
 
 
-async def test_one_message_is_found_by_its_id_whatever_its_state(served: Queues) -> None:
+async def test_peek_finds_a_message_by_id_in_any_state(served: Queues) -> None:
     await served.ok("push", {"queue": "jobs", "payload": 7})
     await served.ok("deq", {"queue": "jobs", "visibility": 20})
 
@@ -258,7 +258,7 @@ async def test_one_message_is_found_by_its_id_whatever_its_state(served: Queues)
     assert (unknown["state"], unknown["messages"]) == (None, [])
 
 
-async def test_a_search_goes_page_by_page(served: Queues) -> None:
+async def test_search_is_paginated(served: Queues) -> None:
     for number in range(6):
         await served.ok("push", {"queue": "q", "payload": {"invoice": number, "for": "ab"[number % 2]}})
 
@@ -273,7 +273,7 @@ async def test_a_search_goes_page_by_page(served: Queues) -> None:
     )  # fmt: skip
 
 
-async def test_a_redrive_may_name_what_it_moves(served: Queues) -> None:
+async def test_redrive_can_select_messages_by_id(served: Queues) -> None:
     served.node.apply(encode_command(RaiseVersion(Redrive.FIELDS_SINCE["ids"])))
     ids = (await served.ok("enq_batch", {"messages": [{"value": n} for n in range(3)]}))["msg_ids"]
     for message in (await served.ok("deq", {"max": 3}))["messages"]:
@@ -283,11 +283,13 @@ async def test_a_redrive_may_name_what_it_moves(served: Queues) -> None:
     assert (await served.ok("deq"))["payload"] == {"key": None, "value": 1}
 
 
-async def test_a_redrive_that_is_sent_again_tells_of_all_that_it_moved(
+async def test_retried_redrive_reports_the_total_count(
     served: Queues, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The answer was lost after the second entry of five: by the key, the same request ends with the same count, and
-    so does a third; another request with the key is refused."""
+    """The result of the second of five entries is lost.
+
+    Both retries with the same idempotency key report the full count. A different request with that key is rejected.
+    """
     monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"messages": [{"value": n} for n in range(9)]})
     for message in (await served.ok("deq", {"max": 9}))["messages"]:
@@ -315,7 +317,7 @@ async def test_a_redrive_that_is_sent_again_tells_of_all_that_it_moved(
 
 
 async def test_a_queue_is_purged_and_deleted(served: Queues, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All that is not with consumers, or one state; a queue with deliveries only by force."""
+    """A purge removes one state, or all messages that are not in flight. A delete with deliveries needs `force`."""
     monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"queue": "q", "messages": [{"value": n, "delay": n % 2} for n in range(9)]})
     await served.ok("deq", {"queue": "q"})
@@ -340,8 +342,8 @@ async def test_a_queue_is_purged_and_deleted(served: Queues, monkeypatch: pytest
     assert (await served.post("purge", {}))[0] == 400
 
 
-async def test_a_queue_is_configured_in_words_and_seconds(served: Queues) -> None:
-    """The stats have the same words, and dead letters the time that they have left; nought takes a time away."""
+async def test_config_and_stats_use_the_same_setting_names_and_units(served: Queues) -> None:
+    """`peek` shows the remaining TTL of a dead letter. Setting `message_ttl` to 0 removes the TTL."""
     settings = {
         "visibility": 1.5, "max_deliveries": 3, "max_messages": 7, "max_bytes": 9_000, "message_ttl": 60,
         "paused": False, "max_dead": 5, "max_dead_bytes": 5000, "dead_ttl": 60,
@@ -363,8 +365,8 @@ async def test_a_queue_is_configured_in_words_and_seconds(served: Queues) -> Non
     assert after["settings"] == {**settings, "message_ttl": None}
 
 
-async def test_what_was_served_is_counted(served: Queues) -> None:
-    """Pushes, deliveries, redeliveries by this node; gauges by queue from the machine."""
+async def test_metrics_count_served_requests(served: Queues) -> None:
+    """The counters cover this node's pushes, deliveries and redeliveries. The gauges come from the state machine."""
     await served.ok("enq", {"value": 1})
     await served.ok("enq_batch", {"queue": "b", "messages": [{"value": 1}, {"value": 2}]})
     await served.ok("deq", {"visibility": 1})

@@ -1,4 +1,4 @@
-"""Schedules: what the leader says when, by a clock of the test's own; and how clients ask for them."""
+"""Tests the leader's schedule logic with a fake wall clock, and the schedule routes."""
 
 import sys
 from collections.abc import AsyncIterator
@@ -37,13 +37,13 @@ async def served(over: Any) -> AsyncIterator[Queues]:
 
 
 def said_of(schedules: Schedules, now_ms: int, since_ms: int | None = None) -> Fire:
-    """The next entry of a leader that has kept the schedules since then; by default it has just begun."""
+    """Returns the next `Fire` command of a leader that has run the schedules since `since_ms` (default: `now_ms`)."""
     began_ms = now_ms if since_ms is None else since_ms
     return Fire(tuple(what_has_come(schedules.due(now_ms), now_ms, began_ms, SharedTimes())), now_ms + AGAIN_MS)
 
 
 async def passed(served: Queues, after_ms: int) -> int:
-    """How many messages there are once the leader has said all that has come so long after `NOW_MS`."""
+    """Fires everything that is due `after_ms` after `NOW_MS` and returns the number of new messages."""
     inner = served.node.machine.inner
     before = inner.store.next_id
     while (command := said_of(inner.store.schedules, NOW_MS + after_ms)).firings:
@@ -57,8 +57,8 @@ async def shown(served: Queues, **query: Any) -> list[dict[str, Any]]:
     return answer["schedules"]
 
 
-async def test_a_message_comes_every_monday_at_eight(served: Queues):
-    """Not a millisecond before, once, and again in a week."""
+async def test_cron_schedule_fires_every_monday_at_eight(served: Queues):
+    """The schedule fires exactly once, never early, and is then due a week later."""
     assert (await served.ok("schedule", WEEKLY))["next_due"] == AT_EIGHT
 
     assert [await passed(served, each) for each in (30 * MINUTE - 1, 30 * MINUTE, 31 * MINUTE)] == [0, 1, 0]
@@ -71,16 +71,16 @@ async def test_a_message_comes_every_monday_at_eight(served: Queues):
     }  # fmt: skip
 
 
-async def test_a_message_comes_every_ten_seconds(served: Queues):
-    """Late ones, too: nobody was there for half a minute."""
+async def test_interval_schedule_fires_every_ten_seconds(served: Queues):
+    """Due times in a gap of half a minute fire late."""
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
 
     assert [await passed(served, each) for each in (9_999, 10_000, 45_000, 50_000)] == [0, 1, 3, 1]
 
 
 @pytest.mark.parametrize(("missed", "count"), [("none", 0), ("last", 1), ("all", 5)])
-async def test_missed_times_are_made_up_for_as_was_said(served: Queues, missed: str, count: int):
-    """Five hours without a node. Then it goes on."""
+async def test_missed_times_fire_according_to_the_missed_setting(served: Queues, missed: str, count: int):
+    """The schedule continues after an outage of five hours."""
     await served.ok("schedule", {**HOURLY, "missed": missed})
 
     assert await passed(served, 5 * HOUR) == count
@@ -91,29 +91,29 @@ async def test_missed_times_are_made_up_for_as_was_said(served: Queues, missed: 
     assert await passed(served, 5 * HOUR + 30 * MINUTE) == 1
 
 
-async def test_so_many_missed_times_are_made_up_for(served: Queues):
+async def test_number_of_missed_times_that_fire_is_limited(served: Queues):
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 1, "missed": "all"})
 
     assert await passed(served, DAY) == MADE_UP_MAX + MINUTE // 1000
 
 
-async def test_a_time_that_was_only_late_is_none_that_was_missed(served: Queues):
-    """Goal: an election loses no message, also where missed times have none."""
+async def test_slightly_late_time_does_not_count_as_missed(served: Queues):
+    """An election must not lose a message, even with `missed` set to `none`."""
     await served.ok("schedule", {**HOURLY, "missed": "none"})
 
     assert await passed(served, 30 * MINUTE + 50_000) == 1
 
 
 @pytest.mark.parametrize(("missed", "count"), [("none", 6), ("last", 6), ("all", 12)])
-async def test_missed_times_take_nothing_from_late_ones(served: Queues, missed: str, count: int):
-    """Two minutes without a node, the second of which was only late."""
+async def test_late_times_fire_regardless_of_missed_times(served: Queues, missed: str, count: int):
+    """After an outage of two minutes, the due times of the second minute are late but not missed."""
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10, "missed": missed})
 
     assert await passed(served, 2 * MINUTE) == count
 
 
-async def test_a_full_queue_gets_its_message_once_there_is_room(served: Queues):
-    """It is shown, and counted once."""
+async def test_full_queue_gets_the_message_when_it_has_space(served: Queues):
+    """The listing shows the rejection and counts it once."""
     served.node.log.apply(Configure("jobs", max_messages=1))
     await served.ok("push", {"queue": "jobs", "payload": 0})
     await served.ok("schedule", WEEKLY)
@@ -127,8 +127,8 @@ async def test_a_full_queue_gets_its_message_once_there_is_room(served: Queues):
 
 
 @pytest.mark.parametrize("count", [10, 10_000])
-def test_a_firing_costs_no_more_where_there_are_thousands(count: int):
-    """In calls of functions. All of them are due some day."""
+def test_cost_of_a_firing_is_independent_of_the_number_of_schedules(count: int):
+    """The cost is measured in function calls. Every schedule has a due time."""
     queues = Driver()
     for number in range(count):
         since_ms = NOW_MS + number
@@ -147,11 +147,11 @@ def test_a_firing_costs_no_more_where_there_are_thousands(count: int):
     assert calls < 120
 
 
-# Clocks
+# Wrong clocks and different time zone rules
 
 
 def reviewed(served: Queues, after_ms: int) -> int:
-    """A leader goes over all schedules so long after `NOW_MS`; how many it puts right."""
+    """Runs the leader's review of all schedules `after_ms` after `NOW_MS` and returns the number of corrections."""
     schedules = served.node.machine.inner.store.schedules
     times = SharedTimes()
     wrong = [each for each in [put_right(each, NOW_MS + after_ms, times) for each in schedules.named("", "")] if each]
@@ -167,8 +167,8 @@ async def test_a_clock_that_goes_back_a_little_fires_nothing_twice(served: Queue
     assert [await passed(served, each) for each in (0, 30 * MINUTE, 31 * MINUTE)] == [0, 0, 0]
 
 
-async def test_a_clock_that_was_wrong_silences_no_schedule(served: Queues):
-    """One that was a year ahead fired, and was set right."""
+async def test_schedule_recovers_from_a_clock_that_was_far_ahead(served: Queues):
+    """The schedule fires while the clock is a year ahead. Then the clock is corrected."""
     await served.ok("schedule", WEEKLY)
     assert await passed(served, 365 * DAY) == 1
 
@@ -176,7 +176,7 @@ async def test_a_clock_that_was_wrong_silences_no_schedule(served: Queues):
     assert [await passed(served, each) for each in (0, 30 * MINUTE)] == [0, 1]
 
 
-async def test_an_interval_goes_on_where_the_clock_went_back_a_few_minutes(served: Queues):
+async def test_interval_continues_after_the_clock_goes_back_a_few_minutes(served: Queues):
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
     assert await passed(served, 10 * MINUTE) == 6
 
@@ -184,8 +184,8 @@ async def test_an_interval_goes_on_where_the_clock_went_back_a_few_minutes(serve
     assert await passed(served, MINUTE + 10_000) == 1
 
 
-async def test_an_interval_that_was_said_by_a_wrong_clock_goes_on(served: Queues):
-    """One that was a year ahead took the schedule, and was set right."""
+async def test_interval_created_with_a_wrong_clock_recovers(served: Queues):
+    """The schedule is created while the clock is a year ahead. Then the clock is corrected."""
     served.host.outside = replace(SYSTEM, wall_us=lambda: (NOW_MS + 365 * DAY) * 1000)
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
 
@@ -193,8 +193,8 @@ async def test_an_interval_that_was_said_by_a_wrong_clock_goes_on(served: Queues
     assert [await passed(served, each) for each in (0, 10_000, 20_000)] == [0, 1, 1]
 
 
-async def test_other_rules_for_a_zone_hold_for_the_next_time(served: Queues, monkeypatch: pytest.MonkeyPatch):
-    """A node was updated, and leads: in that zone nobody changes the clock any more."""
+async def test_new_zone_rules_apply_to_the_next_due_time(served: Queues, monkeypatch: pytest.MonkeyPatch):
+    """The new leader has updated time zone data, in which the zone has no daylight saving time."""
     await served.ok("schedule", {**WEEKLY, "missed": "none"})
     monkeypatch.setattr(due_times, "_zone", lambda name: ZoneInfo("Europe/Moscow"))
 
@@ -202,16 +202,16 @@ async def test_other_rules_for_a_zone_hold_for_the_next_time(served: Queues, mon
     assert await passed(served, 30 * MINUTE - 2 * HOUR) == 1
 
 
-async def test_an_expression_that_only_others_know_ends_no_leader(served: Queues, monkeypatch: pytest.MonkeyPatch):
-    """Goal: nodes of two releases run beside each other."""
+async def test_unsupported_expression_does_not_crash_the_leader(served: Queues, monkeypatch: pytest.MonkeyPatch):
+    """A node of another release may have accepted an expression that this leader cannot parse."""
     await served.ok("schedule", WEEKLY)
     monkeypatch.setattr(due_times, "CRON_FIELDS", 4)
 
     assert await passed(served, 30 * MINUTE) == reviewed(served, 30 * MINUTE) == 0
 
 
-async def test_a_zone_that_only_this_node_lacks_is_tried_again(served: Queues, monkeypatch: pytest.MonkeyPatch):
-    """Meanwhile the schedule is shown in UTC."""
+async def test_zone_missing_on_this_node_is_retried(served: Queues, monkeypatch: pytest.MonkeyPatch):
+    """Until the zone is available, the listing shows the schedule in UTC."""
     await served.ok("schedule", WEEKLY)
     with monkeypatch.context() as patched:
         patched.setattr(due_times, "_zone", lambda name: ZoneInfo("UTC") if name == "UTC" else _no_zone(name))
@@ -226,10 +226,10 @@ def _no_zone(name: str) -> ZoneInfo:
     raise BadZone(name)
 
 
-# Asking
+# Routes
 
 
-async def test_a_schedule_ends(served: Queues):
+async def test_unschedule_deletes_the_schedule(served: Queues):
     await served.ok("schedule", WEEKLY)
 
     assert (await served.ok("unschedule", {"name": "report"}))["deleted"]
@@ -249,8 +249,8 @@ async def test_schedules_are_listed_page_by_page(served: Queues):
     assert [each["name"] for each in await shown(served, prefix="a")] == ["a1", "a2"]
 
 
-async def test_a_page_ends_where_it_has_grown_large(served: Queues, monkeypatch: pytest.MonkeyPatch):
-    """Goal: no answer takes a node's memory, however much the messages say."""
+async def test_page_ends_early_at_the_byte_limit(served: Queues, monkeypatch: pytest.MonkeyPatch):
+    """Large payloads must not let a response exhaust the node's memory."""
     monkeypatch.setattr(schedule_operations, "DELIVERY_BYTES_MAX", 2_000)
     for name in "abc":
         await served.ok("schedule", {**HOURLY, "name": name, "payload": "x" * 1_000})
@@ -261,7 +261,7 @@ async def test_a_page_ends_where_it_has_grown_large(served: Queues, monkeypatch:
     assert rest["next"] is None
 
 
-async def test_a_request_that_is_sent_again_later_is_the_same(served: Queues):
+async def test_later_retry_of_a_schedule_request_is_replayed(served: Queues):
     key = {"headers": {"Idempotency-Key": "k"}}
     first = await served.ok("schedule", WEEKLY, **key)
     served.host.outside = replace(SYSTEM, wall_us=lambda: (NOW_MS + 5 * MINUTE) * 1000)
@@ -286,7 +286,7 @@ async def test_a_request_that_is_sent_again_later_is_the_same(served: Queues):
         ({"ttl": 5, "delay": 5}, "`ttl` must be longer than `delay`"),
     ],
 )
-async def test_what_cannot_be_meant_is_refused(served: Queues, changed: dict[str, Any], told: str):
+async def test_invalid_schedule_is_rejected(served: Queues, changed: dict[str, Any], told: str):
     body = {name: value for name, value in {**WEEKLY, **changed}.items() if value is not None}
     status, answer = await served.post("schedule", body)
 

@@ -1,4 +1,4 @@
-"""Many schedules that are due at the same time: each has its message, whoever leads and however long it takes."""
+"""Tests that many simultaneously due schedules all fire, even with a slow leader or a failover."""
 
 import asyncio
 
@@ -34,7 +34,7 @@ def every(name: str, every_ms: int, since_ms: int) -> Schedule:
 
 
 def fire_all(queues: Driver, now_ms: int, since_ms: int) -> list[int]:
-    """Let a leader that has kept the schedules since then say all that has come; the messages of each entry."""
+    """Fires everything that is due, as a leader active since `since_ms`. Returns the number of messages per entry."""
     store, counts = queues.machine.store, []
     while firings := tuple(what_has_come(store.schedules.due(now_ms), now_ms, since_ms, SharedTimes())):
         before = store.next_id
@@ -43,8 +43,8 @@ def fire_all(queues: Driver, now_ms: int, since_ms: int) -> list[int]:
     return counts
 
 
-def test_a_leader_that_was_busy_has_missed_nothing():
-    """Goal: however far behind it is, each due time since it began has its message, in entries of bounded work."""
+def test_busy_leader_misses_no_due_time():
+    """Every due time since the leader started must fire, however late. The work per entry stays bounded."""
     queues = Driver()
     for name in "abc":
         queues(every(name, 1_000, NOW_MS))
@@ -56,8 +56,8 @@ def test_a_leader_that_was_busy_has_missed_nothing():
     assert all(each.settled_ms == NOW_MS + HOUR for each in queues.machine.store.schedules.named("", ""))
 
 
-def test_what_was_due_before_a_leader_began_is_missed():
-    """Also where it comes to look at the schedule much later."""
+def test_times_due_before_the_leader_started_are_missed():
+    """The leader's start time decides, even if the leader handles the schedule much later."""
     queues = Driver()
     queues(every("a", 10_000, NOW_MS))
 
@@ -66,8 +66,7 @@ def test_what_was_due_before_a_leader_began_is_missed():
     assert sum(counts) == 11 * MINUTE // 10_000
 
 
-def test_a_leader_knows_since_when_it_has_kept_the_schedules():
-    """It begins anew where somebody set its clock, and where it did not run for a while."""
+def test_leader_start_time_resets_after_a_clock_change_or_a_pause():
     keeping = Keeping()
 
     assert keeping.since(NOW_MS, 500) == NOW_MS
@@ -89,8 +88,7 @@ def messages_at(node: Node | None) -> list[bytes]:
     return [message.payload for _, message in store_of(node.here.nodes["queue"]).messages.following(0)]
 
 
-def test_a_leader_that_is_killed_on_the_way_leaves_no_schedule_out(monkeypatch: pytest.MonkeyPatch):
-    """And fires none twice."""
+def test_each_schedule_fires_once_if_the_leader_is_killed(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(firing, "FIRED_MAX", 10)
     with mufakat_world(seed=3, groups=("queue",)) as world:
         leader = leader_of(world)
@@ -108,7 +106,7 @@ def test_a_leader_that_is_killed_on_the_way_leaves_no_schedule_out(monkeypatch: 
 
         leader.process.start(schedule(), "schedule")
         for node in world.nodes.values():
-            # Else all have fired before anybody looks.
+            # Slow down the disks, or all schedules would fire before the test can kill the leader.
             node.disk.delay_s = (0.02, 0.02)
         world.until(lambda: 0 < len(messages_at(leader)) < SCHEDULES, 10, "some have fired")
         leader.kill()

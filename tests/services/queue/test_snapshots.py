@@ -1,4 +1,4 @@
-"""The records of the queues' snapshots. That a restored machine goes on like its original: `test_machine_random`."""
+"""Tests the snapshot records of the queue service. `test_machine_random` covers the behaviour after a restore."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.services.queue.driving import Driver
 
 
 def test_records_are_small() -> None:
-    """By count and by bytes, so that each is encoded in a moment."""
+    """Each record is bounded in message count and in bytes, so that encoding it is fast."""
     driver = Driver()
     driver(EnqueueBatch((("q", b"x", 0, 0, 0),) * 2000))
     for _ in range(5):
@@ -22,14 +22,14 @@ def test_records_are_small() -> None:
     assert max(sum(len(message[2]) for message in batch) for batch in batches) <= 2 * 256 << 10
 
 
-def test_a_record_that_nobody_wrote_is_refused() -> None:
-    """A snapshot of another service, or of a newer version, must not be half understood."""
+def test_unknown_record_is_rejected() -> None:
+    """A snapshot of another service or of a newer version must not be loaded partially."""
     with pytest.raises(ValueError, match="unknown record"):
         QueueMachine().restore([["lock", "a"]])
 
 
-def test_messages_of_an_earlier_version_follow_their_queue() -> None:
-    """It had written the queue's time to live into each message, as if it were the message's own."""
+def test_messages_from_an_old_snapshot_follow_the_queue_ttl() -> None:
+    """The old format stored the queue's TTL in each message, as if it were the message's own TTL."""
     driver = Driver()
     driver(Configure("q", message_ttl_ms=1_000))
     driver(Enqueue("q", b"1"))
@@ -47,8 +47,8 @@ def test_messages_of_an_earlier_version_follow_their_queue() -> None:
     assert list(machine.snapshot()) == driver.state()
 
 
-def test_without_names_of_consumers_messages_are_written_as_before_there_were_any() -> None:
-    """A group that was not raised can be read by an earlier release."""
+def test_messages_without_consumer_names_use_the_old_record_format() -> None:
+    """An earlier release must be able to read the snapshot until the log version is raised."""
     driver = Driver()
     driver(Enqueue("q", b"1"))
     driver(Dequeue("q"))
@@ -59,7 +59,7 @@ def test_without_names_of_consumers_messages_are_written_as_before_there_were_an
 
 
 def test_a_table_and_its_copy_do_not_see_each_others_writes() -> None:
-    """Copy on write, per segment, in both directions and through a second copy."""
+    """Segments are copied on write. The test writes to both sides and also makes a second copy."""
     table = MessageTable()
     messages = [Message("q", b"%d" % number, 0, 0, 0, 0, 0, 0, 0) for number in range(5000)]
     table.put_run(range(500), messages[:500])

@@ -1,4 +1,4 @@
-"""`queue.consume`: messages are told to a stream as they come, and go back when their consumer has gone."""
+"""Tests `queue.consume`, which pushes messages to a stream and requeues them when the consumer disconnects."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ from tests.services.queue.hosting import Queues, queues
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    """Whoever does not come back soon has gone."""
+    """Shortens the time that a disconnected consumer has to reconnect."""
     monkeypatch.setattr(subscribing, "RETURN_SECONDS", 0.1)
 
 
@@ -63,7 +63,7 @@ class Consumer:
 
     @property
     def deliveries(self) -> list[dict[str, str]]:
-        """As they are named to end or to extend them."""
+        """The id and receipt of each received message, as `ack` and `extend` need them."""
         return [{name: each[name] for name in ("msg_id", "receipt")} for each in self.messages]
 
     async def _read(self) -> None:
@@ -80,11 +80,11 @@ async def put(served: Queues, *payloads: Any) -> None:
 
 
 def counts(served: Queues) -> dict[str, Any]:
-    """How many messages of `q` are in which state."""
+    """Returns the statistics of `q`, which include the message count per state."""
     return queries.describe(served.node.machine.inner.store, "q", served.node.log.time_ms)
 
 
-async def test_what_is_there_and_what_comes_is_told_as_far_as_the_credit_goes(served: Queues):
+async def test_existing_and_new_messages_are_pushed_up_to_the_credit(served: Queues):
     await put(served, 1, 2)
     consumer = await Consumer.connect(served, credit=3)
     await eventually(lambda: consumer.payloads == [1, 2])
@@ -98,8 +98,8 @@ async def test_what_is_there_and_what_comes_is_told_as_far_as_the_credit_goes(se
     assert consumer.messages[0] == {"msg_id": "1", "payload": 1, "receipt": "1", "delivery": 1, "queue": "q"}
 
 
-async def test_a_consumer_that_waits_costs_no_entries(served: Queues):
-    """Goal: an idle subscription writes nothing to the log, and a message that comes costs one entry."""
+async def test_idle_subscription_writes_no_log_entries(served: Queues):
+    """Delivering a new message costs one entry."""
     consumer = await Consumer.connect(served, credit=10)
     await eventually(lambda: served.room.waiting == 1)
     before = served.node.proposed
@@ -111,8 +111,11 @@ async def test_a_consumer_that_waits_costs_no_entries(served: Queues):
     assert served.node.proposed == before + 2
 
 
-async def test_what_a_broken_stream_had_goes_back_in_one_entry_and_counts(served: Queues):
-    """Goal: nobody waits for a visibility, and what ends each consumer comes to the dead letters."""
+async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery(served: Queues):
+    """Other consumers need not wait for the visibility timeout.
+
+    The delivery counts, so that a message that crashes every consumer becomes a dead letter.
+    """
     await put(served, *range(20))
     consumer = await Consumer.connect(served, credit=20, visibility=3600)
     await eventually(lambda: len(consumer.messages) == 20)
@@ -128,9 +131,8 @@ async def test_what_a_broken_stream_had_goes_back_in_one_entry_and_counts(served
 
 
 @pytest.mark.parametrize("noticed_first", [True, False])
-async def test_who_goes_on_elsewhere_keeps_what_it_extends_there(served: Queues, noticed_first: bool):
-    """Goal: a proxy that is restarted disturbs no work, nor does a node that was frozen and notices later that the
-    connection is broken."""
+async def test_delivery_extended_elsewhere_survives_a_disconnect(served: Queues, noticed_first: bool):
+    """Work must continue if a proxy restarts, or if a frozen node notices the broken connection late."""
     await put(served, 1, 2)
     consumer = await Consumer.connect(served, credit=2, visibility=3600)
     await eventually(lambda: consumer.payloads == [1, 2])
@@ -144,8 +146,8 @@ async def test_who_goes_on_elsewhere_keeps_what_it_extends_there(served: Queues,
     assert counts(served)["in_flight"] == 1
 
 
-async def test_what_goes_on_through_another_connection_goes_back_with_that_one(served: Queues):
-    """Goal: a process that dies long after a node was restarted leaves its messages to others at once, too."""
+async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(served: Queues):
+    """If a consumer reconnects after a node restart and dies later, its messages are still requeued promptly."""
     await put(served, 1, 2)
     consumer = await Consumer.connect(served, credit=2, visibility=3600)
     await eventually(lambda: consumer.payloads == [1, 2])
@@ -162,8 +164,8 @@ async def test_what_goes_on_through_another_connection_goes_back_with_that_one(s
     await eventually(lambda: counts(served)["ready"] == 2)
 
 
-async def test_who_has_much_to_extend_has_longer_for_it(served: Queues, monkeypatch):
-    """Goal: a client that has thousands of messages keeps them all."""
+async def test_each_extend_prolongs_the_time_to_reconnect(served: Queues, monkeypatch):
+    """A client that needs long to extend thousands of deliveries must keep them all."""
     monkeypatch.setattr(subscribing, "RETURN_SECONDS", 0.3)
     await put(served, 1, 2, 3)
     consumer = await Consumer.connect(served, credit=3, visibility=3600)
@@ -179,8 +181,8 @@ async def test_who_has_much_to_extend_has_longer_for_it(served: Queues, monkeypa
     assert counts(served)["in_flight"] == 2
 
 
-async def test_withdrawn_subscriptions_leave_nothing_behind(served: Queues):
-    """Goal: a client that begins and ends subscriptions for months takes no more memory for that."""
+async def test_cancelled_subscriptions_leak_no_state(served: Queues):
+    """Memory must not grow when a client starts and cancels subscriptions for months."""
     consumer = await Consumer.connect(served, credit=1)
     (stream,) = served.client.server.app[STREAMS]._streams
 
@@ -192,8 +194,8 @@ async def test_withdrawn_subscriptions_leave_nothing_behind(served: Queues):
     assert len(stream.kept) == len(stream._when_gone) == 1
 
 
-async def test_a_withdrawn_subscription_leaves_its_client_what_it_has(served: Queues):
-    """Goal: a worker that stops can end what it has begun."""
+async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
+    """A worker that is shutting down can finish the messages that it has started."""
     await put(served, 1)
     consumer = await Consumer.connect(served, credit=5)
     await eventually(lambda: consumer.payloads == [1])
@@ -210,8 +212,8 @@ async def test_a_withdrawn_subscription_leaves_its_client_what_it_has(served: Qu
     assert consumer.payloads == [1]
 
 
-async def test_a_client_has_so_many_messages_at_most(served: Queues, monkeypatch):
-    """Goal: whoever has no room leaves the next message to others."""
+async def test_unacknowledged_messages_per_client_are_limited(served: Queues, monkeypatch):
+    """When a client is at the limit, the next message goes to another consumer."""
     monkeypatch.setattr(subscribing, "HELD_MAX", 5)
     await put(served, *range(8))
     consumer = await Consumer.connect(served, credit=100)
@@ -223,7 +225,7 @@ async def test_a_client_has_so_many_messages_at_most(served: Queues, monkeypatch
     await eventually(lambda: consumer.payloads == [0, 1, 2, 3, 4, 6])
 
 
-async def test_what_a_full_client_ends_elsewhere_makes_room_too(served: Queues, monkeypatch):
+async def test_ack_through_another_connection_frees_capacity(served: Queues, monkeypatch):
     monkeypatch.setattr(subscribing, "HELD_MAX", 1)
     monkeypatch.setattr(subscribing, "RECHECK_S", 0.05)
     await put(served, 1, 2)
@@ -235,7 +237,7 @@ async def test_what_a_full_client_ends_elsewhere_makes_room_too(served: Queues, 
     await eventually(lambda: consumer.payloads == [1, 2])
 
 
-async def test_consumers_beside_each_other_have_their_share(served: Queues):
+async def test_concurrent_consumers_get_equal_numbers_of_messages(served: Queues):
     first, second = [await Consumer.connect(served, credit=1000) for _ in range(2)]
     await eventually(lambda: served.room.waiting == 2)
 
@@ -247,8 +249,8 @@ async def test_consumers_beside_each_other_have_their_share(served: Queues):
     assert len(first.messages) == len(second.messages) == 20
 
 
-async def test_before_every_node_knows_better_what_is_left_does_not_count():
-    """Goal: in the middle of an upgrade nothing is written that a node cannot read."""
+async def test_abandoned_delivery_is_not_counted_until_all_nodes_are_upgraded():
+    """During a rolling upgrade, every node must be able to read every entry."""
     async with queues() as served:
         await put(served, 1)
         consumer = await Consumer.connect(served, credit=1)
@@ -262,8 +264,8 @@ async def test_before_every_node_knows_better_what_is_left_does_not_count():
         assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
 
 
-async def test_a_node_that_stops_leaves_its_clients_what_they_have(served: Queues):
-    """Goal: they end it at another node."""
+async def test_stopping_node_does_not_requeue_deliveries(served: Queues):
+    """The clients can acknowledge their messages through another node."""
     await put(served, 1)
     consumer = await Consumer.connect(served, credit=1)
     await eventually(lambda: consumer.payloads == [1])
@@ -276,7 +278,7 @@ async def test_a_node_that_stops_leaves_its_clients_what_they_have(served: Queue
     assert len(served.node.applied) == before
 
 
-async def test_a_subscription_takes_no_key(served: Queues):
+async def test_subscription_rejects_an_idempotency_key(served: Queues):
     socket = await served.client.ws_connect("/stream")
     await socket.receive()
     await socket.send_json([[1, "queue.consume", {}, {"idempotency_key": "a", "credit": 1}]])

@@ -1,4 +1,4 @@
-"""A delivery is marked as `suspect` if earlier ones ended without an answer."""
+"""Tests that a delivery is marked as `suspect` if earlier deliveries ended without an ack or nack."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.services.queue.driving import Driver
 
 
 def marks(queue: Driver, ends: list[str], **details: str) -> list[bool]:
-    """Whether each delivery is suspect, if the deliveries end in these ways. One more delivery follows them."""
+    """Ends deliveries of one message as `ends` specifies, then delivers it once more. Returns all `suspect` flags."""
     queue(Enqueue("q", b"1", **details))
     found = []
     for end in [*ends, "none"]:
@@ -25,13 +25,13 @@ def marks(queue: Driver, ends: list[str], **details: str) -> list[bool]:
 
 
 @pytest.mark.parametrize("details", [{}, {"group": "g"}], ids=["plain", "in a group"])
-def test_two_deliveries_without_an_answer_make_a_suspect_until_one_is_answered(details: dict[str, str]) -> None:
+def test_message_is_suspect_after_two_unanswered_deliveries_until_a_nack(details: dict[str, str]) -> None:
     ends = ["late", "disconnect", "unseen", "late", "nack", "nack", "late"]
 
     assert [False, False, True, True, True, False, False, False] == marks(Driver(), ends, **details)
 
 
-def test_one_is_enough_before_the_last_delivery() -> None:
+def test_last_delivery_is_suspect_after_one_unanswered_delivery() -> None:
     queue = Driver()
     queue(Configure("q", max_deliveries=3))
 

@@ -1,4 +1,4 @@
-"""The waiting room of one node, without HTTP: what `test_waiting_consumers` cannot see."""
+"""Tests `WaitingRoom`, a node's wait lists of consumers. `test_waiting_consumers` covers waiting over HTTP."""
 
 import asyncio
 from collections.abc import Iterator
@@ -21,8 +21,8 @@ def room(node: LoneNode) -> WaitingRoom:
     return WaitingRoom(node)
 
 
-async def test_waking_costs_the_same_however_many_are_awake(node: LoneNode, room: WaitingRoom) -> None:
-    """2,000 messages of one entry, one event each, and no consumer runs in between."""
+async def test_wake_up_cost_is_independent_of_awake_consumers(node: LoneNode, room: WaitingRoom) -> None:
+    """One entry announces 2,000 messages with one event each, and no consumer runs between the events."""
     with ExitStack() as stack:
         tickets = [stack.enter_context(room.place("q")) for _ in range(2_000)]
         line = room._lines["q"]
@@ -36,7 +36,7 @@ async def test_waking_costs_the_same_however_many_are_awake(node: LoneNode, room
 
 
 class CountedTickets(dict):
-    """Tickets of a line, and how often one was looked at."""
+    """A ticket dict for a wait list that counts the accesses to its items."""
 
     looked_at = 0
 
@@ -50,7 +50,7 @@ class CountedTickets(dict):
             yield each
 
 
-async def test_who_goes_back_to_sleep_keeps_its_place(node: LoneNode, room: WaitingRoom) -> None:
+async def test_consumer_that_sleeps_again_keeps_its_position(node: LoneNode, room: WaitingRoom) -> None:
     with room.place("q") as first, room.place("q") as second:
         node.tell("queue:q", 2)
         second.awake = False
@@ -60,8 +60,8 @@ async def test_who_goes_back_to_sleep_keeps_its_place(node: LoneNode, room: Wait
         assert (first.awake, second.awake) == (True, False)
 
 
-async def test_whoever_leaves_awake_wakes_the_next(node: LoneNode, room: WaitingRoom) -> None:
-    """A wake-up is not lost with a client that went away."""
+async def test_woken_consumer_that_leaves_wakes_the_next(node: LoneNode, room: WaitingRoom) -> None:
+    """A wake-up must not be lost when its client disconnects."""
     with ExitStack() as leaves, room.place("another"):
         leaves.enter_context(room.place("q"))
         with room.place("q") as stays:
@@ -73,7 +73,7 @@ async def test_whoever_leaves_awake_wakes_the_next(node: LoneNode, room: Waiting
 
 
 async def test_a_wake_up_before_the_wait_is_not_lost(node: LoneNode, room: WaitingRoom) -> None:
-    """Between joining the line and falling asleep a consumer asks: what comes meanwhile must wake it at once."""
+    """A consumer tries to dequeue between joining the wait list and sleeping. A message can arrive in that gap."""
     with room.place("q") as ticket:
         node.tell("queue:q", 1)
 
@@ -81,8 +81,8 @@ async def test_a_wake_up_before_the_wait_is_not_lost(node: LoneNode, room: Waiti
         assert not await ticket.wait_woken(0.0)
 
 
-async def test_a_sleeper_that_is_woken_and_cancelled_in_one_turn_ends(node: LoneNode, room: WaitingRoom) -> None:
-    """A subscription that its client withdrew does not go on."""
+async def test_cancellation_wins_over_a_simultaneous_wake_up(node: LoneNode, room: WaitingRoom) -> None:
+    """A subscription must stop when its client cancels it."""
     with room.place("q") as ticket:
         sleeping = asyncio.create_task(ticket.wait_woken(60))
         await asyncio.sleep(0)
@@ -94,8 +94,7 @@ async def test_a_sleeper_that_is_woken_and_cancelled_in_one_turn_ends(node: Lone
             await sleeping
 
 
-async def test_too_many_waiting_consumers_are_refused(room: WaitingRoom, monkeypatch: pytest.MonkeyPatch) -> None:
-    """429 with `quota`; the line is as before."""
+async def test_too_many_waiting_consumers_are_rejected(room: WaitingRoom, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("services.queue.node.waiting.WAITING_MAX", 1)
 
     with room.place("q"), pytest.raises(ApiError) as refused, room.place("q"):

@@ -1,4 +1,4 @@
-"""Consumers that wait, over HTTP: woken once per message, ended with their time or their client."""
+"""Tests long polling. Each message wakes one consumer, and a wait ends on timeout or disconnect."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -25,7 +25,7 @@ async def served(over: Any) -> AsyncIterator[Queues]:
 
 
 async def waiting_consumers(served: Queues, count: int) -> list[asyncio.Task]:
-    """So many consumers of `q` more, all asleep in their line."""
+    """Starts `count` more consumers of `q` and returns their tasks when all of them are waiting."""
     body, before = {"queue": "q", "wait": 30}, served.room.waiting
     tasks = []
     for number in range(before, before + count):
@@ -34,8 +34,8 @@ async def waiting_consumers(served: Queues, count: int) -> list[asyncio.Task]:
     return tasks
 
 
-async def test_a_waiting_consumer_gets_the_message_that_comes(served: Queues) -> None:
-    """By enq, by a nack, by the end of a delay and of a visibility."""
+async def test_waiting_consumer_gets_the_next_ready_message(served: Queues) -> None:
+    """A message becomes ready through an enqueue, a nack, the end of a delay or a visibility timeout."""
     for make_ready in ("enq", "delay", "nack", "visibility"):
         if make_ready == "delay":
             await served.ok("enq", {"queue": "q", "value": 1, "delay": 5})
@@ -57,7 +57,8 @@ async def test_a_waiting_consumer_gets_the_message_that_comes(served: Queues) ->
 
 
 async def test_one_message_wakes_one_consumer(served: Queues) -> None:
-    """Ten wait, three messages come: three more proposals, three answers, in order of arrival."""
+    """Three messages for ten waiting consumers cause three dequeue proposals. Consumers are served in arrival
+    order."""
     consumers = await waiting_consumers(served, 10)
     asked = len(served.node.applied)
 
@@ -72,8 +73,8 @@ async def test_one_message_wakes_one_consumer(served: Queues) -> None:
         consumer.cancel()
 
 
-async def test_a_consumer_that_was_beaten_to_it_goes_on_waiting(served: Queues) -> None:
-    """Another node's consumer took the message between the wake-up and the asking."""
+async def test_consumer_that_loses_the_race_keeps_waiting(served: Queues) -> None:
+    """A consumer on another node takes the message between the wake-up and the dequeue."""
     (consumer,) = await waiting_consumers(served, 1)
     asked = len(served.node.applied)
 
@@ -86,16 +87,16 @@ async def test_a_consumer_that_was_beaten_to_it_goes_on_waiting(served: Queues) 
     assert (await asyncio.wait_for(consumer, 5))["payload"] == "second"
 
 
-async def test_a_wait_in_vain_ends_empty_in_its_time(served: Queues) -> None:
-    """The same answers as without waiting."""
+async def test_wait_returns_empty_on_timeout(served: Queues) -> None:
+    """The responses are the same as without `wait`."""
     assert await served.ok("deq", {"queue": "q", "wait": 0.05}) == {**EMPTY, "msg_id": None, "payload": None}
     assert await served.ok("deq", {"queue": "q", "wait": 0.05, "max": 2}) == {**EMPTY, "messages": []}
     assert await served.ok("pop", {"queue": "q", "wait": 0.05}) == EMPTY
     assert served.room.waiting == 0
 
 
-async def test_to_find_nothing_writes_nothing_to_the_log(served: Queues) -> None:
-    """With an `Idempotency-Key` the answer is kept, so it does."""
+async def test_polling_an_empty_queue_writes_nothing_to_the_log(served: Queues) -> None:
+    """A request with an `Idempotency-Key` does write an entry, because its response must be stored."""
     for path in ("deq", "pop"):
         for wait in (0, 0.01):
             assert (await served.ok(path, {"queue": "q", "wait": wait}))["reason"] == "empty"
@@ -105,8 +106,8 @@ async def test_to_find_nothing_writes_nothing_to_the_log(served: Queues) -> None
     assert served.node.proposed == 1
 
 
-async def test_a_message_is_found_whose_delay_is_over_before_an_entry_says_so(served: Queues) -> None:
-    """Nothing has told the machine of the time."""
+async def test_message_is_found_if_its_delay_ended_since_the_last_entry(served: Queues) -> None:
+    """The state machine has not seen the current time yet."""
     await served.ok("push", {"queue": "q", "payload": 1, "delay": 5})
     assert (await served.ok("deq", {"queue": "q"}))["reason"] == "empty"
 
@@ -115,8 +116,8 @@ async def test_a_message_is_found_whose_delay_is_over_before_an_entry_says_so(se
     assert (await served.ok("deq", {"queue": "q"}))["payload"] == 1
 
 
-async def test_nothing_stays_for_a_client_that_went_away(served: Queues) -> None:
-    """Its place is given up at once and the next message goes to the next consumer, as a first delivery."""
+async def test_disconnected_consumer_leaves_the_wait_list(served: Queues) -> None:
+    """The next message goes to the next consumer and counts as a first delivery."""
     gone, stays = await waiting_consumers(served, 2)
 
     gone.cancel()
@@ -126,9 +127,11 @@ async def test_nothing_stays_for_a_client_that_went_away(served: Queues) -> None
     assert (await asyncio.wait_for(stays, 5))["delivery"] == 1
 
 
-async def test_a_wake_up_goes_on_from_a_client_that_went_away(served: Queues) -> None:
-    """The node knows that the client has hung up before the consumer is told so: the next one in line looks at
-    once, and not only when it looks by itself."""
+async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served: Queues) -> None:
+    """The node notices the disconnect before the consumer's task is cancelled.
+
+    The next consumer must wake immediately, without waiting for its periodic recheck.
+    """
     call = LoneCall(host=served.host, group="queue")
     gone = asyncio.create_task(consume(call, Dequeue("q", waits=True), 30.0))
     await eventually(lambda: served.room.waiting == 1)
@@ -141,8 +144,9 @@ async def test_a_wake_up_goes_on_from_a_client_that_went_away(served: Queues) ->
     assert "waiting" in await gone
 
 
-async def test_a_delivery_for_a_client_that_went_away_is_given_back(served: Queues) -> None:
-    """It was replicated while the client left: the message is ready again at once, and the delivery not counted."""
+async def test_delivery_to_a_disconnected_client_is_undone(served: Queues) -> None:
+    """The client disconnects during replication. The message is ready again at once, and the delivery does not
+    count."""
     await served.ok("push", {"queue": "q", "payload": 1})
     served.node.open.clear()
     asking = asyncio.create_task(served.ok("deq", {"queue": "q"}))
@@ -159,8 +163,7 @@ async def test_a_delivery_for_a_client_that_went_away_is_given_back(served: Queu
     assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
 
 
-async def test_whoever_waits_at_a_node_that_stops_is_told_so_at_once(served: Queues) -> None:
-    """Consumers of both kinds; nothing is delivered to them any more."""
+async def test_waiting_consumers_get_503_when_the_node_stops(served: Queues) -> None:
     consumers = [
         asyncio.create_task(served.post(path, {"queue": "q", "wait": 600})) for path in ("deq", "pop", "deq")
     ]
@@ -172,8 +175,8 @@ async def test_whoever_waits_at_a_node_that_stops_is_told_so_at_once(served: Que
     assert [(status, answer["reason"]) for status, answer in answers] == [(503, "stopping")] * 3
 
 
-async def test_whoever_comes_to_a_node_that_stops_is_told_so_at_once(served: Queues) -> None:
-    """Also a consumer that stays: it would lie there until its stream is closed, and hold up the node's end."""
+async def test_new_consumers_of_a_stopping_node_get_503(served: Queues) -> None:
+    """This includes subscriptions, which would otherwise wait until their stream closes and delay the shutdown."""
     served.node.close(Stopping("this node is stopping"))
 
     answers = [await served.post(path, {"queue": "q", "wait": 600}) for path in ("deq", "pop")]
@@ -185,10 +188,10 @@ async def test_whoever_comes_to_a_node_that_stops_is_told_so_at_once(served: Que
     assert [(status, answer["reason"]) for status, answer in (*answers, told)] == [(503, "stopping")] * 3
 
 
-async def test_a_consumer_notices_a_machine_that_a_snapshot_replaced(
+async def test_consumer_finds_a_message_from_an_installed_snapshot(
     served: Queues, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A snapshot that is installed on this node brings no events: who waits looks by itself."""
+    """Installing a snapshot emits no events, so waiting consumers recheck periodically."""
     monkeypatch.setattr("services.queue.node.consuming.RECHECK_S", 0.02)
     async with queues() as other:
         await other.ok("push", {"queue": "q", "payload": 1})
@@ -201,7 +204,7 @@ async def test_a_consumer_notices_a_machine_that_a_snapshot_replaced(
 
 
 async def put_behind_old_ones(served: Queues) -> None:
-    """One message that can be delivered, behind more that are past their time than five entries drop."""
+    """Enqueues a live message behind more expired messages than five entries can drop."""
     await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": "old"}] * 12})
     served.node.log.advance(60_000)
     await served.ok("push", {"queue": "q", "payload": "fresh"})
@@ -209,7 +212,7 @@ async def put_behind_old_ones(served: Queues) -> None:
 
 
 async def put_behind_other_deadlines(served: Queues) -> None:
-    """One message whose delay is over, behind more deadlines of another queue than five entries handle."""
+    """Enqueues a message whose delay has ended, behind more deadlines of another queue than five entries handle."""
     await served.ok("enq_batch", {"queue": "other", "messages": [{"payload": 1, "ttl": 1}] * 12})
     await served.ok("push", {"queue": "q", "payload": "fresh", "delay": 2})
     served.node.log.time_ms += 60_000
@@ -219,10 +222,10 @@ async def put_behind_other_deadlines(served: Queues) -> None:
 @pytest.mark.parametrize(("path", "field"), [("deq", "payload"), ("pop", "item")])
 @pytest.mark.parametrize("wait", [0, 0.001, 30])
 @pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "k"}])
-async def test_a_message_is_found_however_much_there_is_to_drop_before_it(
+async def test_message_is_found_behind_a_backlog_of_expired_messages(
     served: Queues, monkeypatch: pytest.MonkeyPatch, put: Any, path: str, field: str, wait: float, headers: Any
 ) -> None:
-    """One entry drops a bounded number of messages. What it does not come to is no empty queue."""
+    """An entry drops a bounded number of messages. Reaching that bound must not be reported as an empty queue."""
     monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     monkeypatch.setattr("services.queue.node.consuming.RECHECK_S", 3_600)
     await put(served)
@@ -232,10 +235,10 @@ async def test_a_message_is_found_however_much_there_is_to_drop_before_it(
     assert got.get(field) == "fresh"
 
 
-async def test_one_request_drops_so_many_messages_and_no_more(
+async def test_one_request_drops_a_bounded_number_of_messages(
     served: Queues, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is told to come again, and not that the queue is empty. Who comes again gets further."""
+    """The response is 429 `overloaded` and not `empty`. Each retry makes progress."""
     monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     monkeypatch.setattr("services.queue.node.consuming.ASKED_MAX", 2)
     await put_behind_old_ones(served)
@@ -250,10 +253,11 @@ async def test_one_request_drops_so_many_messages_and_no_more(
 
 
 @pytest.mark.parametrize("path", ["deq", "pop"])
-async def test_that_nothing_was_there_is_kept(
+async def test_empty_response_is_stored_for_the_idempotency_key(
     served: Queues, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    """Another try of the same request may come later than the answer: it must not take a message for nobody."""
+    """A duplicate of the request may arrive after the response. It must not take a message that no client receives.
+    """
     monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     key = {"Idempotency-Key": "k"}
     await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": "old", "ttl": 1}] * 12})
@@ -268,10 +272,10 @@ async def test_that_nothing_was_there_is_kept(
 
 
 @pytest.mark.parametrize(("is_there", "told"), [(True, {"payload": 1}), (False, {"reason": "empty"})])
-async def test_an_answer_that_was_kept_before_an_upgrade_is_given_again(
+async def test_response_stored_before_an_upgrade_is_replayed(
     served: Queues, is_there: bool, told: dict[str, Any]
 ) -> None:
-    """Nodes of the release before asked with other words, and kept that a queue was empty."""
+    """The previous release proposed a different form of `Dequeue` and also stored empty responses."""
     if is_there:
         await served.ok("push", {"queue": "q", "payload": 1})
     asked = Dequeue("q")

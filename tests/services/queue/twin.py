@@ -1,6 +1,7 @@
-"""A dumb queue to check the real one against: one flat list of dicts, searched from end to end every time.
+"""Reference model of the queue service, for comparison with `QueueMachine`.
 
-It says the same things as `QueueMachine` in the plainest way there is: no heap, no index, no lazy deletion.
+The model keeps all messages in one list of dicts and scans it for every operation. It has no heap, index or lazy
+deletion.
 """
 
 from collections import Counter
@@ -11,24 +12,24 @@ from services.queue.replicated import commands
 
 
 class TwinQueues:
-    """The meaning of the commands, spelled out."""
+    """The simplest possible implementation of the queue commands."""
 
     def __init__(self) -> None:
         self.messages: list[dict[str, Any]] = []
         self.next_id = 1
         self.next_receipt = 1
         self.became_ready = 0
-        #: Queues that exist, and what was configured.
+        #: Settings of each existing queue.
         self.settings: dict[str, dict[str, int]] = {}
-        #: How many messages those who wait were told of, by topic.
+        #: Number of messages announced to waiting consumers, by topic.
         self.told: Counter[str] = Counter()
-        #: Groups in which something moved, in order: who is next in them comes into line when the entry ends.
+        #: Changed message groups, in order. The next message of each becomes deliverable at the end of the entry.
         self.moved: dict[tuple[str, str], None] = {}
-        #: What is taken for a window: queue, `dedup_id`, message and since when.
+        #: Open deduplication windows as (queue, `dedup_id`, message id, start time).
         self.recent: list[tuple[str, str, int, int]] = []
 
     def advance(self, now_ms: int) -> None:
-        """What falls due happens in order of (when, id)."""
+        """Handles all due deadlines, ordered by time and then by message id."""
         while self._do_next_due(now_ms):
             pass
         for queue in self.settings:
@@ -51,7 +52,8 @@ class TwinQueues:
         return True
 
     def _too_old_or_too_many(self, now_ms: int, queue: str) -> dict[str, Any] | None:
-        """The next that its queue drops: the oldest dead letter, or what is at the head of an order and too old."""
+        """Returns the next message to drop: the oldest dead letter if a limit is exceeded, or an expired head
+        message."""
         settings = self.settings[queue]
         dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"]
         dead.sort(key=lambda m: m["id"])
@@ -63,14 +65,14 @@ class TwinQueues:
         return next((head for head in self._heads(queue) if self._is_expired(now_ms, head)), None)
 
     def _bytes(self, message: dict[str, Any]) -> int:
-        """What it counts for, with its texts at four bytes a letter where one of them needs that."""
+        """Returns the accounted size of a message. A text that is not pure ASCII counts four bytes per character."""
         texts = (message["group"], message["dedup_id"], message["source"], *message["failure"])
         size = 300 + len(message["payload"]) + 200 * bool(message["group"]) + 300 * bool(message["dedup_id"])
         size += len(message["headers"]) + 100 * bool(message["headers"] or message["source"] or message["first_ms"])
         return size + sum(len(text) * (1 if text.isascii() else 4) for text in texts)
 
     def _heads(self, queue: str) -> list[dict[str, Any]]:
-        """The first of each priority that came back, and the first that was never delivered."""
+        """Returns the first requeued message and the first never-delivered message of each priority."""
         heads: dict[tuple[int, bool], dict[str, Any]] = {}
         for message in self._ready(queue):
             heads.setdefault((message["priority"], message["receipt"] == 0), message)
@@ -82,7 +84,7 @@ class TwinQueues:
         return (now_ms - min(oldest, key=lambda m: m["id"])["enqueued"]) / 1000 if oldest else None
 
     def next_due_ms(self) -> int | None:
-        """When something ends next, if nobody says anything."""
+        """Returns the time of the next deadline, or None if there is no deadline."""
         dues = [due_ms for message in self.messages if (due_ms := self._deadline(message))]
         for queue, settings in self.settings.items():
             oldest_dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"][:1]
@@ -93,7 +95,8 @@ class TwinQueues:
         return min(dues, default=None)
 
     def apply(self, now_ms: int, command: Any, part: int = 0) -> dict[str, Any]:
-        """`part`: time comes with the first of the commands that share an entry."""
+        """Applies a command. `part` is its index within the log entry, and only the first command advances the
+        time."""
         if not part:
             self.advance(now_ms)
         answer = getattr(self, "on_" + command.OP)(now_ms, command)
@@ -148,7 +151,7 @@ class TwinQueues:
             if not message["cancelled"] and not self._is_expired(now_ms, message):
                 return message["id"]
         for message in holders[:1]:
-            # Nobody gets it any more.
+            # The message is cancelled or expired, so it releases its `dedup_id`.
             message["dedup_id"] = ""
             self._note(message)
             if message["state"] != "in_flight":
@@ -334,13 +337,14 @@ class TwinQueues:
         (self._drop if self._is_expired(now_ms, message) else self._make_ready)(message)
 
     def ids(self, queue: str, state: str) -> list[int]:
-        """In order of delivery for ready messages, else by id."""
+        """Returns the message ids in a state. Ready messages are in delivery order, and others are sorted by id."""
         if state == "ready":
             return [m["id"] for m in self._ready(queue)]
         return sorted(m["id"] for m in self.messages if m["queue"] == queue and m["state"] == state)
 
     def shown(self, now_ms: int, queue: str, state: str) -> list[int]:
-        """The same without those that nobody can get any more."""
+        """Returns the ids that `peek` shows: `ids` plus messages blocked by their message group, minus expired
+        ones."""
         messages = {m["id"]: m for m in self.messages}
         ids = self.ids(queue, state)
         if state == "ready":
@@ -349,7 +353,7 @@ class TwinQueues:
         return [id for id in ids if state == "in_flight" or not self._is_expired(now_ms, messages[id])]
 
     def consumers(self) -> dict[int, tuple[str, str] | None]:
-        """Who has each message, and through which node; None where nobody has it, or it is not told."""
+        """Returns (consumer, node) for each message, or None if it is not in flight or its consumer is anonymous."""
         return {m["id"]: m["consumer"] if m["state"] == "in_flight" else None for m in self.messages}
 
     def _queue(self, name: str) -> dict[str, int]:
@@ -375,7 +379,7 @@ class TwinQueues:
         return None
 
     def _next_in(self, now_ms: int, groups: list[str], queue: str) -> dict[str, Any] | None:
-        """What follows in one of these groups, which take turns."""
+        """Returns the next message of one of `groups`, which are tried in round-robin order."""
         while groups:
             waiting = self._waiting(queue, groups.pop(0))
             if waiting and not self._is_expired(now_ms, waiting[0]):
@@ -383,7 +387,8 @@ class TwinQueues:
         return None
 
     def _waiting(self, queue: str, group: str) -> list[dict[str, Any]]:
-        """The ready messages of a group in order; in a FIFO queue only those before the first delayed one."""
+        """Returns the blocked messages of a message group in order. In a FIFO queue, stops at the first delayed
+        message."""
         of_group = [m for m in self.messages if (m["queue"], m["group"]) == (queue, group)]
         of_group.sort(key=lambda m: m["position"])
         if queue.endswith(".fifo"):
@@ -391,7 +396,10 @@ class TwinQueues:
         return [m for m in of_group if m["state"] == "ready" and not m["in_line"]]
 
     def _let_in_line(self, now_ms: int) -> None:
-        """Of a group whose messages are neither under way nor in line, the first that is not too old is in line."""
+        """Makes the first unexpired message of each changed message group deliverable.
+
+        Skips a message group that already has a message that is deliverable, in flight or waiting for a retry.
+        """
         for queue, group in self.moved:
             of_group = [m for m in self.messages if (m["queue"], m["group"]) == (queue, group)]
             has_one_under_way = any(
@@ -441,7 +449,7 @@ class TwinQueues:
         self._make_ready(message)
 
     def _has_room(self, new: dict[str, Any]) -> bool:
-        """Whether its queue takes it in."""
+        """Returns True if the message fits within the limits of its queue."""
         there = [m for m in self.messages if m["queue"] == new["queue"] and m["state"] != "dead"]
         settings, size = self.settings[new["queue"]], sum(map(self._bytes, [*there, new]))
         return len(there) < settings["max_messages"] and size <= settings["max_bytes"]
