@@ -1,4 +1,4 @@
-"""A `Group` whose nodes must be admitted while their disks are empty, as real ones must."""
+"""A `Group` in which a node with an empty disk must be admitted first, as in production."""
 
 import asyncio
 from functools import partial
@@ -13,12 +13,12 @@ from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles
 
 
 class AdmittingGroup(Group):
-    """`ids` are the founders. A node's address is its id with the port 1."""
+    """`ids` are the founding members. A node's address is `<id>:1`."""
 
     def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
         super().__init__(ids, **config)
         self._admissions: dict[str, asyncio.Task] = {}
-        #: Nodes that do not know what a group's life is.
+        #: Nodes that act as an earlier release, which has no group identities.
         self.earlier_version: set[str] = set()
 
     async def __aenter__(self) -> "AdmittingGroup":
@@ -30,7 +30,7 @@ class AdmittingGroup(Group):
         await super().__aexit__()
 
     def run(self, id: str, *, joins: bool = False, joins_itself: bool = False, **config: Any) -> RaftNode:
-        """Start a node as `services.app` does: its disk decides whether it must be admitted."""
+        """Starts a node as `services.app` does. The node needs admission if its disk is empty."""
         files = self.files.setdefault(id, MemoryFiles())
         fresh = not segment_sequences(files.names(MEMORY_DIRECTORY))
         life = kept_life(MEMORY_DIRECTORY, fresh=fresh, files=files)
@@ -58,7 +58,7 @@ class AdmittingGroup(Group):
         await super().crash(id)
 
     def wipe(self, id: str) -> None:
-        """Its disk is replaced by an empty one."""
+        """Replaces the node's disk with an empty disk."""
         self.files[id] = MemoryFiles()
 
     async def _stop_admission(self, id: str) -> None:

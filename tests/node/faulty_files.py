@@ -1,4 +1,4 @@
-"""A filesystem in memory whose disk a test fills or breaks while a node runs on it."""
+"""An in-memory filesystem that a test can fill or break while a node uses it."""
 
 import errno
 from pathlib import Path
@@ -7,15 +7,15 @@ from tests.storage.memory import MemoryFile, MemoryFiles
 
 
 class FaultyFiles(MemoryFiles):
-    """Implements `Files`; everything works until a test says otherwise."""
+    """Implements `Files`. It works normally until a test sets one of the flags."""
 
     def __init__(self) -> None:
         super().__init__()
-        #: No write, reservation or new file finds room.
+        #: Writing, preallocating and creating files fail with ENOSPC.
         self.full = False
-        #: There is room in the files that are there, but for no new one.
+        #: Creating a file fails with ENOSPC, but existing files can be written.
         self.no_new_files = False
-        #: The next sync fails with EIO, and so does every one after it.
+        #: Every sync fails with EIO.
         self.broken = False
 
     def create(self, path: Path) -> "FaultyFile":

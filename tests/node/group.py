@@ -1,9 +1,8 @@
-"""A group of RaftNodes in one event loop, over a `MemoryNetwork`, on filesystems in memory.
+"""Runs a group of RaftNodes in one event loop, with a `MemoryNetwork` and in-memory filesystems.
 
-The rule of this file: the nodes share one clock that leaves out the time for which the process stood still. On
-machines of their own one node pauses while the others go on; here all of them pause together, and if the clock told
-them, a group would lose its leader whenever the machine that the test runs on pauses. What a test says of times it
-measures on that clock. A test that wants a node to stand still moves that node's own (tests/node/test_stalls.py).
+The nodes share one clock that skips pauses of the test process. Such a pause stops all nodes at once, so with a
+real clock the group would lose its leader whenever the host is busy. Tests must measure durations on this clock. To
+simulate a stall, a test gives one node its own clock (tests/node/test_stalls.py).
 """
 
 import asyncio
@@ -23,14 +22,14 @@ from tests.helpers import POLL_SECONDS, eventually
 from tests.node.network import MemoryNetwork
 from tests.storage.memory import MemoryFiles, open_memory_storage
 
-#: How often the real time is looked at, and what counts at most between two looks. Nodes put up with several such
-#: steps in a row before they take them for a stall.
+#: The interval at which the clock samples the real time, and the most that it advances per sample. Nodes tolerate
+#: several such steps in a row before they detect a stall.
 LOOK_SECONDS = 0.01
 PAUSE_MS_MAX = 40
 
 
 class GroupClock:
-    """Milliseconds, without the pauses of this process."""
+    """A millisecond clock that skips pauses of this process."""
 
     def __init__(self) -> None:
         self._now_ms = self._looked_ms = now_ms()
@@ -43,7 +42,7 @@ class GroupClock:
         return self._now_ms
 
     def run(self) -> None:
-        """Look at the real time from now on, whether or not anybody asks."""
+        """Starts sampling the real time periodically."""
         self.stop()
         self()
         self._timer = asyncio.get_running_loop().call_later(LOOK_SECONDS, self.run)
@@ -54,7 +53,7 @@ class GroupClock:
 
 
 class ListMachine:
-    """Remembers every command; answers with how many there are. `due_ms` may be set by a test."""
+    """A state machine that stores every command and returns the number of commands. A test may set `due_ms`."""
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []
@@ -79,8 +78,10 @@ class ListMachine:
 
 
 class Group:
-    """`ids` as voters; each can be crashed and started again on what its disk kept. Where a test does not say
-    otherwise, requests wait for longer than elections take."""
+    """A group with `ids` as voters. Each node can be crashed and restarted from its disk.
+
+    By default, request timeouts are longer than an election.
+    """
 
     def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
         self.ids = ids
@@ -112,7 +113,7 @@ class Group:
         life: str = UNKNOWN_LIFE,
         **config: Any,
     ) -> RaftNode:
-        """Start a node on its disk. `voters` are those to begin with, where they are not all of the group."""
+        """Starts a node from its disk. `voters` is the initial configuration (default: all of `ids`)."""
         self.clock_ms.run()
         storage, recovered = open_memory_storage(self.files[id])
         machine = self.make_machine()
@@ -141,7 +142,7 @@ class Group:
         node.start()
         return node
 
-    # What a group of another machine does differently
+    # Hooks for groups with another state machine
 
     def make_machine(self) -> Any:
         return ListMachine()
@@ -150,10 +151,10 @@ class Group:
         return CoreConfig(id=id)
 
     def prepare(self, node: RaftNode) -> None:
-        """A node is about to start."""
+        """Called just before a node starts."""
 
     async def crash(self, id: str) -> None:
-        """The process is gone: nothing is handed over, its peers notice the broken connection."""
+        """Stops the node without a leadership transfer. Its peers see a broken connection."""
         node = self.nodes.pop(id)
         self.network.detach(id)
         await node.stop(handover_s=0)
@@ -163,7 +164,7 @@ class Group:
         return [node for node in self.nodes.values() if node.core.state.role is Role.LEADER]
 
     async def leader(self) -> RaftNode:
-        """The leader that every running node agrees on."""
+        """Waits until all running nodes agree on a leader, and returns that leader."""
 
         def agreed() -> bool:
             known = {node.core.state.leader for node in self.nodes.values()}
@@ -173,8 +174,11 @@ class Group:
         return self.leaders[0]
 
     async def leader_after(self, former: RaftNode) -> RaftNode:
-        """Another leader than this one. Ask it for what is to be done next: the others may still send that to the
-        former one, and then its outcome may be unknown."""
+        """Waits for a leader other than `former` and returns it.
+
+        Send the next requests directly to this leader. Other nodes may still forward to `former`, which can give an
+        unknown outcome.
+        """
         return await eventually(lambda: next((node for node in self.leaders if node is not former), None))
 
     async def follower(self) -> RaftNode:
@@ -182,8 +186,7 @@ class Group:
         return next(node for node in self.nodes.values() if node is not leader)
 
     async def lead(self, node: RaftNode) -> None:
-        """Have leadership handed to a node, until all know of it. One that is slow may miss its moment; then it is
-        handed over again."""
+        """Transfers leadership to the node and waits until all nodes agree. A transfer that times out is retried."""
 
         def leads() -> bool:
             for leader in self.leaders:
@@ -195,13 +198,13 @@ class Group:
         await self.leader()
 
     async def pass_ms(self, milliseconds: int) -> None:
-        """Let time pass, as the nodes count it."""
+        """Waits for the given time on the group's clock."""
         until_ms = self.clock_ms() + milliseconds
-        while self.clock_ms() < until_ms:  # noqa: ASYNC110 - no event tells of this clock
+        while self.clock_ms() < until_ms:  # noqa: ASYNC110 - this clock has no event to wait for
             await asyncio.sleep(POLL_SECONDS)
 
     async def seconds_of(self, work: Awaitable[Any]) -> float:
-        """How long it took, as the nodes count it."""
+        """Awaits `work` and returns its duration on the group's clock."""
         began_ms = self.clock_ms()
         await work
         return (self.clock_ms() - began_ms) / 1000

@@ -1,4 +1,4 @@
-"""A peer listener in front of a node that is played, what peers say to it, and a link."""
+"""Helpers for transport tests: a peer listener with a stub node, peer headers and frames, and a peer link."""
 
 from collections import deque
 from collections.abc import AsyncIterator
@@ -19,12 +19,12 @@ from raft.transport.routes import PeerListener
 from tests.helpers import serving
 
 SECRET = "sixteen letters!"
-#: b's disk is known, c's is not yet.
+#: Node b is bound to a data directory. Node c is not bound yet.
 CONFIGURATION = Configuration(("a", "b", "c"), (), (("a", "h:1"), ("b", "h:2"), ("c", "h:3")), (("b", "b1"),))
 
 
 class StubNode:
-    """What the listener needs of a node: it votes for everybody."""
+    """The parts of a node that the listener uses. It grants every vote."""
 
     def __init__(self, leader: str = "c", group: str = "lock") -> None:
         self.id, self.group = "a", group
@@ -44,7 +44,7 @@ class StubNode:
 
 
 def peers_of(*nodes: StubNode, cluster: ClusterId | None = None) -> Peers:
-    """The peers of these nodes, which are of this cluster."""
+    """Returns a `Peers` object for these nodes and this cluster id."""
     by_group = {node.group: node for node in nodes}
     identity = Identity(
         "a",
@@ -58,18 +58,18 @@ def peers_of(*nodes: StubNode, cluster: ClusterId | None = None) -> Peers:
 
 
 def listening(*nodes: StubNode, cluster: ClusterId | None = None, peers: Peers | None = None):
-    """A client of the listener of these nodes, which are of this cluster."""
+    """Serves a peer listener for these nodes and returns a test client as a context manager."""
     peers = peers or peers_of(*nodes, cluster=cluster)
     return serving(PeerListener(peers.nodes, peers, SECRET).application())
 
 
 def encode_frame(messages: list[tuple[str, PeerMessage]]) -> bytes:
-    """What a peer would write to its stream for these, each with its group."""
+    """Encodes (group, message) pairs as one frame of the peer stream."""
     return take_frame(deque(encode_for(*each) for each in messages))
 
 
 def headers_of(peer: str, incarnation: str, life: str = UNKNOWN_LIFE, *, cluster: str = "") -> dict[str, str]:
-    """What `peer` says with each request."""
+    """Returns the headers that `peer` sends with each request."""
     identity = Identity(
         peer, f"{peer}:1", SECRET, {"lock": incarnation}, lambda: {"lock": life}, ClusterId(cluster)
     )
@@ -77,7 +77,7 @@ def headers_of(peer: str, incarnation: str, life: str = UNKNOWN_LIFE, *, cluster
 
 
 class Receiver:
-    """A group, as a link sees it. It knows that its peers hold the entries up to 7."""
+    """A stub group that receives from a link. It reports that peers have all entries up to index 7."""
 
     def __init__(self) -> None:
         self.received: list[Any] = []
@@ -97,7 +97,7 @@ class Receiver:
 async def linked(
     port: int, receiver: Receiver | None = None, *, host: str = "127.0.0.1", **options: Any
 ) -> AsyncIterator[PeerLink]:
-    """The link of the node b to a, which listens on this port."""
+    """Yields a link from node b to node a, which listens on `port`."""
     link = PeerLink(
         peer="a",
         url=f"http://{host}:{port}",

@@ -1,4 +1,4 @@
-"""Peers in one process and one event loop, for tests of the driver: messages are handed over by `call_soon`."""
+"""An in-process peer network for tests of the driver. It delivers messages with `call_soon`."""
 
 import asyncio
 
@@ -23,13 +23,13 @@ class MemoryNetwork:
         self._receivers[node] = receiver
 
     def detach(self, node: NodeId) -> None:
-        """The node's process ended: everybody notices the broken connection."""
+        """Simulates the exit of the node's process. All other nodes see a broken connection."""
         del self._receivers[node]
         for receiver in self._receivers.values():
             receiver.peer_lost(node)
 
     def cut(self, a: NodeId, b: NodeId) -> None:
-        """Silently lose messages between the two, both ways, until `heal`."""
+        """Silently drops messages between the two nodes in both directions, until `heal`."""
         self._cut |= {(a, b), (b, a)}
 
     def isolate(self, node: NodeId) -> None:
@@ -64,7 +64,7 @@ class MemoryNetwork:
         return self._reached(sender, to).inquiries.answer_here(question)
 
     async def ask(self, sender: NodeId, to: NodeId, request: AdmissionRequest) -> AdmissionReply | None:
-        """Put a request for admission to a node."""
+        """Sends an admission request. Returns None if the node is unreachable."""
         receiver = self._receivers.get(to)
         if receiver is None or (sender, to) in self._cut:
             return None
@@ -83,7 +83,7 @@ class MemoryNetwork:
         return may_be_the_same(self._life_of(sender), receiver.life)
 
     def known_by(self, asker: NodeId, peer: NodeId) -> int | None:
-        """Which version of the log `peer` knows, as it says to `asker`; None where it cannot be reached."""
+        """Returns the highest log version that `peer` supports, or None if `peer` cannot reach `asker`."""
         if peer not in self._receivers or (peer, asker) in self._cut:
             return None
         return self._receivers[peer].versions.known
@@ -103,7 +103,7 @@ class MemoryTransport:
         return self._network.deliver(message)
 
     def flush(self) -> None:
-        """Each message leaves at once."""
+        """Does nothing, because `send` does not buffer."""
 
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         return await self._network.deliver_chunk(chunk)

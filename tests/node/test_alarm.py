@@ -1,4 +1,4 @@
-"""The alarm of a node: at its time, not before, and putting it off costs no timer."""
+"""Tests `Alarm`: it never fires early, and postponing it creates no new timer."""
 
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -11,7 +11,7 @@ from tests.helpers import ManualClock
 
 
 class Loop:
-    """As much of an event loop as an alarm uses, on a clock that the test turns; and when the alarm went off."""
+    """A minimal event loop on a manual clock. `woken` records the times at which the alarm fired."""
 
     def __init__(self) -> None:
         self.clock = ManualClock(0)
@@ -44,8 +44,8 @@ def subject(loop: Loop) -> Alarm:
     return Alarm(loop.clock, lambda: loop.woken.append(loop.clock()))
 
 
-def test_what_is_put_off_wakes_at_the_new_time_only_and_starts_no_timer(subject: Alarm, loop: Loop) -> None:
-    """A heartbeat every 50 ms puts an election off: that must cost nothing."""
+def test_postponed_alarm_fires_only_at_the_new_time_and_starts_no_new_timer(subject: Alarm, loop: Loop) -> None:
+    """Heartbeats postpone the election every 50 ms, so postponing must be cheap."""
     for _ in range(20):
         subject.set(loop.clock() + 400, loop.clock())
         assert len(loop.timers) == 1
@@ -66,8 +66,8 @@ def test_an_earlier_time_replaces_a_later_one(subject: Alarm, loop: Loop) -> Non
     assert loop.woken == [20]
 
 
-def test_a_time_that_has_passed_is_the_next_millisecond(subject: Alarm, loop: Loop) -> None:
-    """Never a loop that does not let others run."""
+def test_alarm_set_in_the_past_fires_in_the_next_millisecond(subject: Alarm, loop: Loop) -> None:
+    """Firing at once could cause a busy loop that starves other tasks."""
     loop.clock.advance(500)
     subject.set(100, 500)
 

@@ -1,4 +1,4 @@
-"""The cache's coherence over three nodes in one loop: who waits for whom, and what a local hit costs."""
+"""Tests cache coherence with three nodes in one event loop: which writes wait for a read lease, and for how long."""
 
 import asyncio
 from dataclasses import dataclass
@@ -18,9 +18,9 @@ from tests.helpers import eventually
 from tests.node.group import Group
 
 LEASE_MS = 600
-#: What a dead holder may delay the first write of its lines by.
+#: The longest time that a dead holder may delay the first write to its cache lines.
 DELAY_MAX_S = (LEASE_MS + 200) / 1000
-#: What waits for a lease that was in use a moment ago takes longer than this, and what waits for none takes less.
+#: A write that waits for a fresh lease takes longer than this. Any other write takes less.
 NO_WAIT_S = LEASE_MS / 2000
 
 
@@ -31,7 +31,7 @@ class Part:
 
 
 class CacheGroup(Group):
-    """Three cache nodes, asked as their routes ask them."""
+    """A group of cache nodes, with methods that call the nodes as the HTTP routes do."""
 
     def __init__(self, *ids: str, **config: Any) -> None:
         super().__init__(ids or ("a", "b", "c"), **config)
@@ -57,12 +57,12 @@ class CacheGroup(Group):
         return answer
 
     def local(self, id: str, key: str) -> bytes | None:
-        """What the node would answer from memory at this moment."""
+        """Returns the value that the node would serve from memory now, or None."""
         line = self.parts[id].coherence.may_serve(key)
         return None if line is None else line.value
 
     async def ready(self) -> str:
-        """Every node holds a lease; returns the leader's id."""
+        """Waits until every node holds a read lease, and returns the leader's id."""
         leader = await self.leader()
         await eventually(lambda: all(node.may_serve_locally() for node in self.nodes.values()))
         return leader.id
@@ -73,8 +73,8 @@ class CacheGroup(Group):
         return first, second
 
 
-async def test_a_holder_that_is_cut_off_delays_the_first_write_of_its_lines_by_a_lease_at_most() -> None:
-    """Later writes, and writes of other lines, wait for nobody."""
+async def test_isolated_holder_delays_only_the_first_write_by_at_most_one_lease() -> None:
+    """Later writes and writes to other cache lines do not wait."""
     async with CacheGroup() as group:
         holder, writer = await group.followers()
         await group.put(holder, "held", b"1")
@@ -98,7 +98,7 @@ async def test_a_holder_that_is_cut_off_delays_the_first_write_of_its_lines_by_a
 
 
 async def test_leadership_is_handed_over_without_waiting_for_a_lease() -> None:
-    """Every node hears of the new leader's no-op, so nothing is left to wait out."""
+    """All nodes apply the new leader's no-op, so the leader need not wait for old leases to expire."""
     async with CacheGroup() as group:
         first, second = await group.followers()
         await group.pass_ms(LEASE_MS)
@@ -108,8 +108,8 @@ async def test_leadership_is_handed_over_without_waiting_for_a_lease() -> None:
         assert await group.seconds_of(group.put(second, "k", b"2")) < 0.5
 
 
-async def test_every_node_tells_whom_a_write_waits_for() -> None:
-    """Goal: the account is the leader's; a node that cannot ask it says that it does not know."""
+async def test_every_node_reports_which_holders_a_write_waits_for() -> None:
+    """Only the leader has this information. A node that cannot reach the leader reports None."""
     async with CacheGroup() as group:
         holder, other = await group.followers()
         leader = await group.ready()
@@ -127,8 +127,9 @@ async def test_every_node_tells_whom_a_write_waits_for() -> None:
         assert after == [[[]], [[]]]
 
 
-async def test_an_invalidation_waits_for_who_serves_a_line_that_was_replaced_just_before() -> None:
-    """The write is not answered yet, the old value is served still; it must not be behind the invalidation."""
+async def test_tag_invalidation_waits_for_the_holder_of_a_just_replaced_cache_line() -> None:
+    """The write is still pending, so the holder serves the old tagged value. That must end before the invalidation
+    returns."""
     async with CacheGroup() as group:
         holder, writer = await group.followers()
         await group.put(holder, "k", b"old", "t")

@@ -1,4 +1,4 @@
-"""Two clusters with the same names and secret never mix: who says another id is not heard (raft/cluster_id.py)."""
+"""Tests that the cluster id keeps clusters apart, even with the same node ids and secret (raft/cluster_id.py)."""
 
 import asyncio
 from types import SimpleNamespace
@@ -33,20 +33,20 @@ def heartbeat(sequence: int = 1) -> AppendEntries:
     return AppendEntries("b", "a", 3, sequence, 9, 3, 9)
 
 
-# Who is heard
+# Incoming requests
 
 
 @pytest.mark.parametrize(
     ("ours", "theirs", "status"),
     [("c-1", "c-1", 200), ("c-1", "", 200), ("", "c-1", 200), ("", "", 200), ("c-1", "c-2", 403), ("c-1", "é", 403)],
 )
-async def test_a_peer_of_another_cluster_is_refused(ours: str, theirs: str, status: int) -> None:
-    """Who says none, as versions without ids do, is judged by everything else."""
+async def test_peer_of_another_cluster_is_rejected(ours: str, theirs: str, status: int) -> None:
+    """The check is skipped if either side has no cluster id, as in earlier releases."""
     async with listening(StubNode(leader=NOBODY), cluster=ClusterId(ours)) as client:
         assert (await vote(client, cluster=theirs)).status == status
 
 
-async def test_the_refusal_says_both_ids_and_the_log_does_so_once() -> None:
+async def test_rejection_names_both_ids_and_is_logged_once() -> None:
     async with listening(StubNode(leader=NOBODY), cluster=ClusterId("c-1")) as client:
         with capture_logs() as logged:
             answers = [await vote(client, cluster="c-2") for _ in range(3)]
@@ -58,8 +58,7 @@ async def test_the_refusal_says_both_ids_and_the_log_does_so_once() -> None:
     assert lines == [("b", "c-2", "c-1")]
 
 
-async def test_nothing_is_heard_of_another_cluster_on_any_route() -> None:
-    """Admission, members and snapshots as little as votes."""
+async def test_every_peer_route_rejects_another_cluster() -> None:
     async with listening(StubNode(leader=NOBODY), cluster=ClusterId("c-1")) as client:
         for path in ("append_entries", "members", "inquiry", "admission", "install_snapshot"):
             response = await client.post(f"/raft/lock/{path}", data=b"", headers=headers_of("b", "b1", cluster="c-2"))
@@ -70,7 +69,7 @@ async def test_nothing_is_heard_of_another_cluster_on_any_route() -> None:
 
 @pytest.mark.parametrize("who", ["the listener", "the peer"])
 async def test_a_stream_ends_once_both_ids_are_known_and_differ(who: str) -> None:
-    """One of the two may learn its id while the stream stands."""
+    """Either side may learn its id while the stream is open."""
     node, ours = StubNode(leader=NOBODY), ClusterId("c-1" if who == "the peer" else "")
     said = "" if who == "the peer" else "c-2"
     async with (
@@ -89,11 +88,11 @@ async def test_a_stream_ends_once_both_ids_are_known_and_differ(who: str) -> Non
     assert [message.sequence for message in node.received] == [1]
 
 
-# Whose answers count
+# Replies
 
 
-async def test_an_answer_from_another_cluster_does_not_count() -> None:
-    """Not even where its sender did not notice that it was asked by a stranger."""
+async def test_reply_from_another_cluster_is_ignored() -> None:
+    """The link checks the reply itself, even if the other side did not notice the mismatch."""
 
     async def done(change: MemberChange) -> MemberChangeReply:
         return MemberChangeReply("done")
@@ -115,7 +114,7 @@ async def test_an_answer_from_another_cluster_does_not_count() -> None:
     assert ("a", "c-1", "c-2") in [(line["peer"], line["its"], line["ours"]) for line in logged if "its" in line]
 
 
-async def test_a_link_says_its_cluster_on_the_stream_as_soon_as_it_knows_it() -> None:
+async def test_link_sends_its_cluster_id_on_the_stream_as_soon_as_it_learns_it() -> None:
     node, theirs = StubNode(leader=NOBODY), ClusterId()
     async with (
         listening(node, cluster=ClusterId("c-1")) as client,
@@ -136,8 +135,8 @@ async def test_a_link_says_its_cluster_on_the_stream_as_soon_as_it_knows_it() ->
     assert any("it is not heard" in line["event"] for line in logged)
 
 
-async def test_who_asks_another_cluster_for_admission_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its `/readyz` then says which address is wrong, and not that nobody answers."""
+async def test_admission_request_to_another_cluster_reports_the_mismatch(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`/readyz` can then name the wrong address instead of reporting that no node responds."""
     async with listening(StubNode(leader=NOBODY), cluster=ClusterId("c-1")) as client:
         monkeypatch.setattr(peers, "peer_url", lambda address: f"http://127.0.0.1:{client.port}")
         verdicts = []
@@ -152,11 +151,11 @@ async def test_who_asks_another_cluster_for_admission_is_told_so(monkeypatch: py
     assert "the node at h:1 is of the cluster c-1 and this one of c-2" in reply.reason
 
 
-# Learning
+# Learning the id
 
 
-async def test_a_node_that_knows_no_cluster_learns_it_from_its_leader_alone() -> None:
-    """Whoever else has the secret may be of any."""
+async def test_node_learns_the_cluster_id_only_from_its_leader() -> None:
+    """Any other node with the secret could belong to another cluster."""
     node, cluster = StubNode(leader="c"), ClusterId()
     async with listening(node, cluster=cluster) as client:
         async def send(peer: str, said: str) -> None:
@@ -178,8 +177,8 @@ async def test_a_node_that_knows_no_cluster_learns_it_from_its_leader_alone() ->
     assert cluster.id == "c-1"
 
 
-async def test_what_a_leader_says_on_a_post_is_learned_too() -> None:
-    """Heartbeats go that way while the stream is down."""
+async def test_cluster_id_is_also_learned_from_a_post_of_the_leader() -> None:
+    """Heartbeats are sent by POST while the stream is down."""
     node, cluster = StubNode(leader="b"), ClusterId()
     async with listening(node, cluster=cluster) as client:
         await vote(client, cluster="c-1")
@@ -188,15 +187,14 @@ async def test_what_a_leader_says_on_a_post_is_learned_too() -> None:
 
 
 @pytest.mark.parametrize("said", ["", "a b", "x" * 61, "a,lock=b"])
-def test_what_is_no_id_is_not_learned(said: str) -> None:
+def test_invalid_cluster_id_is_not_learned(said: str) -> None:
     cluster = ClusterId()
 
     assert not cluster.maybe_learn(said)
     assert cluster.id == ""
 
 
-async def test_a_learned_id_is_kept_as_soon_as_the_disk_takes_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A disk that is full delays it, and changes nothing else."""
+async def test_storing_a_learned_id_is_retried_while_the_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raft.cluster_id.KEEP_SECONDS", 0.01)
     kept: list[str] = []
 

@@ -1,4 +1,4 @@
-"""Peer messages as msgpack lists (raft/transport/codec.py): what a version adds, the others can do without."""
+"""Tests the msgpack encoding of peer messages and its compatibility between releases (raft/transport/codec.py)."""
 
 import pytest
 from msgspec.structs import replace
@@ -40,7 +40,7 @@ def packed(message: PeerMessage) -> list:
     return unpack(encode(message))
 
 
-def test_a_message_comes_back_as_it_was() -> None:
+def test_message_round_trips() -> None:
     assert decode(encode(MESSAGE)) == MESSAGE
 
 
@@ -50,14 +50,14 @@ def test_a_frame_holds_messages_of_several_groups_in_their_order() -> None:
     assert decode_frame(encode_frame(messages)) == messages
 
 
-def test_a_message_of_a_version_that_did_not_tell_the_time_is_read() -> None:
+def test_message_from_a_release_without_the_time_field_is_decoded() -> None:
     """Fields are added at the end, with a default."""
     read = decode(pack(packed(MESSAGE)[:-1]))
 
     assert (read.entries, read.wants_applied, read.time_ms) == (MESSAGE.entries, True, 0)
 
 
-def test_what_a_snapshot_stands_for_comes_back_as_it_was() -> None:
+def test_snapshot_metadata_round_trips() -> None:
     members = (("a", "host:1"),), (("a", "i"),)
     snapshot = SnapshotMeta(7, 3, 90, Configuration(("a", "b"), ("c",), *members, lease_ms=600))
     message = InstallSnapshot("a", "b", 3, 7, snapshot)
@@ -72,8 +72,8 @@ def test_what_a_snapshot_stands_for_comes_back_as_it_was() -> None:
     [(0, 99), (0, "3"), (1, b"a"), (3, "3"), (3, True), (8, 1), (8, [[3, 90, 0]]), (8, [[3, 90, 9, b"x"]]),
      (8, [[3, 90, 0, "x"]]), (9, [1]), (10, [4, ["2"]]), (11, 1)],
 )  # fmt: skip
-def test_a_message_with_a_field_of_another_shape_is_refused(place: int, wrong: object) -> None:
-    """Also deep within it: the core takes what it gets for what its types say."""
+def test_message_with_a_field_of_the_wrong_type_is_rejected(place: int, wrong: object) -> None:
+    """Nested fields are checked too, because the core trusts the types."""
     row = packed(MESSAGE)
     row[place] = wrong
 
@@ -81,14 +81,14 @@ def test_a_message_with_a_field_of_another_shape_is_refused(place: int, wrong: o
         decode(pack(row))
 
 
-def test_a_message_with_more_fields_or_without_one_that_has_no_default_is_refused() -> None:
+def test_message_with_an_extra_field_or_a_missing_required_field_is_rejected() -> None:
     for row in ([*packed(MESSAGE), 1], packed(MESSAGE)[:5]):
         with pytest.raises(WireError):
             decode(pack(row))
 
 
 def test_a_message_without_the_cluster_time_is_read_by_fc3f489() -> None:
-    """It takes exactly the fields that it knows."""
+    """That release accepts exactly the fields that it knows."""
     silent = replace(MESSAGE, time_ms=0)
 
     fields = unpack(encode(silent))
@@ -97,7 +97,7 @@ def test_a_message_without_the_cluster_time_is_read_by_fc3f489() -> None:
     assert decode(encode(silent)) == silent
 
 
-def test_an_admission_is_read_by_releases_whose_logs_all_begin_alike() -> None:
+def test_admission_reply_omits_the_begins_field_by_default_for_older_releases() -> None:
     reply = AdmissionReply(ADMITTED, 3, "a", commit_index=9)
     earliest = AdmissionReply(ADMITTED, 3, "a", commit_index=9, begins=EARLIEST_VERSION)
 
@@ -109,15 +109,15 @@ def test_an_admission_is_read_by_releases_whose_logs_all_begin_alike() -> None:
 @pytest.mark.parametrize(
     ("said", "taken"), [(ADMITTED, TOO_OLD), (EMPTY, TOO_OLD), (WAIT, WAIT), (REFUSED, REFUSED)]
 )
-def test_fc3f489_is_heard_but_takes_nobody_in(said: str, taken: str) -> None:
-    """It does not say by which rules its log goes. Whoever did not hear it would take its group for one without
-    data, and begin another."""
+def test_admission_reply_of_fc3f489_is_decoded_but_admits_no_node(said: str, taken: str) -> None:
+    """That release does not report its log version. A node that ignored the reply would assume that the group has
+    no data, and would create a second group."""
     reply = decode_admission_reply(pack([said, 3, "a", "a:1", "why"]))
 
     assert reply == AdmissionReply(taken, 3, "a", "a:1", "why")
 
 
-def test_a_request_for_admission_is_read_by_releases_in_which_nobody_joined_by_itself() -> None:
+def test_admission_request_omits_the_joins_field_by_default_for_older_releases() -> None:
     request = AdmissionRequest("d", "d1", "d:1")
     joining = AdmissionRequest("d", "d1", "d:1", joins=True)
 

@@ -1,4 +1,4 @@
-"""What a node does when its disk is full, fails or hangs, and when it is sound again."""
+"""Tests how a node handles a full or failing disk, and how it recovers."""
 
 import asyncio
 import errno
@@ -23,18 +23,18 @@ def group_with_faults(**config: int) -> Group:
 
 
 async def fill(group: Group, node: RaftNode) -> None:
-    """Fill the node's disk, and write until it has noticed."""
+    """Fills the node's disk and proposes a write, then waits until the node notices."""
     group.files[node.id].full = True
     other = next(each for each in group.nodes.values() if each is not node)
     writing = asyncio.ensure_future(other.propose(b"notice"))
     await eventually(lambda: node.disk.statistics().full)
-    # Its outcome may stay unknown for as long as a request may take.
+    # The write may stay pending until the request timeout.
     writing.cancel()
     await asyncio.gather(writing, return_exceptions=True)
 
 
 async def caught_up(group: Group) -> list[bytes]:
-    """The commands, once every node has applied the same."""
+    """Waits until all nodes have applied the same commands, and returns the commands."""
     nodes = list(group.nodes.values())
     await group.leader()
     await nodes[0].propose(b"last")
@@ -43,8 +43,8 @@ async def caught_up(group: Group) -> list[bytes]:
     return nodes[0].machine.commands
 
 
-async def test_a_node_whose_disk_is_full_refuses_and_resumes_without_loss_once_there_is_room() -> None:
-    """503 storage_failed: certainly not done, so another node can be asked at once."""
+async def test_node_with_a_full_disk_rejects_writes_and_resumes_without_loss() -> None:
+    """503 `storage_failed` means that the write was not done, so the client can try another node at once."""
     async with group_with_faults() as group:
         leader = await group.leader()
         written = [b"%d" % number for number in range(20)]
@@ -72,9 +72,8 @@ async def test_a_node_whose_disk_is_full_refuses_and_resumes_without_loss_once_t
 
 
 @pytest.mark.long
-async def test_a_full_disk_costs_no_memory_while_it_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a follower owes its disk stays bounded however long there is no room: once it owes enough, a heartbeat, of
-    which there are twenty in a second, adds nothing."""
+async def test_memory_use_stays_bounded_while_the_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A follower gets 20 heartbeats per second. Once its disk queue reaches the limit, they add nothing to it."""
     writes = 5
     monkeypatch.setattr(node_module, "DISK_WAITING_MAX", 20)
     async with group_with_faults() as group:
@@ -87,7 +86,7 @@ async def test_a_full_disk_costs_no_memory_while_it_lasts(monkeypatch: pytest.Mo
 
         await group.pass_ms(1_000)
 
-        # Entries are owed whatever else is: these writes, and the one by which the full disk was noticed.
+        # Entries are queued even above the limit: these writes and the write from `fill`.
         assert follower.disk.statistics().waiting <= 20 + writes + 1
         group.files[follower.id].full = False
         await eventually(lambda: follower.disk.statistics().waiting == 0)
@@ -95,7 +94,7 @@ async def test_a_full_disk_costs_no_memory_while_it_lasts(monkeypatch: pytest.Mo
 
 
 async def test_a_failed_sync_ends_the_node() -> None:
-    """Known bug 54: what the disk kept is not known any more. What it took may be carried out by the others."""
+    """Known bug 54: the contents of the disk are unknown. The other nodes may still commit the pending write."""
     async with group_with_faults() as group:
         leader = await group.leader()
         group.files[leader.id].broken = True
@@ -109,7 +108,7 @@ async def test_a_failed_sync_ends_the_node() -> None:
         assert [error.errno for error in group.fatal] == [errno.EIO]
 
 
-async def test_a_snapshot_that_finds_no_room_is_given_up_and_the_next_one_is_taken(
+async def test_snapshot_is_abandoned_on_a_full_disk_and_retried_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Known bug 48: the trigger re-arms."""
@@ -131,8 +130,8 @@ async def test_a_snapshot_that_finds_no_room_is_given_up_and_the_next_one_is_tak
         assert not group.fatal
 
 
-async def test_a_disk_that_fails_while_the_node_stops_is_told() -> None:
-    """The stop goes through, and whoever runs the process hears that not all went well."""
+async def test_disk_failure_during_shutdown_is_reported() -> None:
+    """The shutdown completes, and `on_fatal` receives the error."""
     async with group_with_faults() as group:
         node = await group.follower()
         await node.propose(b"x")

@@ -1,4 +1,4 @@
-"""raft/elections.py: what a replica remembers of elections, with its peers played by hand."""
+"""Tests the election history of a replica (raft/elections.py). The tests act as the peers."""
 
 
 from raft.core.messages import RequestVote, TimeoutNow
@@ -14,7 +14,7 @@ from tests.core.replica import (
 
 
 class Remembering(Replica):
-    """A replica that looks at the end of each turn, as the driver has it."""
+    """A replica that updates its election records after each turn, as the driver does."""
 
     def start(self) -> None:
         super().start()
@@ -33,7 +33,7 @@ class Remembering(Replica):
 
 
 def follower(**options: str) -> Remembering:
-    """It hears b, the leader of term 1, and holds its no-op."""
+    """Returns a follower of b in term 1 that has committed the first entry."""
     replica = Remembering(**options)
     replica.receive(append("b", 1, new=entries(1), commit=1, to=replica.id))
     replica.sent()
@@ -41,14 +41,14 @@ def follower(**options: str) -> Remembering:
 
 
 def led_by(replica: Replica, leader: str, term: int) -> None:
-    """The leader of a new term tells that its first entry is committed."""
+    """Delivers and commits the first entry of a new leader."""
     log = replica.core.log
     last = (log.last_index, log.last_term)
     replica.receive(append(leader, term, last, entries(term, first=last[0] + 1), commit=last[0] + 1))
 
 
 def leader(id: str) -> Remembering:
-    """It was elected in term 1, and everybody holds its no-op."""
+    """Returns the leader of term 1. All peers have its no-op."""
     replica = Remembering(id)
     replica.time_out()
     for _ in range(2):
@@ -61,8 +61,8 @@ def told(record: ElectionRecord) -> list[tuple[str, int, str]]:
     return [(step.name, step.term, step.node) for step in record.steps]
 
 
-def test_a_replica_that_wins_remembers_how_long_each_step_took() -> None:
-    """Who kills a leader wants to see where the time went."""
+def test_winner_records_the_time_of_each_step() -> None:
+    """Operators use these times to analyze a failover."""
     replica = follower()
 
     replica.pass_ms(3)
@@ -85,8 +85,8 @@ def test_a_replica_that_wins_remembers_how_long_each_step_took() -> None:
     assert record.over
 
 
-def test_the_silence_of_a_leader_that_nobody_saw_go_is_told() -> None:
-    """A machine without power closes no connection: only the timeout tells."""
+def test_record_includes_how_long_the_leader_was_silent() -> None:
+    """A host that loses power closes no connection, so only the timeout detects the failure."""
     replica = follower()
     silent_ms = replica.core.next_deadline_ms() - replica.now_ms
 
@@ -96,7 +96,7 @@ def test_the_silence_of_a_leader_that_nobody_saw_go_is_told() -> None:
     assert (record.silence_ms, record.leader, record.over) == (silent_ms, "", False)
 
 
-def test_rounds_that_fail_are_further_steps_of_one_election() -> None:
+def test_failed_rounds_are_steps_of_the_same_election() -> None:
     """Lost pre-votes and a split vote, and then another node wins."""
     replica = follower()
     replica.time_out()
@@ -113,7 +113,7 @@ def test_rounds_that_fail_are_further_steps_of_one_election() -> None:
 
 
 def test_a_leader_that_is_lost_before_it_commits_belongs_to_the_same_election() -> None:
-    """Until an entry of the new term is committed nobody can write."""
+    """Writes are unavailable until an entry of the new term is committed."""
     replica = follower()
     replica.receive(append("c", 2, (1, 1)))
     assert not replica.records[0].over
@@ -125,7 +125,7 @@ def test_a_leader_that_is_lost_before_it_commits_belongs_to_the_same_election() 
     assert [step.name for step in record.steps] == names
 
 
-def test_a_broken_connection_to_a_leader_that_still_leads_is_no_election() -> None:
+def test_broken_connection_to_a_live_leader_is_not_recorded_as_an_election() -> None:
     replica = follower()
     replica.core.peer_lost("b", replica.now_ms)
     replica.drain()
@@ -136,8 +136,8 @@ def test_a_broken_connection_to_a_leader_that_still_leads_is_no_election() -> No
     assert replica.records == []
 
 
-def test_a_pre_vote_in_vain_is_remembered_though_the_leader_stays() -> None:
-    """It shows a replica that hears its leader badly."""
+def test_unsuccessful_pre_vote_is_recorded_even_if_the_leader_stays() -> None:
+    """The record reveals a poor connection to the leader."""
     replica = follower()
     replica.time_out()
 
@@ -148,8 +148,8 @@ def test_a_pre_vote_in_vain_is_remembered_though_the_leader_stays() -> None:
     assert record.leader == record.previous_leader == "b"
 
 
-def test_leadership_that_is_handed_over_is_told_as_such_by_all() -> None:
-    """A node that stops in good order is no failure. Thesis 3.10."""
+def test_all_nodes_record_a_leadership_transfer_as_a_transfer() -> None:
+    """Thesis 3.10. A graceful shutdown must not look like a failure."""
     successor, voter = follower(), follower(id="c")
     successor.receive(TimeoutNow("b", "a", 1, 1))
     voter.receive(vote_request("a", 2, (1, 1), to="c", transfer=True))
@@ -162,7 +162,7 @@ def test_leadership_that_is_handed_over_is_told_as_such_by_all() -> None:
     assert {replica.records[-1].silence_ms for replica in (successor, voter, former)} == {None}
 
 
-def test_a_leader_without_a_quorum_remembers_that_it_stepped_down() -> None:
+def test_leader_without_a_quorum_records_that_it_stepped_down() -> None:
     replica = leader("a")
 
     replica.run_ms(2 * replica.core.config.election_timeout_max_ms)
@@ -172,7 +172,7 @@ def test_a_leader_without_a_quorum_remembers_that_it_stepped_down() -> None:
     assert (record.previous_leader, record.silence_ms) == ("a", None)
 
 
-def test_a_replica_that_starts_among_others_has_seen_no_election() -> None:
+def test_replica_that_restarts_under_a_live_leader_records_no_election() -> None:
     replica = follower()
 
     replica.restart()
@@ -181,7 +181,7 @@ def test_a_replica_that_starts_among_others_has_seen_no_election() -> None:
     assert replica.records == []
 
 
-def test_a_replica_that_never_finds_a_majority_keeps_the_first_steps_and_the_newest() -> None:
+def test_endless_election_keeps_only_its_first_and_latest_steps() -> None:
     replica = follower()
     rounds = 3 * STEPS_MAX
     for _ in range(rounds):

@@ -1,5 +1,4 @@
-"""What a node knows of its commands and reads under way: whose answer counts for those that it forwarded, how many
-they are."""
+"""Tests how a node tracks pending commands and reads: matching replies to forwarded commands, and accounting."""
 
 import asyncio
 from random import Random
@@ -24,7 +23,10 @@ from tests.node.group import Group, ListMachine
 
 
 class Follower:
-    """The proposals of one life of the node `f`, which follows `leader` in term 5; what it sent is in `sent`."""
+    """The `Proposals` of node `f`, which follows `leader` in term 5. Sent messages are collected in `sent`.
+
+    A new instance simulates a restart of the node.
+    """
 
     def __init__(self, leader: str = "x") -> None:
         core = RaftCore(
@@ -42,8 +44,8 @@ class Follower:
         return self.sent[-1], future
 
 
-async def test_a_place_that_was_named_to_an_earlier_life_is_not_taken_for_one_of_this_life() -> None:
-    """Else the client is given the result of a command that another one sent before the restart."""
+async def test_forward_reply_from_before_a_restart_is_ignored() -> None:
+    """Otherwise a client would get the result of another client's command."""
     before, _ = Follower().forward(b"before the restart")
     life = Follower()
     mine, future = life.forward(b"mine")
@@ -57,8 +59,7 @@ async def test_a_place_that_was_named_to_an_earlier_life_is_not_taken_for_one_of
     assert future.result() == "mine"
 
 
-async def test_only_the_node_that_was_asked_answers_for_a_batch() -> None:
-    """Whatever number another node names: it was not sent this command."""
+async def test_forward_reply_counts_only_from_the_node_that_got_the_batch() -> None:
     life = Follower("x")
     mine, future = life.forward(b"mine")
 
@@ -71,7 +72,7 @@ async def test_only_the_node_that_was_asked_answers_for_a_batch() -> None:
     assert 1 == len(life.sent)
 
 
-async def test_a_command_that_certainly_did_not_leave_is_sent_again() -> None:
+async def test_command_that_was_certainly_not_sent_is_retried() -> None:
     life = Follower()
     life.is_reachable = False
     life.forward(b"mine")
@@ -83,7 +84,7 @@ async def test_a_command_that_certainly_did_not_leave_is_sent_again() -> None:
 
 
 class Waiting(Replica):
-    """A follower whose clients wait for what others write; `sent` has what it said to its leader."""
+    """A follower with clients that wait for writes of other clients. Sent messages are collected in `sent`."""
 
     def __init__(self, waiting: int) -> None:
         self.now_ms = 1_000
@@ -93,7 +94,7 @@ class Waiting(Replica):
         self.count_waiting = lambda: waiting
 
     def grow(self, after_ms: int) -> bool:
-        """An entry comes; whether this node asks its leader for the commit."""
+        """Delivers one entry. Returns True if the node then requests a commit notice from its leader."""
         self.now_ms += after_ms
         index = self.core.log.last_index
         entry = Entry(index + 1, 5, 0, EntryKind.COMMAND, b"x")
@@ -116,15 +117,15 @@ class Waiting(Replica):
         return NoLeader()
 
 
-def test_a_node_whose_clients_wait_asks_for_the_commit_of_what_comes_after_a_pause() -> None:
-    """In a stream of entries each brings the commit of those before it: asking would double the messages."""
+def test_node_with_waiting_clients_requests_a_commit_notice_only_after_a_pause() -> None:
+    """Under load each append carries the commit index, so requesting a notice would double the messages."""
     assert [Waiting(1).grow(after_ms=5), Waiting(0).grow(after_ms=5)] == [True, False]
 
     busy = Waiting(1)
     assert [busy.grow(after_ms) for after_ms in (5, 1, 1, 4, 5)] == [True, False, False, False, True]
 
 
-async def test_a_leader_that_is_asked_for_a_commit_answers_with_the_commit_alone() -> None:
+async def test_empty_forward_triggers_a_commit_notice_and_no_forward_reply() -> None:
     leader = Follower("x")
     asked: list[str] = []
     leader.proposals._core.hurry_commit = asked.append
@@ -134,8 +135,8 @@ async def test_a_leader_that_is_asked_for_a_commit_answers_with_the_commit_alone
     assert (asked, leader.sent) == (["b"], [])
 
 
-async def test_each_command_that_is_forwarded_counts() -> None:
-    """A bound on batches would be none: one carries a thousand commands."""
+async def test_forwarded_commands_are_counted_individually() -> None:
+    """A limit on batches would be useless, because one batch can carry a thousand commands."""
     life = Follower("x")
     loop = asyncio.get_running_loop()
     for _ in range(3):
@@ -148,8 +149,9 @@ async def test_each_command_that_is_forwarded_counts() -> None:
     assert 3 * (5 + PROPOSAL_OVERHEAD_BYTES) == life.proposals.memory_bytes
 
 
-async def test_whatever_becomes_of_commands_none_is_counted_for_ever() -> None:
-    """Answered, refused, expired in the log, given up by its caller, lost with the leader, failed at the end."""
+async def test_every_finished_command_is_removed_from_the_count() -> None:
+    """The cases: applied, rejected, expired, cancelled by the caller, lost with the leader, and failed at shutdown.
+    """
     life = Follower("x")
     proposals = life.proposals
 
@@ -186,8 +188,8 @@ async def test_whatever_becomes_of_commands_none_is_counted_for_ever() -> None:
     assert (0, 0) == (len(proposals), proposals.memory_bytes)
 
 
-async def test_a_node_at_rest_keeps_none_of_the_commands_that_it_has_answered() -> None:
-    """The last turn of a burst answers them all, and no turn after it has a deadline to look at."""
+async def test_idle_node_keeps_no_reference_to_completed_commands() -> None:
+    """The last turn of a burst completes all commands, and no later turn has a deadline that would clean up."""
     node = Waiting(0)
     node.core.state.become_follower(5, "x")
     futures = [asyncio.get_running_loop().create_future() for _ in range(3)]
@@ -203,8 +205,8 @@ async def test_a_node_at_rest_keeps_none_of_the_commands_that_it_has_answered() 
     assert not node.proposals.placed.by_deadline
 
 
-async def test_the_answer_to_a_command_whose_client_has_gone_is_told_to_whom_it_matters() -> None:
-    """If it has a place by then; it is waited for no longer than any other."""
+async def test_result_of_a_cancelled_command_goes_to_its_undelivered_callback() -> None:
+    """This holds only if the command already has a log position and is applied before its deadline."""
     life, unheard = Follower(), []
     for number, ended in enumerate(("applied", "expired", "never placed")):
         future = asyncio.get_running_loop().create_future()
@@ -226,8 +228,8 @@ async def test_the_answer_to_a_command_whose_client_has_gone_is_told_to_whom_it_
     assert [b"applied", b"expired"] == [command for message in life.sent for command in message.commands]
 
 
-async def test_a_command_that_was_carried_out_as_its_task_was_cancelled_is_told_as_well() -> None:
-    """The answer is there, and the task has not come to hear it."""
+async def test_undelivered_callback_runs_if_the_task_is_cancelled_as_the_result_arrives() -> None:
+    """The result is set, but the task is cancelled before it resumes."""
     unheard: list[Any] = []
     async with Group() as group:
         leader = await group.leader()
@@ -258,8 +260,8 @@ async def test_requests_that_wait_for_a_leader_are_bounded_in_bytes() -> None:
         assert (0, 0) == (len(alone.proposals), alone.proposals.memory_bytes)
 
 
-async def test_a_node_that_stops_hears_what_became_of_its_clients_commands() -> None:
-    """Goal: a restart delivers no message to nobody: the answer to who takes one must not be lost."""
+async def test_stopping_node_waits_for_the_results_of_pending_commands() -> None:
+    """Otherwise a restart could lose the response that delivers a queue message to its consumer."""
     async with Group() as group:
         follower = await group.follower()
         proposed = [asyncio.create_task(follower.propose(b"%d" % number)) for number in range(20)]
@@ -271,8 +273,8 @@ async def test_a_node_that_stops_hears_what_became_of_its_clients_commands() -> 
         assert len(answers) == 20
 
 
-async def test_a_command_that_lost_its_place_is_answered_at_its_deadline_and_not_with_younger_ones() -> None:
-    """It gets a new place after theirs."""
+async def test_reproposed_command_expires_at_its_own_deadline() -> None:
+    """The old command gets a log position after a newer command, so log order and deadline order differ."""
     life = Follower()
     loop = asyncio.get_running_loop()
     old, young = loop.create_future(), loop.create_future()
@@ -289,8 +291,8 @@ async def test_a_command_that_lost_its_place_is_answered_at_its_deadline_and_not
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-async def test_the_answer_to_either_question_serves_a_read_that_was_asked_again(order: tuple[int, int]) -> None:
-    """The first question may be lost, or its round trip may be long. The other answer leaves nothing behind."""
+async def test_retried_read_is_served_by_the_reply_to_either_request(order: tuple[int, int]) -> None:
+    """The first request may be lost or just slow. The second reply must leave no state behind."""
     core = follower_of("b").core
     reads = ReadIndexClient(lambda: 0, Random(1))
     future = asyncio.get_running_loop().create_future()
@@ -312,8 +314,8 @@ async def test_the_answer_to_either_question_serves_a_read_that_was_asked_again(
     assert (True, 0, []) == (future.done(), len(reads), reads._known)
 
 
-async def test_only_the_loss_of_the_leader_puts_a_question_anew() -> None:
-    """Each connection to a stopped node that failed threw away the answers that were on their way."""
+async def test_read_index_request_is_repeated_only_if_the_lost_peer_is_the_leader() -> None:
+    """Regression: every failed connection to a stopped follower discarded the replies in flight."""
     async with Group() as group:
         leader, follower = await group.leader(), await group.follower()
         (third,) = {*group.ids} - {leader.id, follower.id}

@@ -1,4 +1,4 @@
-"""What several messages, each of a legal size, take together on the stream."""
+"""Tests the size limits of messages and frames on the peer stream."""
 
 from collections import deque
 from collections.abc import Callable
@@ -26,7 +26,7 @@ from raft.transport.limits import (
 )
 from tests.node.group import Group
 
-#: As large as a number on the wire gets, and an id.
+#: The largest number and the longest node id that a message can contain.
 HUGE = (1 << 63) - 1
 ID = "n" * 64
 
@@ -43,7 +43,7 @@ def appending(*sizes: int, held: int = 0) -> AppendEntries:
 
 
 def frames_of(*messages: PeerMessage) -> list[bytes]:
-    """What a link would write for them."""
+    """Returns the frames that a link would write for the messages."""
     waiting = deque(encode_for("queue", message) for message in messages)
     frames = []
     while waiting:
@@ -52,7 +52,7 @@ def frames_of(*messages: PeerMessage) -> list[bytes]:
 
 
 def most_bytes(message: PeerMessage) -> int:
-    """What the limits allow a message to take."""
+    """Returns the upper bound that the limits assume for the message's encoded size."""
     data: tuple[bytes, ...] = ()
     if isinstance(message, AppendEntries):
         data = tuple(entry.data for entry in message.entries)
@@ -67,7 +67,7 @@ def most_bytes(message: PeerMessage) -> int:
     [lambda: appending(COMMAND_BYTES_MAX, held=HELD_MAX), lambda: Forward(ID, ID, HUGE, (bytes(COMMAND_BYTES_MAX),))],
 )
 def test_two_messages_of_the_largest_legal_size_go_in_two_frames(make: Callable[[], PeerMessage]) -> None:
-    """A frame over the limit was an error that the process did not survive."""
+    """Regression: a frame above the limit crashed the process."""
     frames = frames_of(make(), make())
 
     assert 2 == len(frames)
@@ -85,11 +85,11 @@ def test_two_messages_of_the_largest_legal_size_go_in_two_frames(make: Callable[
     )
 )
 @settings(max_examples=60, deadline=None)
-def test_a_message_takes_no_more_than_the_limits_count_for_it(message: PeerMessage) -> None:
+def test_encoded_message_is_no_larger_than_the_limits_assume(message: PeerMessage) -> None:
     assert len(encode_for("g" * 32, message)) <= most_bytes(message)
 
 
-def test_limits_that_do_not_fit_each_other_are_refused_at_start() -> None:
+def test_inconsistent_limits_are_rejected_at_startup() -> None:
     check_limits(CoreConfig(id="a"))
     assert HELD_MAX * NUMBER_BYTES == HELD_BYTES_MAX
     body = next(setting for setting in SETTINGS if setting.field == "body_bytes_max")
@@ -99,7 +99,7 @@ def test_limits_that_do_not_fit_each_other_are_refused_at_start() -> None:
         check_limits(CoreConfig(id="a", append_bytes_max=MESSAGE_BYTES_MAX))
 
 
-async def test_a_command_that_fits_no_message_is_refused_and_one_that_fits_arrives_everywhere() -> None:
+async def test_command_of_the_maximum_size_is_committed_and_a_larger_one_is_rejected() -> None:
     async with Group() as group:
         follower = await group.follower()
 

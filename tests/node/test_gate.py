@@ -1,4 +1,4 @@
-"""Which commands go into the log at once, and which wait: one client's beside others, large ones (raft/gate.py)."""
+"""Tests flow control for commands: the quota of each client and the limit on large commands (raft/gate.py)."""
 
 import asyncio
 from functools import partial
@@ -23,12 +23,12 @@ from tests.helpers import eventually
 from tests.node.group import Group
 from tests.services.queue.hosting import Queues, queues
 
-#: Of a command, in bytes.
+#: The size of a command in bytes.
 SIZE = 100
 
 
 class Asking:
-    """One client whose commands are on their way until the test lets them come back."""
+    """A client whose commands stay in progress until the test calls `come_back`."""
 
     def __init__(self, share: Share) -> None:
         self._share = share
@@ -82,8 +82,8 @@ def asking(here: Sharing) -> Asking:
     return Asking(Share(here, Asker()))
 
 
-async def test_beside_one_that_asks_little_it_has_few(here: Sharing, monkeypatch):
-    """Goal: whoever asks one thing does not wait behind thousands. Once it has gone, there is room again."""
+async def test_busy_client_has_a_small_quota_while_a_light_client_is_active(here: Sharing, monkeypatch):
+    """A single request must not wait behind thousands. The quota grows again when the light client is idle."""
     busy, other = asking(here), asking(here)
     await busy.ask(2 * ALONE_MAX)
 
@@ -97,8 +97,8 @@ async def test_beside_one_that_asks_little_it_has_few(here: Sharing, monkeypatch
     assert busy.under_way == ALONE_MAX - 1
 
 
-async def test_one_who_asks_much_of_one_group_asks_much(here: Sharing):
-    """A worker's stream renews locks as well."""
+async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another(here: Sharing):
+    """For example, a busy queue worker also renews locks on the same stream."""
     client = Asker()
     queue, lock, other = Asking(Share(here, client)), Asking(Share(here, client)), asking(here)
     await queue.ask(2 * ALONE_MAX)
@@ -111,7 +111,7 @@ async def test_one_who_asks_much_of_one_group_asks_much(here: Sharing):
     assert other.under_way == ALONE_MAX
 
 
-async def test_one_who_asks_much_does_so_however_long_its_commands_take(here: Sharing, monkeypatch):
+async def test_busy_client_with_slow_commands_still_counts_as_busy(here: Sharing, monkeypatch):
     monkeypatch.setattr(gate, "BESIDE_SECONDS", 0.001)
     one, other = asking(here), asking(here)
     await one.ask(2 * ALONE_MAX)
@@ -124,7 +124,7 @@ async def test_one_who_asks_much_does_so_however_long_its_commands_take(here: Sh
     assert (one.under_way, other.under_way) == (ALONE_MAX, ALONE_MAX)
 
 
-async def test_nobody_overtakes_one_whose_turn_has_come(here: Sharing):
+async def test_new_command_does_not_overtake_a_command_that_was_just_woken(here: Sharing):
     share = Share(here, Asker())
     order: list[int] = []
 
@@ -137,7 +137,7 @@ async def test_nobody_overtakes_one_whose_turn_has_come(here: Sharing):
         assert share.may_begin()
     waiting = asyncio.create_task(ask(1))
     await settled()
-    # In one turn of the loop: one comes back, whose place is for the first, and another one asks.
+    # In one iteration of the event loop, a free slot goes to the first waiter and new commands arrive.
     share.leave()
     share.leave()
     later = asyncio.create_task(ask(2))
@@ -149,8 +149,8 @@ async def test_nobody_overtakes_one_whose_turn_has_come(here: Sharing):
     assert order == [1, 2, 3]
 
 
-async def test_what_waits_of_one_client_is_bounded():
-    """Goal: a client that sends more than the group can do is told so, before the node has no memory left."""
+async def test_waiting_commands_of_one_client_are_limited():
+    """A client that overloads the group gets errors before the node runs out of memory."""
     busy = asking(Sharing(10_000, 1_000 * SIZE))
     await busy.ask(ALONE_MAX + 1_010)
 
@@ -161,8 +161,8 @@ async def test_what_waits_of_one_client_is_bounded():
     assert busy.done == ALONE_MAX + 1_000
 
 
-async def test_a_turn_comes_in_time_or_not_at_all(here: Sharing, monkeypatch):
-    """Goal: whoever asks for more than there is hears so, before it gives the node up."""
+async def test_command_that_waits_too_long_is_rejected(here: Sharing, monkeypatch):
+    """The client must get `Overloaded` before it concludes that the node is dead."""
     monkeypatch.setattr(gate, "TURN_SECONDS_MAX", -1.0)
     busy = asking(here)
     await busy.ask(ALONE_MAX + gate.REFUSED_MAX + 1)
@@ -173,8 +173,8 @@ async def test_a_turn_comes_in_time_or_not_at_all(here: Sharing, monkeypatch):
     assert [type(each) for each in busy.refused] == [Overloaded] * gate.REFUSED_MAX
 
 
-async def test_whoever_gives_up_takes_nobodys_place(here: Sharing):
-    """Goal: also in the moment in which its turn comes."""
+async def test_cancelled_waiter_leaks_no_slot(here: Sharing):
+    """This includes a waiter that is cancelled just as it gets a slot."""
     busy = asking(here)
     await busy.ask(ALONE_MAX + 30)
 
@@ -189,7 +189,7 @@ async def test_whoever_gives_up_takes_nobodys_place(here: Sharing):
 
 
 async def under_way(served: Queues, expected: int) -> int:
-    """Commands of a stream that reach the log, where it asks for more than that."""
+    """Floods a stream with commands and returns how many are proposed at once. Waits for at least `expected`."""
     socket = await served.client.ws_connect("/stream")
     before = served.node.proposed
     served.node.open.clear()
@@ -202,7 +202,7 @@ async def under_way(served: Queues, expected: int) -> int:
     return count
 
 
-async def test_a_stream_leaves_room_in_the_log_for_who_asks_by_http():
+async def test_busy_stream_leaves_capacity_for_http_clients():
     async with queues() as served:
         alone = await under_way(served, ALONE_MAX)
         await served.ok("enq", {"value": 1})
@@ -211,8 +211,8 @@ async def test_a_stream_leaves_room_in_the_log_for_who_asks_by_http():
     assert (alone, beside) == (ALONE_MAX, BESIDE_MAX)
 
 
-async def test_what_a_client_that_has_gone_had_in_its_line_is_not_done(monkeypatch):
-    """Goal: messages are not delivered to nobody, and a node does not work for those who have left."""
+async def test_waiting_commands_of_a_disconnected_client_are_dropped(monkeypatch):
+    """The node must not deliver messages to a disconnected client or do other work for it."""
     monkeypatch.setattr(gate, "ALONE_MAX", 2)
     async with queues() as served:
         served.node.apply(encode_command(Enqueue("default", b"1")))
@@ -227,18 +227,18 @@ async def test_what_a_client_that_has_gone_had_in_its_line_is_not_done(monkeypat
         served.node.open.set()
         await eventually(lambda: queue.counters.delivered == 1 and queue.ready == 1)
 
-        # Of these two nobody knew yet what they had delivered. One had the message, which was given back.
+        # Two dequeues were already proposed. One of them got the message, so a third command requeued it.
         assert served.node.proposed == 2 + 1
         assert not served.host.sharing._count
 
 
-# Large commands. Who proposes them is played by hand
+# Large commands, with a fake log
 
 MIB = 1 << 20
 
 
 class Log:
-    """Commands on their way, by name; each ends when the test says so."""
+    """A fake log with the pending commands by name. The test completes each command."""
 
     def __init__(self) -> None:
         self.under_way: dict[str, asyncio.Future[str]] = {}
@@ -259,7 +259,7 @@ async def begun(large: LargeCommands, log: Log, sizes: dict[str, int]) -> dict[s
     return tasks
 
 
-async def test_few_bytes_of_large_commands_are_under_way_and_the_others_follow_in_order() -> None:
+async def test_large_commands_in_progress_are_limited_in_bytes_and_start_in_order() -> None:
     large, log = LargeCommands(64 * MIB), Log()
     tasks = await begun(large, log, {"a": MIB // 2, "b": MIB // 2, "c": MIB // 4, "d": 2 * MIB, "e": MIB // 4})
     seen = [list(log.under_way)]
@@ -272,7 +272,7 @@ async def test_few_bytes_of_large_commands_are_under_way_and_the_others_follow_i
     tasks["e"].cancel()
 
 
-async def test_a_large_command_whose_turn_does_not_come_in_time_is_refused_and_those_behind_go_on(
+async def test_large_command_that_waits_too_long_is_rejected_and_later_ones_proceed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     large, log = LargeCommands(64 * MIB), Log()
@@ -289,8 +289,8 @@ async def test_a_large_command_whose_turn_does_not_come_in_time_is_refused_and_t
     assert ["c"] == list(log.under_way)
 
 
-async def test_a_command_that_nobody_waits_for_any_more_is_still_on_its_way() -> None:
-    """Else clients that give up and ask again would fill the log."""
+async def test_cancelled_large_command_still_counts_until_it_completes() -> None:
+    """Otherwise clients that time out and retry would fill the log."""
     large, log = LargeCommands(64 * MIB), Log()
     tasks = await begun(large, log, {"a": MIB, "b": MIB})
 
@@ -303,13 +303,13 @@ async def test_a_command_that_nobody_waits_for_any_more_is_still_on_its_way() ->
     assert ["b"] == list(log.under_way)
 
 
-async def test_who_goes_as_the_turn_comes_hands_it_on() -> None:
+async def test_waiter_that_is_cancelled_as_it_is_woken_wakes_the_next_waiter() -> None:
     large, log = LargeCommands(64 * MIB), Log()
     tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB})
 
     turn = large._waiting[0][0]
     log.under_way["a"].set_result("a")
-    while not turn.done():  # noqa: ASYNC110 - the moment itself is looked for
+    while not turn.done():  # noqa: ASYNC110 - the test needs the exact iteration
         await asyncio.sleep(0)
     tasks["b"].cancel()
     await settled()
@@ -317,7 +317,7 @@ async def test_who_goes_as_the_turn_comes_hands_it_on() -> None:
     assert ["c"] == list(log.under_way)
 
 
-async def test_nobody_waits_behind_others_for_a_leader_that_is_not_there() -> None:
+async def test_all_waiting_large_commands_fail_at_once_without_a_leader() -> None:
     large, log = LargeCommands(64 * MIB), Log()
     tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB})
 
@@ -327,7 +327,7 @@ async def test_nobody_waits_behind_others_for_a_leader_that_is_not_there() -> No
     assert [NoLeader] * 3 == [type(each) for each in outcomes]
 
 
-async def test_what_waits_of_large_commands_is_bounded() -> None:
+async def test_waiting_large_commands_are_limited_in_bytes() -> None:
     large, log = LargeCommands(3 * MIB), Log()
     tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB, "d": MIB})
 
@@ -335,7 +335,7 @@ async def test_what_waits_of_large_commands_is_bounded() -> None:
     assert isinstance(tasks["d"].exception(), Overloaded)
 
 
-async def test_a_small_command_passes_large_ones_that_wait() -> None:
+async def test_small_command_overtakes_waiting_large_commands() -> None:
     async with Group() as group:
         leader = await group.leader()
         sizes = [LARGE_BYTES_MAX] * 5
@@ -347,14 +347,14 @@ async def test_a_small_command_passes_large_ones_that_wait() -> None:
         assert 6 == max(await asyncio.gather(*large))
 
 
-async def test_a_small_command_does_not_pass_a_large_one_that_need_not_wait() -> None:
+async def test_small_command_does_not_overtake_a_large_command_that_need_not_wait() -> None:
     async with Group() as group:
         leader = await group.leader()
 
         assert [1, 2] == await asyncio.gather(leader.propose(b"x" * LARGE_BYTES_MAX), leader.propose(b"x"))
 
 
-async def test_a_node_that_stops_answers_the_large_commands_that_wait() -> None:
+async def test_stopping_node_fails_the_waiting_large_commands() -> None:
     async with Group() as group:
         leader = await group.leader()
         group.network.isolate(leader.id)

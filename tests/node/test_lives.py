@@ -1,4 +1,7 @@
-"""A group's life (raft/life.py): given once, carried by every disk, never mixed with another (docs/membership.md)."""
+"""Tests the group identity, which the code calls `life` (raft/life.py, docs/membership.md).
+
+A group gets its identity once, every disk stores it, and data with different identities is never mixed.
+"""
 
 from dataclasses import replace
 
@@ -20,7 +23,7 @@ IDS = ("a", "b", "c")
 
 
 def restored_disk(life: str, index: int = 100) -> MemoryFiles:
-    """A disk as a restore writes it."""
+    """Returns a disk with the files that a restore writes."""
     files = MemoryFiles()
     storage, _ = open_memory_storage(files)
     meta = SnapshotMeta(index, 1, 0, Configuration(IDS, life=life))
@@ -31,7 +34,7 @@ def restored_disk(life: str, index: int = 100) -> MemoryFiles:
 
 
 async def one_life(group: AdmittingGroup) -> str:
-    """The life that all running nodes know."""
+    """Waits until all running nodes have the same group identity, and returns it."""
 
     def known() -> set[str]:
         return {node.life for node in group.nodes.values()}
@@ -41,11 +44,11 @@ async def one_life(group: AdmittingGroup) -> str:
 
 
 async def written(group: AdmittingGroup, id: str, life: str) -> None:
-    """The life stands beside that node's log."""
+    """Waits until the identity file next to the node's log contains `life`."""
     await eventually(lambda: kept_life(MEMORY_DIRECTORY, fresh=False, files=group.files[id]) == life)
 
 
-# Who may be of one group
+# Compatible identities
 
 
 @pytest.mark.parametrize(
@@ -62,8 +65,8 @@ async def written(group: AdmittingGroup, id: str, life: str) -> None:
         (ANY_LIFE, UNKNOWN_LIFE, True),
     ],
 )
-def test_which_data_can_be_of_one_group(one: str, other: str, same: bool) -> None:
-    """All data of a restored life says so: what says nothing is of another one."""
+def test_data_can_belong_to_one_group_only_if_the_identities_are_compatible(one: str, other: str, same: bool) -> None:
+    """Restored data always has an identity, so data without one cannot belong to a restored group."""
     lives = {"given": given_life(), "given too": given_life(), "restored": restored_life(7)}
     lives["restored too"] = restored_life(7)
 
@@ -73,8 +76,8 @@ def test_which_data_can_be_of_one_group(one: str, other: str, same: bool) -> Non
     assert may_be_the_same(*reversed(pair)) is same
 
 
-def test_a_snapshot_on_its_way_carries_the_life_and_without_one_is_as_before() -> None:
-    """An earlier version reads seven fields, and meets no group that has a life."""
+def test_snapshot_message_has_an_extra_field_only_if_the_group_has_an_identity() -> None:
+    """An earlier release reads seven fields. It is never a member of a group that has an identity."""
     bare = SnapshotMeta(5, 1, 9, Configuration(IDS, (), (("a", "a:1"),), (("a", "a1"),)))
     alive = replace(bare, configuration=replace(bare.configuration, life=given_life()))
 
@@ -84,10 +87,10 @@ def test_a_snapshot_on_its_way_carries_the_life_and_without_one_is_as_before() -
         assert decode(encode(message)) == message
 
 
-# How a group comes by its life
+# Assigning an identity
 
 
-async def test_a_new_group_agrees_on_a_life_and_every_disk_keeps_it() -> None:
+async def test_new_group_agrees_on_an_identity_and_every_disk_stores_it() -> None:
     async with AdmittingGroup() as group:
         for id in IDS:
             group.run(id)
@@ -104,8 +107,8 @@ async def test_a_new_group_agrees_on_a_life_and_every_disk_keeps_it() -> None:
         assert await one_life(group) == life
 
 
-async def test_a_group_of_an_earlier_version_gets_a_life_once_all_members_know_what_that_is() -> None:
-    """Nobody has to do anything; and nothing is proposed that a member cannot read."""
+async def test_upgraded_group_gets_an_identity_once_all_members_support_it() -> None:
+    """This needs no operator action, and the leader proposes no entry that a member cannot read."""
     async with AdmittingGroup() as group:
         group.earlier_version = set(IDS)
         for id in IDS:
@@ -123,7 +126,7 @@ async def test_a_group_of_an_earlier_version_gets_a_life_once_all_members_know_w
         assert await leader.propose(b"y") == 2
 
 
-async def test_a_joining_node_takes_the_life_over() -> None:
+async def test_joining_node_adopts_the_group_identity() -> None:
     async with AdmittingGroup() as group:
         life = restored_life(7)
         for id in IDS:
@@ -141,19 +144,19 @@ async def test_a_joining_node_takes_the_life_over() -> None:
         await written(group, "d", life)
 
 
-# Disks of another life
+# Disks with another identity
 
 
-async def test_a_life_beside_a_log_that_is_gone_counts_for_nothing() -> None:
-    """A directory without a log is a new one, whatever else lies in it."""
+async def test_identity_file_without_a_log_is_ignored() -> None:
+    """A directory without a log counts as new, whatever other files it contains."""
     files = MemoryFiles()
     files.create(MEMORY_DIRECTORY / LIFE_NAME).write(0, given_life().encode() + b"\n")
 
     assert kept_life(MEMORY_DIRECTORY, fresh=True, files=files) == ""
 
 
-async def test_the_log_is_right_where_the_note_beside_it_is_another_one() -> None:
-    """Somebody copied a file from one directory to another: the data is still what it is."""
+async def test_identity_in_the_log_overrides_the_identity_file() -> None:
+    """The file may have been copied from another directory."""
     async with AdmittingGroup() as group:
         life = restored_life(7)
         group.files["a"] = restored_disk(life)

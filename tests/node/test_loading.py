@@ -1,4 +1,4 @@
-"""A node that has just started takes part before its machine is whole, and answers clients only after that."""
+"""Tests that a starting node takes part in Raft while it loads its state machine, but serves clients only later."""
 
 import asyncio
 import threading
@@ -13,12 +13,12 @@ from tests.helpers import eventually
 from tests.node.group import Group, ListMachine
 
 COMMANDS = 30
-#: Nothing hangs for longer where a test fails.
+#: Timeout that keeps a failing test from hanging.
 GATE_SECONDS_MAX = 20
 
 
 class GatedMachine(ListMachine):
-    """Waits for the gate after the first chunk of a snapshot."""
+    """A state machine whose restore waits for the `gate` event after each snapshot chunk."""
 
     def __init__(self, gate: threading.Event) -> None:
         super().__init__()
@@ -36,7 +36,7 @@ class GatedMachine(ListMachine):
 
 
 class GatedGroup(Group):
-    """Its nodes load their snapshots only while `gate` is set."""
+    """A group whose nodes load their snapshots only while `gate` is set."""
 
     def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
         super().__init__(ids, **config)
@@ -51,13 +51,13 @@ class GatedGroup(Group):
         await super().__aexit__(*error)
 
     async def fill(self) -> None:
-        """Have all nodes take a snapshot."""
+        """Proposes commands until all nodes have taken a snapshot."""
         leader = await self.leader()
         await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(COMMANDS)))
         await eventually(lambda: all(node.snapshotter.taken for node in self.nodes.values()))
 
     async def restart_behind_gate(self) -> None:
-        """Fill all nodes, kill them, and start them again with the gate closed."""
+        """Fills all nodes, crashes them, and restarts them with `gate` cleared."""
         await self.fill()
         for id in self.ids:
             await self.crash(id)
@@ -66,7 +66,7 @@ class GatedGroup(Group):
             self.start(id)
 
 
-async def test_a_leader_is_elected_before_any_machine_is_whole() -> None:
+async def test_leader_is_elected_before_any_state_machine_is_loaded() -> None:
     async with GatedGroup(snapshot_entries=COMMANDS) as group:
         await group.restart_behind_gate()
 
@@ -85,7 +85,7 @@ async def test_a_leader_is_elected_before_any_machine_is_whole() -> None:
         assert not any(node.snapshotter.installed for node in group.nodes.values())
 
 
-async def test_who_has_its_machine_leads_before_those_that_restore_theirs() -> None:
+async def test_loaded_node_wins_the_election_against_loading_nodes() -> None:
     async with GatedGroup(snapshot_entries=COMMANDS) as group:
         await group.fill()
         await group.crash("b")
@@ -98,7 +98,7 @@ async def test_who_has_its_machine_leads_before_those_that_restore_theirs() -> N
         assert (await group.leader()).id == "a"
 
 
-async def test_a_read_at_a_loading_node_times_out_with_the_progress() -> None:
+async def test_read_at_a_loading_node_times_out_and_reports_the_progress() -> None:
     async with GatedGroup(snapshot_entries=COMMANDS, leader_wait_ms=300) as group:
         await group.restart_behind_gate()
         leader = await group.leader()
@@ -110,7 +110,7 @@ async def test_a_read_at_a_loading_node_times_out_with_the_progress() -> None:
         await eventually(lambda: leader.is_current)
 
 
-async def test_a_node_that_stops_does_not_load_to_the_end() -> None:
+async def test_stopping_node_aborts_loading() -> None:
     async with GatedGroup(("a",), snapshot_entries=COMMANDS) as group:
         await group.restart_behind_gate()
         node = group.nodes["a"]
@@ -128,14 +128,14 @@ async def test_a_node_that_stops_does_not_load_to_the_end() -> None:
 
 
 class SlowGroup(Group):
-    """Its nodes apply one entry in a turn."""
+    """A group whose nodes apply one entry per turn."""
 
     def prepare(self, node: RaftNode) -> None:
         node.turn_work_max = 1
 
 
 async def test_a_node_is_ready_only_after_it_has_applied_what_was_committed_at_its_start() -> None:
-    """Its own log does not show how far the group has come, and it may lag by less than `READY_LAG_MAX`."""
+    """The node's own log does not show the group's commit index, and its lag may be below `READY_LAG_MAX`."""
     async with SlowGroup() as group:
         leader = await group.leader()
         follower = await group.follower()

@@ -1,4 +1,4 @@
-"""Members come and go, and disks are lost: what a group of nodes makes of it (thesis 4; docs/membership.md)."""
+"""Tests membership changes and lost disks in a group of nodes (thesis 4, docs/membership.md)."""
 
 import asyncio
 from unittest.mock import Mock
@@ -25,7 +25,7 @@ def remove(id: str) -> MemberChange:
 
 
 async def founded(group: AdmittingGroup) -> RaftNode:
-    """Start all founders; the leader, once everybody's disk is bound."""
+    """Starts all founding members, waits until their ids are bound to their disks, and returns the leader."""
     for id in group.ids:
         group.run(id)
     leader = await group.leader()
@@ -34,7 +34,7 @@ async def founded(group: AdmittingGroup) -> RaftNode:
 
 
 async def all_bound(group: AdmittingGroup) -> None:
-    """Every node knows everybody's binding."""
+    """Waits until every node knows the incarnation of every running node."""
 
     def bound() -> bool:
         return all(
@@ -48,11 +48,11 @@ def carries_entries(message: object) -> bool:
     return isinstance(message, InstallSnapshot) or (isinstance(message, AppendEntries) and bool(message.entries))
 
 
-# The birth of a group
+# Creating a group
 
 
-async def test_a_new_group_begins_when_a_majority_is_there() -> None:
-    """Nobody campaigns or votes before: a lone empty node cannot know whether it was wiped."""
+async def test_new_group_starts_when_a_majority_is_running() -> None:
+    """Until then no node campaigns or votes, because a single empty node cannot know whether it was wiped."""
     async with AdmittingGroup(leader_wait_ms=100, request_timeout_ms=200) as group:
         first = group.run("a")
         await eventually(lambda: "begins once 2 of a, b, c run; 1 do so far" in first.hindrance)
@@ -68,8 +68,8 @@ async def test_a_new_group_begins_when_a_majority_is_there() -> None:
         assert all(node.admitted for node in group.nodes.values())
 
 
-async def test_a_node_of_a_new_group_that_starts_late_is_taken_in() -> None:
-    """The leader finds its id unbound; nobody has to do anything."""
+async def test_founding_member_that_starts_late_is_admitted() -> None:
+    """Its id is still unbound, so no operator action is needed."""
     async with AdmittingGroup() as group:
         group.run("a")
         group.run("b")
@@ -89,10 +89,10 @@ async def test_a_node_of_a_new_group_that_starts_late_is_taken_in() -> None:
 
 
 @pytest.mark.parametrize("joins_itself", [False, True])
-async def test_a_wiped_node_is_refused_until_it_was_removed_and_comes_back_as_another_server(
+async def test_wiped_node_is_rejected_until_it_is_removed_and_added_again(
     joins_itself: bool,
 ) -> None:
-    """It may have voted and acknowledged what it no longer knows (nats#2792)."""
+    """The node may have forgotten its votes and acknowledgements (nats#2792)."""
     async with AdmittingGroup() as group:
         leader = await founded(group)
         wiped = (await group.follower()).id
@@ -111,8 +111,8 @@ async def test_a_wiped_node_is_refused_until_it_was_removed_and_comes_back_as_an
         await eventually(lambda: node.core.is_voter and not node.hindrance)
         assert await node.propose(b"y") == 2
 
-async def test_a_wiped_majority_does_not_found_a_new_group_while_a_survivor_answers() -> None:
-    """The survivor's data is worth more than a fresh start."""
+async def test_wiped_majority_creates_no_new_group_while_a_survivor_responds() -> None:
+    """A new group would discard the survivor's data."""
     async with AdmittingGroup() as group:
         await founded(group)
         for id in ("a", "b"):
@@ -126,8 +126,8 @@ async def test_a_wiped_majority_does_not_found_a_new_group_while_a_survivor_answ
 
 
 @pytest.mark.parametrize("joins", [False, True])
-async def test_who_was_taken_in_and_has_no_entry_yet_helps_nobody_to_found_a_new_group(joins: bool) -> None:
-    """What it lacks may be long. It has forgotten its leader, whose data is whole."""
+async def test_admitted_node_without_entries_does_not_help_to_create_a_new_group(joins: bool) -> None:
+    """The node has forgotten its leader, but that leader still has all the data."""
     async with AdmittingGroup() as group:
         for id in ("a", "b"):
             group.run(id)
@@ -153,8 +153,8 @@ async def test_who_was_taken_in_and_has_no_entry_yet_helps_nobody_to_found_a_new
         assert not wiped.admitted
 
 
-async def test_a_leader_that_has_just_been_elected_asks_for_patience_and_refuses_nobody() -> None:
-    """It cannot know yet which version of the log the group needs; an alarm about that would be a false one."""
+async def test_newly_elected_leader_defers_admission_instead_of_rejecting() -> None:
+    """The leader does not know the group's log version yet, so a rejection could be a false alarm."""
     async with AdmittingGroup() as group:
         leader = await founded(group)
         leader.versions.check = Mock(side_effect=ConfigurationBusy("not all is applied"))
@@ -165,8 +165,8 @@ async def test_a_leader_that_has_just_been_elected_asks_for_patience_and_refuses
         assert reply.verdict == WAIT
 
 
-async def test_no_group_begins_beside_a_node_that_cannot_say_how_its_own_began() -> None:
-    """Two of three nodes lost their disks and run this release; the third has all the data, and runs `fc3f489`."""
+async def test_no_new_group_is_created_while_a_node_of_fc3f489_has_data() -> None:
+    """Two of three nodes have lost their disks and run this release. The third has all data and runs `fc3f489`."""
     async with AdmittingGroup() as group:
         ask = group.network.ask
 
@@ -180,11 +180,11 @@ async def test_no_group_begins_beside_a_node_that_cannot_say_how_its_own_began()
         assert not any(node.admitted for node in empty)
 
 
-# Members come and go
+# Adding and removing members
 
 
 async def test_a_new_node_joins_as_a_learner_and_is_promoted_when_it_has_caught_up() -> None:
-    """Asked through any node; writes go on meanwhile."""
+    """The change can be requested through any node."""
     async with AdmittingGroup() as group:
         leader = await founded(group)
         for number in range(300):
@@ -203,7 +203,7 @@ async def test_a_new_node_joins_as_a_learner_and_is_promoted_when_it_has_caught_
 
 @pytest.mark.long
 async def test_a_node_that_was_removed_does_not_join_again_by_itself() -> None:
-    """Whoever takes one away removes it first; a restart in between must not undo that."""
+    """Operators remove a node before they shut it down. A restart in between must not undo the removal."""
     async with AdmittingGroup() as group:
         leader = await founded(group)
         removed = group.run("d", joins=True, joins_itself=True)
@@ -218,8 +218,8 @@ async def test_a_node_that_was_removed_does_not_join_again_by_itself() -> None:
         assert "d" not in leader.core.configuration.members
 
 
-async def test_a_group_that_runs_may_be_told_that_none_of_its_nodes_founds_one_again() -> None:
-    """Who has data needs no founding, and who lost it waits for a leader, even where a majority of founders did."""
+async def test_nodes_set_to_join_restart_from_their_data_but_never_create_a_group() -> None:
+    """A node with data needs no admission. A wiped node waits for a leader, even if a majority was wiped."""
     async with AdmittingGroup() as group:
         await (await founded(group)).propose(b"x")
         for id in group.ids:
@@ -239,8 +239,8 @@ async def test_a_group_that_runs_may_be_told_that_none_of_its_nodes_founds_one_a
         assert not any(node.admitted for node in emptied)
 
 
-async def test_asking_for_what_is_so_already_changes_nothing() -> None:
-    """Whoever heard no answer asks again."""
+async def test_membership_change_is_idempotent() -> None:
+    """A client that got no response retries."""
     async with AdmittingGroup() as group:
         leader = await founded(group)
         before = leader.core.log.last_index
@@ -266,8 +266,8 @@ async def test_a_leader_that_is_removed_hands_leadership_over_first() -> None:
         assert await successor.propose(b"x") == 1
 
 
-async def test_a_node_that_stops_does_not_wait_for_a_change_of_members() -> None:
-    """Neither for one that may have been done nor for one that nobody could carry out."""
+async def test_stopping_node_does_not_wait_for_a_membership_change() -> None:
+    """A proposed change fails with `OutcomeUnknown`. A change that was not proposed fails with `Stopping`."""
     async with AdmittingGroup() as group:
         leader = await founded(group)
         follower = await group.follower()
@@ -291,8 +291,8 @@ async def test_a_node_that_stops_does_not_wait_for_a_change_of_members() -> None
             await follower.membership.change(add("e"))
 
 
-async def test_a_node_that_fails_in_the_turn_in_which_a_change_ends_says_so() -> None:
-    """The bound of the change has run out, and its task has not come to hear of it."""
+async def test_fatal_error_is_reported_if_a_change_times_out_in_the_same_iteration() -> None:
+    """The timeout of the change has expired, but its task has not resumed yet."""
     fatal: list[BaseException] = []
     async with AdmittingGroup() as group:
         await founded(group)
@@ -314,11 +314,10 @@ async def test_a_node_that_fails_in_the_turn_in_which_a_change_ends_says_so() ->
         assert [str(error) for error in fatal] == ["disk"]
 
 
-# Changes that are refused
+# Rejected changes
 
 
-async def test_a_leader_that_must_not_go_does_not_hand_over_either() -> None:
-    """What is refused changes nothing."""
+async def test_leader_whose_removal_is_rejected_does_not_transfer_leadership() -> None:
     async with AdmittingGroup() as group:
         leader = await founded(group)
         dead = (await group.follower()).id
@@ -331,9 +330,9 @@ async def test_a_leader_that_must_not_go_does_not_hand_over_either() -> None:
         assert (leader.leads, leader.core.state.term) == (True, term)
 
 
-async def test_a_member_is_added_where_it_is_known_to_be_and_where_nobody_else_is() -> None:
-    """The node itself would name its own address again, and the messages for one would reach the other. Before a node
-    is bound, its address stands in the settings alone."""
+async def test_add_is_rejected_if_the_address_differs_or_belongs_to_another_member() -> None:
+    """A member would overwrite a different address with its own setting, and a shared address would misroute
+    messages. Until a node is bound, its address is only in the settings."""
     addresses = {"a": "a:1", "b": "b:1", "c": "c:1"}
     async with AdmittingGroup() as group:
         for id in ("a", "b"):

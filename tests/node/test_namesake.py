@@ -1,4 +1,4 @@
-"""Two nodes of one name both say so (raft/transport/namesake.py)."""
+"""Tests that two nodes with the same id both report the conflict (raft/transport/namesake.py)."""
 
 import asyncio
 from dataclasses import replace
@@ -29,24 +29,24 @@ THERE = "another node is at the address that MUFAKAT_CLUSTER has for this one"
 
 @pytest.fixture(autouse=True)
 def new_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that has left out nothing yet."""
+    """Resets the rate-limited logger."""
     monkeypatch.setattr(namesake, "log", SparseLog(get_logger("raft.transport")))
 
 
 def node_a() -> tuple[web.Application, Identity]:
-    """What it answers its peers, and how it presents itself."""
+    """Returns the peer application and the identity of node a."""
     peers = peers_of(StubNode())
     peers.identity = replace(peers.identity, boot="first")
     return PeerListener(peers.nodes, peers, SECRET).application(), peers.identity
 
 
 def at(port: int, identity: Identity, **changed: Any) -> Identity:
-    """The same where its peer port is this one."""
+    """Returns a copy of the identity whose peer port is `port`."""
     return replace(identity, address=f"127.0.0.1:{port - PEER_PORT_OFFSET}", **changed)
 
 
 async def logged_by_looking(identity: Identity) -> list[str]:
-    """What is said while a node of this identity looks, until it says something."""
+    """Runs the check for a duplicate id until it logs the conflict, and returns the logged events."""
     with capture_logs() as logged:
         looking = asyncio.create_task(look_for_namesake(identity))
         await eventually(lambda: THERE in [line["event"] for line in logged])
@@ -54,7 +54,7 @@ async def logged_by_looking(identity: Identity) -> list[str]:
     return [line["event"] for line in logged]
 
 
-async def test_a_node_that_reaches_itself_says_nothing_and_asks_no_more() -> None:
+async def test_node_that_reaches_itself_logs_nothing_and_stops_checking() -> None:
     app, identity = node_a()
     async with serving(app) as client:
         with capture_logs() as logged:
@@ -64,15 +64,15 @@ async def test_a_node_that_reaches_itself_says_nothing_and_asks_no_more() -> Non
 
 
 @pytest.mark.parametrize(("name", "said"), [("a", [HERE, THERE]), ("b", [THERE])])
-async def test_another_process_at_its_address_is_told_by_both(name: str, said: list[str]) -> None:
-    """Goal: whoever copies the settings of a node finds it in the log of either. The data may be a copy, too."""
+async def test_another_process_at_the_nodes_address_is_logged(name: str, said: list[str]) -> None:
+    """After a node's settings were copied, perhaps with its data, both logs must show the conflict."""
     app, identity = node_a()
     async with serving(app) as client:
         assert await logged_by_looking(at(client.port, identity, node=name, boot="second")) == said
 
 
 def namesakes(tmp_path: Path) -> tuple[Settings, Settings]:
-    """Of two processes that are both called node1."""
+    """Returns the settings of two processes that are both called node1."""
     port = free_node_port()
     told = {"cluster": f"node1=127.0.0.1:{port},node2=127.0.0.1:{port + 1}", "cluster_secret": SECRET}
     first = load_settings({}, {**told, "data_dir": str(tmp_path / "1")})
@@ -88,8 +88,8 @@ async def test_two_nodes_with_the_same_settings_find_each_other(tmp_path: Path) 
             await eventually(lambda: {HERE, THERE} <= {line["event"] for line in logged})
 
 
-async def test_a_node_that_may_have_anothers_name_says_so_where_it_says_why_it_is_not_ready(tmp_path: Path) -> None:
-    """Goal: nobody removes the right node because the group takes the wrong one for it, on another disk."""
+async def test_readyz_reports_a_possible_duplicate_node_id(tmp_path: Path) -> None:
+    """Otherwise the duplicate looks like a replaced disk, and an operator might remove the correct node."""
     first, second = namesakes(tmp_path)
     async with serving(create_app(first)), serving(create_app(second)) as client:
 
@@ -101,13 +101,13 @@ async def test_a_node_that_may_have_anothers_name_says_so_where_it_says_why_it_i
         await eventually(is_told)
 
 
-async def test_an_earlier_release_at_its_address_is_told_by_this_one() -> None:
+async def test_process_of_an_earlier_release_at_the_nodes_address_is_logged() -> None:
     _, identity = node_a()
     async with serving(web.Application()) as client:
         assert await logged_by_looking(at(client.port, identity)) == [THERE]
 
 
-async def test_a_node_knows_itself_by_tls(tmp_path: Path) -> None:
+async def test_node_recognizes_itself_over_tls(tmp_path: Path) -> None:
     app, identity = node_a()
     tls = Tls(Authority(tmp_path).issue("a"), mutual_name="a")
     async with serving_tls(app, tls) as port:

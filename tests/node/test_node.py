@@ -1,4 +1,4 @@
-"""The driver: what a client of one node sees, over an in-memory network."""
+"""Tests `RaftNode` as a client sees it, over an in-memory network."""
 
 import asyncio
 
@@ -14,8 +14,8 @@ from tests.helpers import eventually
 from tests.node.group import Group, ListMachine
 
 
-async def test_without_a_quorum_a_request_is_refused_in_time() -> None:
-    """Safe to send again: nothing was placed anywhere."""
+async def test_request_is_rejected_in_time_without_a_quorum() -> None:
+    """A retry is safe, because the command was not appended to any log."""
     async with Group(leader_wait_ms=300, request_timeout_ms=600) as group:
         await group.leader()
         await group.crash("a")
@@ -28,8 +28,8 @@ async def test_without_a_quorum_a_request_is_refused_in_time() -> None:
             await group.nodes["c"].read_index()
 
 
-async def test_an_isolated_leader_does_not_claim_failure() -> None:
-    """What a cut-off leader had taken may yet be carried out or not: unknown, never failed (bug 34)."""
+async def test_isolated_leader_reports_an_unknown_outcome() -> None:
+    """Known bug 34: the entry may still be committed, so the leader must not report a failure."""
     async with Group(leader_wait_ms=300, request_timeout_ms=600) as group:
         leader = await group.leader()
         group.network.isolate(leader.id)
@@ -41,7 +41,7 @@ async def test_an_isolated_leader_does_not_claim_failure() -> None:
 
 
 async def test_an_isolated_leader_learns_that_its_entry_was_replaced() -> None:
-    """An entry of another term at its place proves that the proposal never will be: it is proposed anew."""
+    """An entry of another term at the same index proves that the proposal was lost, so it is proposed again."""
     async with Group(leader_wait_ms=8000, request_timeout_ms=8000) as group:
         leader = await group.leader()
         group.network.isolate(leader.id)
@@ -56,7 +56,7 @@ async def test_an_isolated_leader_learns_that_its_entry_was_replaced() -> None:
 
 
 async def test_a_stopping_leader_hands_over_first() -> None:
-    """The group has a leader again without anybody's election timeout."""
+    """The group gets a new leader without an election timeout."""
     async with Group() as group:
         leader = await group.leader()
         await leader.propose(b"x")
@@ -71,8 +71,8 @@ async def test_a_stopping_leader_hands_over_first() -> None:
         assert (await group.leader()).core.state.term > 1
 
 
-async def test_nobody_waits_by_post_for_a_node_that_has_ended() -> None:
-    """A peer's request is held for its reply for up to a second; that must not outlive the node."""
+async def test_peer_request_by_post_ends_when_the_node_stops() -> None:
+    """A peer's POST waits up to a second for its reply. That wait must not outlive the node."""
     async with Group() as group:
         leader = await group.leader()
         unanswered = RequestVoteReply(sender="n9", to=leader.id, term=0, sequence=1, granted=False)
@@ -87,8 +87,8 @@ async def test_nobody_waits_by_post_for_a_node_that_has_ended() -> None:
         del group.nodes[leader.id]
 
 
-async def test_a_request_by_post_takes_the_place_of_one_with_its_number() -> None:
-    """It is of another life of the sender: nobody would ever answer the earlier one."""
+async def test_peer_request_by_post_replaces_a_pending_request_with_the_same_sequence() -> None:
+    """The sender has restarted, so the earlier request would never get a reply."""
     async with Group() as group:
         leader = await group.leader()
         request = RequestVoteReply(sender="n9", to=leader.id, term=0, sequence=1, granted=False)
@@ -99,8 +99,7 @@ async def test_a_request_by_post_takes_the_place_of_one_with_its_number() -> Non
         second.cancel()
 
 
-async def test_too_many_requests_are_refused_not_queued() -> None:
-    """Every queue has a bound."""
+async def test_requests_above_the_limit_are_rejected_and_not_queued() -> None:
     async with Group(proposals_max=10) as group:
         leader = await group.leader()
 
@@ -110,8 +109,8 @@ async def test_too_many_requests_are_refused_not_queued() -> None:
         assert sum(1 for result in results if isinstance(result, int)) == len(leader.machine.commands)
 
 
-async def test_the_log_behind_a_snapshot_is_bounded_in_bytes() -> None:
-    """Five thousand entries of a mebibyte would be five gibibytes, whatever the machine holds."""
+async def test_log_retained_after_a_snapshot_is_limited_in_bytes() -> None:
+    """With only an entry limit, 5,000 entries of 1 MiB would use 5 GiB even for a tiny state machine."""
 
     class OneNumber(ListMachine):
         def apply(self, context: ApplyContext, command: bytes) -> int:
@@ -137,7 +136,7 @@ async def test_the_log_behind_a_snapshot_is_bounded_in_bytes() -> None:
 
 
 async def test_a_snapshot_is_taken_before_the_replay_of_the_log_takes_long() -> None:
-    """Few bytes may stand for much work. A large snapshot is taken again only after more of it."""
+    """A short command can cause much work. The larger the snapshot, the more work is allowed before the next one."""
 
     class Toiling(ListMachine):
         def apply(self, context: ApplyContext, command: bytes) -> int:
@@ -161,14 +160,14 @@ async def test_a_snapshot_is_taken_before_the_replay_of_the_log_takes_long() -> 
 
 
 def make_due(node: RaftNode, due_ms: int) -> None:
-    """As the entry would have left it that this node applied last."""
+    """Sets the state machine's next deadline, as if the last applied entry had set it."""
     node.machine.due_ms = due_ms
     node._machine_due_at = -1
 
 
-async def test_cluster_time_goes_on_without_traffic_when_something_is_due() -> None:
-    """Also where the entry that brought the time was replaced by another leader's shorter log: when the first one
-    leads again, it must not wait for an index that only traffic would reach."""
+async def test_cluster_time_advances_without_traffic_when_a_deadline_is_due() -> None:
+    """Here another leader's shorter log replaces the time entry. When the first node leads again, it must not wait
+    for that entry's index, which only new traffic would reach."""
     async with Group(leader_wait_ms=500, request_timeout_ms=500) as group:
         first = await group.leader()
         others = [node for node in group.nodes.values() if node is not first]

@@ -1,4 +1,4 @@
-"""The peer listener: who is let in, who is heard, and whose answers count (raft/transport/identity.py)."""
+"""Tests which requests and replies the peer listener accepts (raft/transport/identity.py)."""
 
 import errno
 from typing import Any
@@ -49,7 +49,7 @@ async def vote_status(client: TestClient, peer: str, incarnation: str, life: str
 async def asked_admission(
     node: StubNode, headers: dict[str, str], asked: str = "d", incarnation: str = "d1"
 ) -> tuple[int, bytes]:
-    """What the listener answers to who says this in its headers, and asks for the admission of `asked`."""
+    """Requests admission for node `asked` with these headers. Returns the status and the body."""
     data = encode_admission_request(AdmissionRequest(asked, incarnation, f"{asked}:1"))
     async with listening(node) as client:
         response = await client.post("/raft/lock/admission", data=data, headers=headers)
@@ -66,16 +66,16 @@ async def asked_admission(
         (NOBODY, "d", "d1", 200),
     ],
 )
-async def test_who_is_no_member_or_has_another_disk_is_refused_while_a_leader_is_heard(
+async def test_non_member_or_replaced_disk_is_rejected_while_a_leader_is_known(
     leader: str, peer: str, incarnation: str, status: int
 ) -> None:
-    """Without one, a log that is behind does not know yet who has joined meanwhile (thesis 4.1)."""
+    """Without a leader the sender is accepted, because an outdated log may not list a new member (thesis 4.1)."""
     async with listening(StubNode(leader=leader)) as client:
         assert await vote_status(client, peer, incarnation) == status
 
 
-async def test_without_the_secret_nothing_is_answered() -> None:
-    """Not even of which cluster this node is."""
+async def test_request_without_the_secret_is_rejected() -> None:
+    """The response does not reveal the cluster id."""
     async with listening(StubNode(), cluster=ClusterId("c-1")) as client:
         for path in ("request_vote", "members", "inquiry", "admission", "install_snapshot"):
             response = await client.post(f"/raft/lock/{path}", data=b"", headers={"Authorization": "Bearer no"})
@@ -93,7 +93,7 @@ async def test_without_the_secret_nothing_is_answered() -> None:
     ],
 )
 async def test_refusals_are_json_with_a_sentence(path: str, incarnation: str, status: int, reason: str) -> None:
-    """Whoever mistakes this port for that of clients is told so as there."""
+    """A client that uses the peer port by mistake gets errors in the usual format."""
     headers = headers_of("b", incarnation) if incarnation else {}
     async with listening(StubNode()) as client:
         response = await client.post(path, data=b"", headers=headers)
@@ -103,16 +103,16 @@ async def test_refusals_are_json_with_a_sentence(path: str, incarnation: str, st
     assert answer["detail"]
 
 
-async def test_the_peer_listener_unpacks_nothing() -> None:
-    """Also without the secret, and on a path that there is not."""
+async def test_peer_listener_rejects_compressed_bodies() -> None:
+    """This also holds without the secret and for unknown paths."""
     async with listening(StubNode()) as client:
         for path in ("/raft/lock/request_vote", "/nowhere"):
             response = await client.post(path, data=b"x", headers={"Content-Encoding": "gzip"})
             assert (response.status, (await response.json())["reason"]) == (415, "unsupported_media_type")
 
 
-async def test_a_stranger_may_ask_for_admission() -> None:
-    """With the secret; it is how one becomes a member."""
+async def test_non_member_may_request_admission() -> None:
+    """The request still needs the secret."""
     node = StubNode(leader=NOBODY)
     node.core.log.last_index = 0
 
@@ -122,7 +122,7 @@ async def test_a_stranger_may_ask_for_admission() -> None:
 
 
 async def test_fc3f489_can_read_that_a_node_has_data() -> None:
-    """With an empty disk it would otherwise begin another group, beside the one that there is."""
+    """Otherwise a node of that release with an empty disk would create a second group."""
     headers = headers_of("d", "d1")
     del headers[LIVES_HEADER], headers[KNOWN_HEADER]
 
@@ -131,13 +131,13 @@ async def test_fc3f489_can_read_that_a_node_has_data() -> None:
     assert unpack(reply) == [WAIT, 3, "c", "h:3", ""]
 
 
-async def test_nobody_asks_for_the_admission_of_another_node() -> None:
-    """The id would be bound to a disk that its node does not have, and the node could never take part."""
+async def test_node_cannot_request_admission_for_another_node() -> None:
+    """The id would be bound to the wrong disk, and the real node could never join."""
     assert (await asked_admission(StubNode(), headers_of("b", "b1")))[0] == 400
 
 
 @pytest.mark.parametrize(("role", "answer"), [(Role.LEADER, b"what?"), (Role.FOLLOWER, b"")])
-async def test_a_question_to_the_service_is_answered_by_the_leader_alone(role: Role, answer: bytes) -> None:
+async def test_only_the_leader_answers_a_service_query(role: Role, answer: bytes) -> None:
     node = StubNode()
     node.core.state.role = role
     node.inquiries = Inquiries(node, None)
@@ -150,7 +150,7 @@ async def test_a_question_to_the_service_is_answered_by_the_leader_alone(role: R
         assert stranger.status == 403
 
 
-async def test_a_node_that_is_not_admitted_answers_no_vote() -> None:
+async def test_node_that_is_not_admitted_rejects_vote_requests() -> None:
     node = StubNode(leader=NOBODY)
     node.admitted = False
     async with listening(node) as client:
@@ -158,7 +158,7 @@ async def test_a_node_that_is_not_admitted_answers_no_vote() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x93\x01\x02\x03", b"\x93\xa1d\xa1x\x00"])
-async def test_what_cannot_be_read_is_400(data: bytes) -> None:
+async def test_malformed_body_gets_400(data: bytes) -> None:
     async with listening(StubNode()) as client:
         for path in ("request_vote", "members", "admission", "install_snapshot"):
             response = await client.post(f"/raft/lock/{path}", data=data, headers=headers_of("b", "b1"))
@@ -166,7 +166,7 @@ async def test_what_cannot_be_read_is_400(data: bytes) -> None:
 
 
 async def test_acknowledgements_on_a_stream_count_only_from_the_known_disk() -> None:
-    """Also when no leader is heard: requests may be a stranger's, answers may not."""
+    """Without a leader, requests from an unknown disk are accepted, but replies are not."""
     node = StubNode(leader=NOBODY)
     acknowledgement = AppendEntriesReply("b", "a", 3, 1, True, 9)
     question = RequestVote("b", "a", 4, 1, 9, 3)
@@ -180,8 +180,8 @@ async def test_acknowledgements_on_a_stream_count_only_from_the_known_disk() -> 
     assert node.received == [question, acknowledgement, question]
 
 
-async def test_frames_that_cannot_be_read_are_logged_once_in_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A peer of another version sends as many as heartbeats; its neighbour's log must not fill up with them."""
+async def test_logging_of_unreadable_frames_is_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A peer of another release can send an unreadable frame with every heartbeat."""
     monkeypatch.setattr(routes, "sparse_log", SparseLog(routes.logger))
     node, headers = StubNode(leader=NOBODY), headers_of("b", "b1")
     with capture_logs() as lines:
@@ -194,7 +194,7 @@ async def test_frames_that_cannot_be_read_are_logged_once_in_a_while(monkeypatch
     assert [line["peer"] for line in lines if line["event"] == "unreadable frame"] == ["b"]
 
 
-async def test_a_stream_of_a_stranger_is_refused_while_a_leader_is_heard() -> None:
+async def test_stream_of_a_non_member_is_rejected_while_a_leader_is_known() -> None:
     async with listening(StubNode(leader="c")) as client:
         with pytest.raises(aiohttp.WSServerHandshakeError) as refusal:
             await client.ws_connect("/raft/stream", headers=headers_of("d", "d1"))
@@ -202,8 +202,8 @@ async def test_a_stream_of_a_stranger_is_refused_while_a_leader_is_heard() -> No
     assert refusal.value.status == 403
 
 
-async def test_whose_data_is_of_another_life_is_never_heard() -> None:
-    """Not even while no leader is heard, and whatever else is right about it."""
+async def test_peer_with_another_group_identity_is_always_rejected() -> None:
+    """This holds even for a known member while there is no leader."""
     node = StubNode(leader=NOBODY)
     node.life = OURS
     async with listening(node) as client:
@@ -212,8 +212,8 @@ async def test_whose_data_is_of_another_life_is_never_heard() -> None:
     assert found == [200, 200, 403, 403]
 
 
-async def test_an_earlier_version_is_heard_until_the_group_is_a_restored_one() -> None:
-    """It says nothing of lives, and all data of a restored life does."""
+async def test_earlier_release_is_accepted_unless_the_group_was_restored() -> None:
+    """An earlier release sends no group identity, and restored data always has one."""
     node = StubNode(leader=NOBODY)
     headers = headers_of("b", "b1")
     del headers[LIVES_HEADER]
@@ -227,8 +227,8 @@ async def test_an_earlier_version_is_heard_until_the_group_is_a_restored_one() -
     assert found == [200, 200, 403]
 
 
-async def test_a_stream_says_anew_of_which_life_its_sender_is() -> None:
-    """A node learns its life while the stream stands; what it says from then on counts."""
+async def test_stream_can_update_the_group_identity_of_its_sender() -> None:
+    """A node may learn its group identity while the stream is open."""
     node = StubNode(leader=NOBODY)
     node.life = OURS
     questions = [RequestVote("b", "a", 4, sequence, 9, 3) for sequence in (1, 2)]
@@ -242,8 +242,8 @@ async def test_a_stream_says_anew_of_which_life_its_sender_is() -> None:
     assert node.received == questions[1:]
 
 
-async def test_an_answer_says_whose_it_is_and_of_which_life_at_that_moment() -> None:
-    """So that nobody counts a disk that was replaced, or one of another life."""
+async def test_reply_carries_the_current_incarnation_and_group_identity() -> None:
+    """The receiver can then ignore replies from a replaced disk or from another group identity."""
     node = StubNode()
     async with listening(node) as client:
         said = []
@@ -255,7 +255,7 @@ async def test_an_answer_says_whose_it_is_and_of_which_life_at_that_moment() -> 
     assert said == [("lock=a1", f"lock={ANY_LIFE}"), ("lock=a1", f"lock={OURS}")]
 
 
-def test_an_answer_of_another_life_does_not_count() -> None:
+def test_reply_with_another_group_identity_is_ignored() -> None:
     node: Any = StubNode()
     node.life = OURS
 
@@ -264,7 +264,7 @@ def test_an_answer_of_another_life_does_not_count() -> None:
     assert counts == [True, True, False, False]
 
 
-async def test_a_node_of_another_life_that_asks_for_admission_is_told_so() -> None:
+async def test_admission_request_with_another_group_identity_reports_the_mismatch() -> None:
     node = StubNode(leader=NOBODY)
     node.life = OURS
 
@@ -276,7 +276,7 @@ async def test_a_node_of_another_life_that_asks_for_admission_is_told_so() -> No
 
 
 async def test_a_stream_is_not_compressed() -> None:
-    """A frame would be unpacked on the event loop, whatever it becomes; who offers that is not taken up on it."""
+    """Decompressing a frame could block the event loop, so the listener declines compression."""
     async with (
         listening(StubNode()) as client,
         client.ws_connect("/raft/stream", headers=headers_of("b", "b1"), compress=15) as stream,
@@ -284,8 +284,9 @@ async def test_a_stream_is_not_compressed() -> None:
         assert stream.compress == 0
 
 
-async def test_a_snapshot_meets_a_disk_that_fails() -> None:
-    """The node ends, and that is told: the piece is refused as by a node that stops, and is no failure of its own."""
+async def test_snapshot_chunk_gets_503_if_the_disk_fails() -> None:
+    """The disk failure stops the node and is reported elsewhere, so the chunk gets the response of a stopping node.
+    """
     node: Any = StubNode()
     node.snapshotter = Mock(receive=AsyncMock(side_effect=OSError(errno.EIO, "the disk")))
     message = InstallSnapshot("b", "a", 4, 1, SnapshotMeta(9, 3, 0, CONFIGURATION))
@@ -299,8 +300,8 @@ async def test_a_snapshot_meets_a_disk_that_fails() -> None:
     assert (response.status, refusal["reason"]) == (503, "not_ready")
 
 
-async def test_a_peer_that_hangs_up_before_its_stream_stands_is_no_failure() -> None:
-    """Its request had come, and aiohttp hands it on all the same."""
+async def test_peer_that_disconnects_during_the_stream_handshake_causes_no_error() -> None:
+    """aiohttp calls the handler even though the connection is already closed."""
     asked = {hdrs.UPGRADE: "websocket", hdrs.CONNECTION: "Upgrade", hdrs.SEC_WEBSOCKET_VERSION: "13"}
     headers = {**headers_of("b", "b1"), **asked, hdrs.SEC_WEBSOCKET_KEY: "MTIzNDU2Nzg5MDEyMzQ1Ng=="}
     request = make_mocked_request("GET", "/raft/stream", headers)
@@ -314,8 +315,8 @@ async def test_a_peer_that_hangs_up_before_its_stream_stands_is_no_failure() -> 
     assert peers.known_by("lock", "b") is None
 
 
-async def test_a_peer_that_dies_in_the_middle_of_its_request_is_no_failure() -> None:
-    """A piece of a snapshot comes by a connection that is reset."""
+async def test_peer_that_disconnects_during_a_request_causes_no_error() -> None:
+    """The connection is reset while a snapshot chunk is being read."""
     handler = AsyncMock(side_effect=ConnectionResetError)
 
     answer = await routes._refuse_in_json(make_mocked_request("POST", "/raft/lock/install_snapshot"), handler)
@@ -330,8 +331,8 @@ def test_the_peer_port_follows_from_the_address(address: str, url: str) -> None:
     assert peer_url(address) == url
 
 
-async def test_the_reading_end_of_a_stream_notices_silence_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else answers count as possible for ever over a stream whose other end is gone."""
+async def test_receiving_end_of_a_stream_also_detects_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the node would wait forever for replies on a dead stream."""
     watched = []
     monkeypatch.setattr(routes, "break_on_silence", lambda connection, silence_ms: watched.append(silence_ms))
     async with (

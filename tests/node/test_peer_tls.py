@@ -1,4 +1,4 @@
-"""TLS between nodes: a certificate speaks for the node that it names, and for no other one."""
+"""Tests TLS between nodes. A certificate is valid only for the node that it names."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -31,13 +31,13 @@ def authority(tmp_path: Path) -> Authority:
 
 
 def listener() -> PeerListener:
-    """That of the node a."""
+    """Returns the peer listener of node a."""
     peers = peers_of(StubNode())
     return PeerListener(peers.nodes, peers, SECRET)
 
 
-def test_a_peer_that_was_away_is_asked_by_tls_first(authority: Authority) -> None:
-    """While TLS is optional both ways lead to it, and half of the nodes would go on without."""
+def test_reconnect_tries_tls_first(authority: Authority) -> None:
+    """While TLS is optional, both schemes work. Otherwise half of the nodes would continue without TLS."""
     way = Way("a", "http://a:1", PeerTls(tls_of(authority, "a"), is_optional=True))
 
     tries = [(way.url, way.maybe_change()) for _ in range(4)]
@@ -45,8 +45,8 @@ def test_a_peer_that_was_away_is_asked_by_tls_first(authority: Authority) -> Non
     assert [("https://a:1", True), ("http://a:1", False)] * 2 == tries
 
 
-async def test_a_node_is_heard_under_the_name_of_its_certificate_only(authority: Authority) -> None:
-    """All nodes have the secret; whoever takes one of them over must not vote for the others."""
+async def test_node_is_accepted_only_under_the_name_in_its_certificate(authority: Authority) -> None:
+    """All nodes share the secret, but a compromised node must not be able to vote for the other nodes."""
     b, served = tls_of(authority, "b"), serving_tls(listener().application(), tls_of(authority, "a"))
     async with served as port, aiohttp.ClientSession() as session:
         statuses = {}
@@ -62,10 +62,10 @@ async def test_a_node_is_heard_under_the_name_of_its_certificate_only(authority:
 
 
 @pytest.mark.parametrize("wrong", ["another node's", "over", "of another authority", "none"])
-async def test_who_is_not_the_node_that_is_meant_never_hears_the_secret(
+async def test_secret_is_never_sent_to_a_server_with_a_wrong_certificate(
     wrong: str, authority: Authority, tmp_path: Path
 ) -> None:
-    """It would be as good as a node from then on."""
+    """With the secret, the server could act as a node."""
     heard: list[str] = []
 
     async def hear(request: web.Request) -> web.Response:
@@ -95,8 +95,8 @@ async def test_a_node_without_a_certificate_is_not_served(authority: Authority) 
             await link.inquire("lock", b"")
 
 
-async def test_while_a_cluster_goes_over_its_nodes_reach_each_other_either_way(authority: Authority) -> None:
-    """One after the other is started with TLS, and the cluster serves meanwhile."""
+async def test_nodes_connect_with_or_without_tls_during_a_migration(authority: Authority) -> None:
+    """The nodes restart with TLS one at a time, while the cluster stays available."""
     asked, b = listener(), tls_of(authority, "b")
     async with serving(asked.application()) as old, linked(old.port, tls=PeerTls(b, is_optional=True)) as link:
         await eventually(lambda: link.connected)

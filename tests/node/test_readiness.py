@@ -1,4 +1,4 @@
-"""When a node says that it can serve: not before it holds what its group had when it took the node in."""
+"""Tests that a node is not ready before it has the entries that its group had when the node was admitted."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,7 +11,7 @@ ENTRIES = 900
 
 
 class SlowlyFilled(AdmittingGroup):
-    """A node that lacks much gets it in many small messages, and applies a little in each turn."""
+    """A group in which a node catches up slowly, with small messages and little work per turn."""
 
     def core_config(self, id: str) -> CoreConfig:
         return CoreConfig(id=id, append_entries_max=10)
@@ -21,7 +21,7 @@ class SlowlyFilled(AdmittingGroup):
 
 
 async def filled(group: AdmittingGroup, *ids: str) -> RaftNode:
-    """Start these, and have them commit some hundred entries; the leader."""
+    """Starts the nodes, commits `ENTRIES` commands, and returns the leader."""
     for id in ids:
         group.run(id)
     leader = await group.leader()
@@ -31,15 +31,15 @@ async def filled(group: AdmittingGroup, *ids: str) -> RaftNode:
 
 
 async def each_turn_until(predicate: Callable[[], bool]) -> None:
-    """Look after each turn, so that the first moment at which it is so is not missed."""
+    """Checks the predicate in each iteration of the event loop, to catch the first moment at which it holds."""
     async with asyncio.timeout(20):
-        while not predicate():  # noqa: ASYNC110 - the moment itself is looked for
+        while not predicate():  # noqa: ASYNC110 - the test needs the exact iteration
             await asyncio.sleep(0)
 
 
-async def test_a_founder_that_comes_late_is_not_ready_before_it_holds_what_the_group_had() -> None:
-    """The configuration at the beginning of its log names it a voter, long before it is one that can serve. Nor does
-    a restart on the way make it ready: its disk is not empty then, and nobody has to take it in again."""
+async def test_late_founding_member_is_not_ready_before_it_has_caught_up() -> None:
+    """The initial configuration makes the node a voter long before it can serve. A restart while it catches up must
+    not make it ready either, although it then has data and needs no admission."""
     async with SlowlyFilled() as group:
         await filled(group, "a", "b")
         late = group.run("c")

@@ -1,4 +1,4 @@
-"""raft/remarks.py: what the nodes of a group write to their logs by themselves, and how little of it."""
+"""Tests which state changes a node logs, and the rate limits of these log lines (raft/remarks.py)."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -15,7 +15,7 @@ ROOM = "the disk has room again"
 
 
 class Told:
-    """A replica of which a test says how it stands, and the lines about it."""
+    """A stub node whose state the test sets, with the log lines that were written about it."""
 
     def __init__(self, lines: list[Any]) -> None:
         self.state = SimpleNamespace(leader="", term=0, leader_changes=0)
@@ -33,7 +33,7 @@ class Told:
         self.state.leader_changes += 1
 
     def lines_after(self, now_ms: int) -> list[Any]:
-        """What a turn at this moment adds to the log."""
+        """Returns the log lines that a turn at this time writes."""
         before = len(self._lines)
         self._remarks.observe(now_ms)
         return self._lines[before:]
@@ -45,7 +45,7 @@ def told() -> Any:
         yield Told(lines)
 
 
-def test_an_election_in_the_usual_time_is_no_line(told: Told) -> None:
+def test_missing_leader_is_logged_once_and_only_after_a_long_election(told: Told) -> None:
     timeout_ms = CoreConfig(id="a").election_timeout_max_ms
     told.lead("a", 1)
     told.lines_after(0)
@@ -61,8 +61,8 @@ def test_an_election_in_the_usual_time_is_no_line(told: Told) -> None:
     ]
 
 
-def test_leaders_that_change_all_the_time_are_told_once_in_a_while_with_the_last_of_them(told: Told) -> None:
-    """A network that flaps must not fill the log; what holds in the end is told."""
+def test_frequent_leader_changes_are_rate_limited_and_the_last_is_logged(told: Told) -> None:
+    """A flapping network must not fill the log."""
     for term in range(1, 50):
         told.lead("ab"[term % 2], term)
         told.lines_after(term)
@@ -73,14 +73,14 @@ def test_leaders_that_change_all_the_time_are_told_once_in_a_while_with_the_last
     assert told.lines_after(10 * LEADER_PAUSE_MS) == []
 
 
-def test_a_removed_node_does_not_complain_that_nobody_leads(told: Told) -> None:
+def test_removed_node_does_not_log_a_missing_leader(told: Told) -> None:
     told.node.is_member = False
 
     assert told.lines_after(0) + told.lines_after(100_000) == []
 
 
-def test_a_disk_that_is_full_now_and_then_is_told_now_and_then(told: Told) -> None:
-    """Writers of others fill what room there is again and again."""
+def test_logging_of_a_repeatedly_full_disk_is_rate_limited(told: Told) -> None:
+    """Other programs may fill the free space again and again."""
     told.lead("b", 1)
     told.lines_after(0)
     events = []

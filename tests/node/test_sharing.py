@@ -1,4 +1,4 @@
-"""Commands that share an entry of the log: which do, and that each is answered for itself."""
+"""Tests which commands share one log entry, and that each command gets its own result."""
 
 import asyncio
 from typing import Any
@@ -14,7 +14,7 @@ join = b"+".join
 
 
 class Sharing(Follower):
-    """A follower whose commands in lower case may share an entry."""
+    """A follower whose lowercase commands may share an entry."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -22,7 +22,7 @@ class Sharing(Follower):
         self.unheard: list[Any] = []
 
     def send(self, *commands: bytes) -> list[asyncio.Future]:
-        """Of one turn."""
+        """Proposes the commands in one turn and returns their futures."""
         futures = [asyncio.get_running_loop().create_future() for _ in commands]
         for command, future in zip(commands, futures, strict=True):
             proposal = Proposal(command, future, 1_000, 1_800, self.unheard.append, shares=command.islower())
@@ -35,11 +35,11 @@ class Sharing(Follower):
         return self.sent[-1].commands
 
     def place(self, index: int) -> None:
-        """The leader names the place of what was sent last."""
+        """Delivers the leader's reply that puts the last forwarded batch at `index`."""
         self.proposals.on_forward_reply(ForwardReply("x", "f", self.sent[-1].batch, 5, index), index - 1)
 
 
-async def test_neighbours_share_an_entry_and_the_order_stays() -> None:
+async def test_adjacent_commands_share_an_entry_and_keep_their_order() -> None:
     node = Sharing()
 
     node.send(b"a", b"b", b"ALONE", b"c", b"ALONE TOO", b"d", b"e")
@@ -47,7 +47,7 @@ async def test_neighbours_share_an_entry_and_the_order_stays() -> None:
     assert node.entries == (b"a+b", b"ALONE", b"c", b"ALONE TOO", b"d+e")
 
 
-async def test_an_entry_takes_only_so_many_commands_and_bytes() -> None:
+async def test_shared_entry_is_limited_in_commands_and_bytes() -> None:
     node = Sharing()
     node.send(*[b"a"] * (2 * SHARING_MAX + 1))
     assert [entry.count(b"a") for entry in node.entries] == [SHARING_MAX, SHARING_MAX, 1]
@@ -57,8 +57,8 @@ async def test_an_entry_takes_only_so_many_commands_and_bytes() -> None:
     assert [len(entry.split(b"+")) for entry in node.entries] == [2, 1, 1, 1, 2]
 
 
-async def test_each_is_told_its_own_answer() -> None:
-    """Also who asked for one whose client has gone."""
+async def test_each_command_gets_its_own_result() -> None:
+    """The result of a cancelled command goes to its callback for undelivered results."""
     node = Sharing()
     first, gone, last, alone = node.send(b"a", b"b", b"c", b"ALONE")
     node.place(7)
@@ -70,7 +70,7 @@ async def test_each_is_told_its_own_answer() -> None:
     assert (node.unheard, len(node.proposals)) == (["of b"], 0)
 
 
-async def test_what_has_lost_its_place_shares_another_entry_with_others() -> None:
+async def test_command_whose_entry_was_replaced_can_share_a_new_entry() -> None:
     node = Sharing()
     first, second = node.send(b"a", b"b")
     node.place(7)
@@ -86,7 +86,7 @@ async def test_what_has_lost_its_place_shares_another_entry_with_others() -> Non
 
 
 class EchoMachine(ListMachine):
-    """Answers with the command itself, or with those that share the entry."""
+    """Returns the command itself, or a list of the commands that share the entry."""
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
         answers = [super(EchoMachine, self).apply(context, each) and each for each in command.split(b"+")]
@@ -94,7 +94,7 @@ class EchoMachine(ListMachine):
 
 
 class EchoGroup(Group):
-    """Commands share entries."""
+    """A group in which commands can share entries."""
 
     def make_machine(self) -> Any:
         return EchoMachine()
@@ -103,7 +103,7 @@ class EchoGroup(Group):
         node.proposals.join = join
 
 
-async def test_answers_stay_with_their_commands_while_the_leader_dies() -> None:
+async def test_results_match_their_commands_across_a_leader_crash() -> None:
     async with EchoGroup() as group:
         leader = await group.leader()
         heard, enough = 0, asyncio.Event()

@@ -1,4 +1,4 @@
-"""A stream whose packets vanish without a word is broken, at both ends and in time."""
+"""Tests that a stream is closed in time when its packets are silently dropped."""
 
 import asyncio
 import socket
@@ -19,7 +19,7 @@ from tests.node.test_stream import Wire
 
 
 class DeafPeer:
-    """A listener whose streams stand and say nothing, not even that they heard a ping."""
+    """A listener that accepts streams but sends nothing on them, not even pongs."""
 
     def __init__(self) -> None:
         self.streams = self.posts = 0
@@ -41,7 +41,7 @@ class DeafPeer:
 
 
 async def beat(link: PeerLink) -> None:
-    """Heartbeats, as a leader sends them."""
+    """Sends heartbeats until cancelled."""
     number = 0
     while True:
         number += 1
@@ -51,7 +51,7 @@ async def beat(link: PeerLink) -> None:
 
 
 async def test_a_stream_whose_pings_are_not_answered_is_broken(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The way that works on every system: nothing comes back, although the connection stands."""
+    """Pings detect a silent peer on every operating system."""
     monkeypatch.setattr(stream_module, "PING_SECONDS", 0.2)
     watched = set()
     for name in ("probe_when_quiet", "break_on_silence"):
@@ -63,12 +63,12 @@ async def test_a_stream_whose_pings_are_not_answered_is_broken(monkeypatch: pyte
         beating.cancel()
         await asyncio.gather(beating, return_exceptions=True)
 
-    # Where the kernel can, it notices sooner.
+    # The link also sets socket options, so that the kernel can detect the silence sooner.
     assert watched == {("probe_when_quiet", SILENCE_MS), ("break_on_silence", SILENCE_MS)}
 
 
-async def test_a_ping_that_waits_on_a_slow_line_is_not_unanswered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel may hold more than the line carries between two pings."""
+async def test_ping_that_is_still_in_the_send_buffer_does_not_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a slow network, the kernel's buffer may take longer to drain than the ping interval."""
     wire, in_kernel = Wire(), [0]
     monkeypatch.setattr(stream_module, "unacknowledged_bytes", lambda connection: in_kernel[0])
     stream = stream_module.Stream(wire, lambda *_: True, has_connected=True)
@@ -78,7 +78,7 @@ async def test_a_ping_that_waits_on_a_slow_line_is_not_unanswered(monkeypatch: p
     stream.write(BINARY, bytes(1_000))
     open_after = []
     for in_kernel[0] in (1_900, 1_100, 900, 900):
-        # It gets there between the second and the third look, and has as long for its answer as any other.
+        # The ping arrives between the second and third check, and then gets the normal time for its pong.
         stream._ping()
         open_after.append(not stream.ended.done())
     stream.connection_lost(None)
@@ -88,8 +88,8 @@ async def test_a_ping_that_waits_on_a_slow_line_is_not_unanswered(monkeypatch: p
     assert isinstance(stream.ended.result(), TimeoutError)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not tell")
-def test_the_kernel_tells_what_the_other_side_has_not_acknowledged() -> None:
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports unacknowledged bytes")
+def test_kernel_reports_the_unacknowledged_bytes() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(
         listener.getsockname()
     ) as connection:
@@ -97,7 +97,7 @@ def test_the_kernel_tells_what_the_other_side_has_not_acknowledged() -> None:
         connection.setblocking(False)
         with pytest.raises(BlockingIOError):
             while True:
-                # Nobody reads this.
+                # The other side never reads.
                 connection.send(bytes(1 << 20))
 
         assert before == 0
@@ -106,7 +106,7 @@ def test_the_kernel_tells_what_the_other_side_has_not_acknowledged() -> None:
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the kernel has no such option")
-async def test_the_kernel_breaks_what_is_silent_for_as_long_as_the_settings_allow() -> None:
+async def test_break_on_silence_sets_the_tcp_timeout_and_keepalive_options() -> None:
     with socket.socket() as connection:
         break_on_silence(connection, 1_500)
 

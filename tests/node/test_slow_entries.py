@@ -1,4 +1,4 @@
-"""How long entries take is counted, and one that takes long is named."""
+"""Tests that the time to apply each entry is measured and that slow entries are logged."""
 
 from collections import deque
 from types import SimpleNamespace
@@ -25,7 +25,7 @@ ACQUIRE, RELEASE = encode_command(Acquire("k", "a")), encode_command(Release("k"
         (EntryKind.NOOP, b"", "none: the time went on"),
     ],
 )
-def test_the_log_names_what_took_long(kind, data, named):
+def test_log_line_names_the_commands_of_a_slow_entry(kind, data, named):
     with capture_logs() as logged:
         log_slow_entry("lock", Entry(7, 1, 1, kind, data), 0.1234)
 
@@ -49,7 +49,7 @@ def test_each_entry_is_timed():
     assert slow[0] == (1, 0.25)
 
 
-def test_a_replay_writes_no_line_for_each_entry():
+def test_slow_entries_are_not_logged_during_a_replay():
     node = SimpleNamespace(group="lock", is_loading=True, applier=SimpleNamespace())
     time_entries(node, float, float)
     entry = Entry(1, 1, 1, EntryKind.COMMAND, ACQUIRE)

@@ -1,4 +1,4 @@
-"""A follower that needs a snapshot: what both sides do when the way there is not smooth, and what it says of it."""
+"""Tests snapshot transfers that fail or are slow, and the status that the follower reports."""
 
 import asyncio
 
@@ -27,7 +27,10 @@ def compacting_group() -> Group:
 
 
 async def fall_behind(group: Group) -> tuple[RaftNode, str]:
-    """Take a follower away and write until what it lacks is compacted away; the leader and the follower's id."""
+    """Crashes a follower and writes until the entries that it lacks are compacted.
+
+    Returns the leader and the follower's id.
+    """
     leader = await group.leader()
     await leader.propose(b"everybody has this")
     follower = await group.follower()
@@ -47,8 +50,7 @@ def has_all(node: RaftNode, leader: RaftNode) -> bool:
     return node.machine.commands == leader.machine.commands
 
 
-async def test_answers_that_lead_no_further_end_a_transfer() -> None:
-    """Whatever a peer answers, the leader must not ask it without end."""
+async def test_transfer_ends_if_the_replies_show_no_progress() -> None:
     async with compacting_group() as group:
         _, lagging = await fall_behind(group)
         asked = 0
@@ -63,12 +65,13 @@ async def test_answers_that_lead_no_further_end_a_transfer() -> None:
         await eventually(lambda: asked)
         await group.pass_ms(300)
 
-        # Tries after 0, 50, 150, 350 ms and so on, each of a few pieces; without an end they were thousands.
+        # Attempts start after 0, 50, 150, 350 ms, ... and send a few chunks each. Without a limit there were
+        # thousands.
         assert asked <= 10 * (snapshot_transfer.SETBACKS_MAX + 1)
 
 
 @pytest.mark.long
-async def test_a_follower_without_room_says_so_and_the_leader_backs_off() -> None:
+async def test_follower_with_a_full_disk_reports_it_and_the_leader_backs_off() -> None:
     async with compacting_group() as group:
         leader, lagging = await fall_behind(group)
         asked = 0
@@ -85,7 +88,7 @@ async def test_a_follower_without_room_says_so_and_the_leader_backs_off() -> Non
         await eventually(lambda: "no room on the disk" in returned.status().not_ready_reason)
         await group.pass_ms(300)
 
-        # Two pieces to each try; there is room for a slow machine.
+        # Each attempt sends two chunks. The limit leaves a margin for a slow host.
         assert asked <= 20
         assert not [name for name in group.files[lagging].contents if name.suffix == ".part"]
         assert not group.fatal
@@ -95,9 +98,9 @@ async def test_a_follower_without_room_says_so_and_the_leader_backs_off() -> Non
         assert not group.fatal
 
 
-async def test_a_node_that_lacks_nearly_everything_is_not_ready_and_catches_up_with_one_snapshot() -> None:
-    """It has the first entries of the term and knows of no other commit than theirs; the leader names another. What
-    follows the snapshot under way is kept while the leader takes others: else each is overtaken by the next."""
+async def test_node_that_is_far_behind_is_not_ready_and_catches_up_with_one_snapshot() -> None:
+    """The follower has applied all of its own entries, so only the leader's commit index shows its lag. The leader
+    must keep the entries after the transferred snapshot, even while it takes newer snapshots."""
     async with compacting_group() as group:
         leader, lagging = await fall_behind(group)
         may_go_on = asyncio.Event()
@@ -127,7 +130,7 @@ async def test_a_node_that_lacks_nearly_everything_is_not_ready_and_catches_up_w
 
 
 async def test_lag_is_measured_against_what_the_leader_has_committed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a node has not been sent yet it lacks, too."""
+    """Entries that the node has not received yet count as lag."""
     monkeypatch.setattr("raft.status.READY_LAG_MAX", 100)
     async with Group() as group:
         leader = await group.leader()
@@ -141,7 +144,7 @@ async def test_lag_is_measured_against_what_the_leader_has_committed(monkeypatch
         assert "101 entries behind" == follower.status().not_ready_reason
 
 
-def test_an_answer_to_a_piece_survives_the_wire() -> None:
+def test_chunk_reply_round_trips() -> None:
     for reply in (
         SnapshotChunkReply(7),
         SnapshotChunkReply(0, refusal="it has no room for the snapshot"),
@@ -150,7 +153,7 @@ def test_an_answer_to_a_piece_survives_the_wire() -> None:
         assert reply == decode_chunk_reply(encode_chunk_reply(reply))
 
 
-async def test_a_stale_piece_is_answered_with_the_term() -> None:
+async def test_chunk_with_a_stale_term_is_answered_with_the_current_term() -> None:
     async with Group() as group:
         leader = await group.leader()
         follower = await group.follower()

@@ -1,4 +1,4 @@
-"""A process that stood still: what a node does before it believes anything (design: failover)."""
+"""Tests that a node handles a process stall before it processes any message (docs/design.md)."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from tests.node.group import Group
 
 
 class ClockGroup(Group):
-    """A test moves the clock of each node forward by itself: as after SIGSTOP, a suspend or a starved machine."""
+    """A group in which a test can advance the clock of one node, as after SIGSTOP, a suspend or CPU starvation."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -22,8 +22,8 @@ class ClockGroup(Group):
         return super().start(id, clock_ms=lambda: self.clock_ms() + self.ahead_ms[id], **options)
 
 
-async def test_after_a_stall_the_core_is_told_before_what_arrived_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Acknowledgements in the sockets of a frozen leader are as old as the freeze (cowsql#99)."""
+async def test_core_is_notified_of_a_stall_before_it_gets_buffered_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Acknowledgements in the sockets of a frozen leader may be as old as the freeze (cowsql#99)."""
     async with ClockGroup() as group:
         leader, follower = await group.leader(), await group.follower()
         core = leader.core
@@ -47,7 +47,7 @@ async def test_after_a_stall_the_core_is_told_before_what_arrived_meanwhile(monk
 
 
 async def test_a_short_delay_is_no_stall() -> None:
-    """Half an election timeout is allowed: a busy machine must not change leaders for nothing."""
+    """Up to half an election timeout is tolerated, so that a busy host causes no needless leader change."""
     async with ClockGroup() as group:
         leader = await group.leader()
         before = leader.stalls

@@ -1,4 +1,4 @@
-"""The frames of a stream between nodes (raft/transport/stream.py), against aiohttp's at the other end."""
+"""Tests the WebSocket frames of the peer stream (raft/transport/stream.py), with aiohttp at the other end."""
 
 import asyncio
 import socket
@@ -26,12 +26,12 @@ from raft.transport.waiting import FORWARDED_BYTES_MAX, LANE_BYTES_MAX
 from tests.helpers import eventually, lead_names_to, serving
 from tests.node.listening import SECRET, Receiver, StubNode, linked, listening
 
-#: The last of each kind of length, and the first of the next.
+#: Payload sizes at the boundaries between WebSocket's three length encodings.
 SIZES = (0, 1, 125, 126, (1 << 16) - 1, 1 << 16, 300_000)
 
 
 class Wire(asyncio.Transport):
-    """A connection that keeps what is written."""
+    """A fake transport that records all written bytes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -65,7 +65,7 @@ class Wire(asyncio.Transport):
 
 
 class Heard(list[tuple[int, bytes]]):
-    """What a stream has handed on."""
+    """Collects the messages that a stream receives."""
 
     def hear(self, kind: int, data: bytearray) -> bool:
         self.append((kind, bytes(data)))
@@ -74,8 +74,7 @@ class Heard(list[tuple[int, bytes]]):
 
 @asynccontextmanager
 async def echoing() -> AsyncIterator[Any]:
-    """A client of a listener that says each message again: as a `Stream` at /ours, and as aiohttp does it at
-    /theirs."""
+    """Yields a client of an echo server. `/ours` uses `Stream`, and `/theirs` uses aiohttp's WebSocket."""
 
     async def ours(request: web.Request) -> web.StreamResponse:
         opened = web.WebSocketResponse()
@@ -104,7 +103,7 @@ async def echoing() -> AsyncIterator[Any]:
         yield client
 
 
-async def test_the_listening_end_reads_and_writes_what_any_websocket_does() -> None:
+async def test_server_end_interoperates_with_an_aiohttp_client() -> None:
     async with echoing() as client, client.ws_connect("/ours") as socket:
         for size in SIZES:
             data = bytes(range(256)) * (size // 256) + bytes(size % 256)
@@ -115,7 +114,7 @@ async def test_the_listening_end_reads_and_writes_what_any_websocket_does() -> N
         assert "é" == await socket.receive_str(timeout=5)
 
 
-async def test_the_end_that_connects_does_so_too() -> None:
+async def test_client_end_interoperates_with_an_aiohttp_server() -> None:
     heard = Heard()
     sent = [(BINARY, bytes(range(256)) * (size // 256) + bytes(size % 256)) for size in SIZES] + [(TEXT, b"lock=")]
     async with echoing() as client, ClientSession(ws_response_class=client_module._Opened) as session:
@@ -131,8 +130,7 @@ async def test_the_end_that_connects_does_so_too() -> None:
     assert heard == sent
 
 
-async def test_what_comes_in_pieces_or_together_is_the_same() -> None:
-    """A connection knows bytes, not frames."""
+async def test_frames_are_parsed_however_the_bytes_are_split() -> None:
     written, heard = Wire(), Heard()
     writer = Stream(written, heard.hear, has_connected=True)
     sent = [(BINARY, b"a"), (BINARY, b"b" * 200), (TEXT, b""), (BINARY, b"c" * 70_000)]
@@ -158,7 +156,7 @@ async def test_what_comes_in_pieces_or_together_is_the_same() -> None:
     ],
     ids=["in several frames", "an unknown kind", "packed", "too large"],
 )
-async def test_what_no_node_sends_ends_a_stream_and_nothing_after_it_is_heard(data: bytes) -> None:
+async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(data: bytes) -> None:
     wire, heard = Wire(), Heard()
     stream = Stream(wire, heard.hear)
 
@@ -168,7 +166,7 @@ async def test_what_no_node_sends_ends_a_stream_and_nothing_after_it_is_heard(da
     assert heard == []
 
 
-# A link on its stream
+# PeerLink on a stream
 
 
 def link_on(wire: Wire) -> PeerLink:
@@ -179,13 +177,13 @@ def link_on(wire: Wire) -> PeerLink:
 
 
 def frames_in(written: bytes) -> list[list[Any]]:
-    """The messages of each frame."""
+    """Returns the decoded messages of each frame."""
     heard = Heard()
     Stream(Wire(), heard.hear).data_received(written)
     return [decode_frame(data) for kind, data in heard if kind == BINARY]
 
 
-async def test_all_messages_of_a_turn_leave_in_one_frame_at_its_end() -> None:
+async def test_all_messages_of_a_turn_are_sent_in_one_frame_on_flush() -> None:
     wire = Wire()
     link = link_on(wire)
     messages = [AppendEntriesReply("a", "b", 1, number, True) for number in range(3)]
@@ -199,9 +197,9 @@ async def test_all_messages_of_a_turn_leave_in_one_frame_at_its_end() -> None:
     assert frames_in(wire.written) == [[("lock", message) for message in messages]]
 
 
-async def test_heartbeats_do_not_wait_behind_what_a_stream_has_not_sent_yet(monkeypatch) -> None:
-    """What asks about entries that are on their way does not overtake them: the peer would refuse it, and be sent all
-    of them again."""
+async def test_heartbeats_bypass_a_congested_stream_by_post(monkeypatch) -> None:
+    """A probe about entries in flight must not overtake them. The peer would reject the probe, and the leader would
+    resend all those entries."""
     wire = Wire()
     link = link_on(wire)
     heartbeat, probe = (AppendEntries("a", "b", 1, 1, index, 1, 0) for index in (7, 8))
@@ -217,7 +215,7 @@ async def test_heartbeats_do_not_wait_behind_what_a_stream_has_not_sent_yet(monk
     assert len(link.waiting) == 2
 
 
-async def test_heartbeats_leave_a_slow_line_to_the_entries_and_votes_always_find_room(monkeypatch) -> None:
+async def test_concurrent_heartbeat_posts_are_limited_per_group_and_do_not_block_votes(monkeypatch) -> None:
     link = link_on(Wire())
     link._session = object()
     link._stream = None
@@ -234,7 +232,7 @@ async def test_heartbeats_leave_a_slow_line_to_the_entries_and_votes_always_find
     assert others == (True, True)
 
 
-async def test_what_waits_for_a_stream_is_bounded_in_bytes() -> None:
+async def test_send_queue_of_a_stream_is_limited_in_bytes() -> None:
     wire = Wire()
     link = link_on(wire)
     size = LANE_BYTES_MAX // 8
@@ -250,7 +248,7 @@ async def test_what_waits_for_a_stream_is_bounded_in_bytes() -> None:
     assert link.send("lock", AppendEntries("a", "b", 1, 11, 0, 0, 0, (entry,)))
 
 
-async def test_a_group_does_not_wait_behind_what_another_has_to_say() -> None:
+async def test_message_of_one_group_does_not_wait_behind_the_backlog_of_another() -> None:
     wire = Wire()
     link = link_on(wire)
     large = Entry(1, 1, 0, EntryKind.COMMAND, bytes(300_000))
@@ -271,9 +269,9 @@ async def test_a_group_does_not_wait_behind_what_another_has_to_say() -> None:
     ]
 
 
-async def test_answers_do_not_wait_behind_commands_and_commands_wait_where_they_can_be_refused() -> None:
-    """A leader that hears no answers takes the follower for dead, and a client whose command waits on the way can
-    only be told that its outcome is unknown."""
+async def test_forwarded_commands_in_the_send_queue_are_limited_so_that_replies_get_through() -> None:
+    """A leader that gets no replies assumes that the follower is dead. Also, a command that was not sent can still
+    be rejected, while a command in the send queue has an unknown outcome."""
     wire = Wire()
     link = link_on(wire)
     link.on_peer_streams(1)
@@ -289,8 +287,8 @@ async def test_answers_do_not_wait_behind_commands_and_commands_wait_where_they_
     assert link.send("lock", forwards[1])
 
 
-async def test_a_link_says_whose_life_its_data_is_of_before_its_messages_and_when_that_changes() -> None:
-    """A node learns it while the stream stands, and is judged by it from then on."""
+async def test_link_sends_its_group_identity_first_and_whenever_it_changes() -> None:
+    """A node may learn its group identity while the stream is open."""
     wire, heard, life = Wire(), Heard(), given_life()
     link = link_on(wire)
     reply = AppendEntriesReply("a", "b", 1, 1, True)
@@ -306,7 +304,7 @@ async def test_a_link_says_whose_life_its_data_is_of_before_its_messages_and_whe
     ]  # fmt: skip
 
 
-async def test_who_asks_for_signs_of_life_and_reads_none_fills_no_memory() -> None:
+async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read() -> None:
     wire = Wire()
     stream = Stream(wire, Heard().hear)
     ping, pong = bytes((FINAL | PING, 1)) + b"?", bytes((FINAL | PONG, 1)) + b"?"
@@ -320,8 +318,8 @@ async def test_who_asks_for_signs_of_life_and_reads_none_fills_no_memory() -> No
     assert (while_full, wire.written) == (b"", pong)
 
 
-async def test_a_peer_that_has_moved_is_asked_at_its_new_address() -> None:
-    """Its name leads there, as that of a pod that was started anew: nobody remembers where it was."""
+async def test_peer_that_has_moved_is_reached_at_its_new_address() -> None:
+    """The host name resolves to a new address, as for a restarted pod. The old address must not be cached."""
     node = StubNode()
     node.inquiries = Inquiries(node, None)
     with socket.socket() as left:

@@ -1,8 +1,7 @@
-"""How much one turn of a replica does, counted: 100,000 things end at once, with and without writers.
+"""Tests that one turn of the driver does limited work when 100,000 items expire or are invalidated at once.
 
-The rule of this file: real replicas with the real listeners of a node, alone in their group, on a disk that answers
-at once and a clock that the test moves. Counted is what left the machine in one turn, and what the turn itself
-counts as its work.
+The tests use real single-voter replicas with the real listeners of a node, an instant disk and a manual clock. They
+count the items removed in each turn, and the work that the turn itself reports.
 """
 
 from collections.abc import Iterator
@@ -29,7 +28,7 @@ from services.replicated.envelope import Command, encode_command
 from services.replicated.machine import ReplicatedMachine, ServiceMachine
 
 COUNT = 100_000
-#: What the last entry of a turn may add: some thousand things of each kind that are swept, and a command's own.
+#: The work that the last entry of a turn may add: a sweep of a few thousand items, plus the command itself.
 ENTRY_WORK_MAX = 5_000
 
 
@@ -63,7 +62,7 @@ class Alone(Replica):
     def why_no_leader(self) -> RaftError:
         return NoLeader("none")
 
-    # What the cache's parts ask of a node
+    # The node interface that the cache components use
 
     def now_ms(self) -> int:
         return self.clock_ms
@@ -81,16 +80,16 @@ class Alone(Replica):
     def applied_index(self) -> int:
         return self.applier.applied_index
 
-    # What a test does with it
+    # Test helpers
 
     @property
     def left(self) -> int:
-        """Things in the machine."""
+        """The number of messages or cache lines in the state machine."""
         inner = self.machine.inner
         return len(inner.store.messages) if isinstance(inner, QueueMachine) else inner.statistics().lines
 
     def turns(self) -> Iterator[int]:
-        """Turns until nothing follows; how many things each took out of the machine."""
+        """Runs turns until the replica is idle. Yields the number of items that each turn removed."""
         self._wants_turn = True
         while self._wants_turn:
             self._wants_turn = False
@@ -100,7 +99,7 @@ class Alone(Replica):
             yield before - self.left
 
     def pass_time(self, milliseconds: int) -> list[int]:
-        """Time passes, and turns are taken until nothing follows."""
+        """Advances the time and runs turns until the replica is idle."""
         self.clock_ms += milliseconds
         return list(self.turns())
 
@@ -117,7 +116,7 @@ def alone(machine: type[ServiceMachine]) -> Replica:
 
 @pytest.fixture
 def cache() -> Alone:
-    """With everything that listens to a cache at a node."""
+    """Returns a cache replica with all the listeners that a node attaches."""
     replica, metrics = alone(CacheMachine), Metrics()
     Coherence(replica, metrics)
     replica.withheld = Invalidations(replica, metrics.cache_invalidation_wait_seconds.labels())
@@ -133,7 +132,7 @@ def put_lines(cache: Alone, *tags: str) -> None:
     assert cache.left == COUNT
 
 
-def test_messages_that_expire_at_once() -> None:
+def test_messages_that_expire_together_are_removed_over_several_turns() -> None:
     queue = alone(QueueMachine)
     for _ in range(0, COUNT, 1_000):
         queue.propose(EnqueueBatch((("q", b"1", 0, 0, 60_000),) * 1_000))
@@ -146,8 +145,8 @@ def test_messages_that_expire_at_once() -> None:
 
 
 @pytest.mark.long
-def test_a_tag_of_many_lines_under_a_batch_of_writes(cache: Alone) -> None:
-    """All that the writes sweep on their way was done in one turn."""
+def test_large_tag_is_swept_over_several_turns_during_a_batch_of_writes(cache: Alone) -> None:
+    """Regression: each write sweeps some cache lines, and the whole batch used to run in one turn."""
     put_lines(cache, "t")
 
     cache.propose(Invalidate("t"), *(Put(f"x{number}", b"1", "a") for number in range(2_000)))
@@ -157,8 +156,8 @@ def test_a_tag_of_many_lines_under_a_batch_of_writes(cache: Alone) -> None:
     assert max(swept) <= ENTRY_WORK_MAX
 
 
-def test_what_a_turn_leaves_is_applied_in_order_and_answered(cache: Alone) -> None:
-    """A batch of 2,000 writes takes several turns; a read index waits for its own place in it."""
+def test_batch_that_spans_several_turns_is_applied_in_order(cache: Alone) -> None:
+    """The core's applied index must be correct after each turn, because reads wait for it."""
     applied_before = cache.applied_index
     cache.propose(*(Put("k", b"%d" % number, "a") for number in range(2_000)))
 

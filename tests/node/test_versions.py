@@ -1,4 +1,4 @@
-"""What a leader knows of its members' versions of the log, and whom it does not take in (raft/versions.py)."""
+"""Tests how a leader tracks the log versions of its members and rejects outdated nodes (raft/versions.py)."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -22,7 +22,7 @@ NEXT = FIRST_VERSION + 1
 
 
 class RaisedMachine(ListMachine):
-    """Remembers every command; `raise N` is the entry that raises the version."""
+    """A state machine that stores every command. The command `raise N` raises the log version."""
 
     version = FIRST_VERSION
 
@@ -41,7 +41,7 @@ class RaisedMachine(ListMachine):
 
 
 class VersionedGroup(AdmittingGroup):
-    """Each node knows the version in `known`, by its id, when it starts."""
+    """A group in which `known` maps each node id to the highest log version that the node supports."""
 
     def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), *, known: dict[str, int], **config: Any) -> None:
         super().__init__(ids, **config)
@@ -57,7 +57,7 @@ class VersionedGroup(AdmittingGroup):
 
 
 async def started(group: VersionedGroup, *ids: str) -> RaftNode:
-    """The leader, once everybody's disk is known and it has applied all that there is."""
+    """Starts the nodes and returns the leader, once all ids are bound and the leader has applied its no-op."""
     for id in ids or group.ids:
         group.run(id)
     leader = await group.leader()
@@ -67,15 +67,15 @@ async def started(group: VersionedGroup, *ids: str) -> RaftNode:
 
 
 async def raised(leader: RaftNode, version: int) -> None:
-    """In force at the leader."""
+    """Raises the log version and waits until the leader has applied the change."""
     leader.versions.raise_to(version, b"raise %d" % version)
     await eventually(lambda: leader.machine.version == version)
 
 
-# What all members know
+# Raising the version
 
 
-async def test_the_version_that_all_know_is_the_lowest_of_them() -> None:
+async def test_version_is_raised_to_the_highest_that_all_members_support() -> None:
     async with VersionedGroup(known={"a": NEXT + 1, "b": NEXT + 1, "c": NEXT}) as group:
         leader = await started(group)
 
@@ -87,8 +87,8 @@ async def test_the_version_that_all_know_is_the_lowest_of_them() -> None:
         assert leader.versions.to_raise() is None
 
 
-async def test_a_member_that_is_not_there_keeps_the_version_where_it_is() -> None:
-    """Voter or learner: it may come back with less than it knew before."""
+async def test_version_is_not_raised_while_a_member_is_down() -> None:
+    """A voter or learner may come back with an older release."""
     async with VersionedGroup(known=dict.fromkeys("abcd", NEXT)) as group:
         leader = await started(group)
         away = next(id for id in group.ids if id != leader.id)
@@ -105,8 +105,8 @@ async def test_a_member_that_is_not_there_keeps_the_version_where_it_is() -> Non
         await eventually(lambda: leader.versions.to_raise() == NEXT)
 
 
-async def test_a_new_leader_judges_once_it_has_applied_what_former_ones_left() -> None:
-    """An entry that raises the version may be among it."""
+async def test_new_leader_checks_versions_only_after_applying_the_inherited_entries() -> None:
+    """One of these entries may raise the version."""
     async with VersionedGroup(known=dict.fromkeys("abc", NEXT)) as group:
         leader = await started(group)
         start, leader.core.term_start_index = leader.core.term_start_index, leader.applier.applied_index + 1
@@ -119,11 +119,11 @@ async def test_a_new_leader_judges_once_it_has_applied_what_former_ones_left() -
         assert (judged, leader.versions.to_raise()) == (None, NEXT)
 
 
-# Who is taken in
+# Admission
 
 
-async def test_a_node_that_knows_less_is_refused_from_the_entry_on() -> None:
-    """And not only once it is committed: it would be sent that entry."""
+async def test_outdated_node_is_rejected_as_soon_as_the_version_entry_is_appended() -> None:
+    """The node would receive that entry even before it is committed."""
     async with VersionedGroup(known=dict.fromkeys("abc", NEXT)) as group:
         leader = await started(group)
         leader.versions.check("d", FIRST_VERSION)
@@ -137,8 +137,8 @@ async def test_a_node_that_knows_less_is_refused_from_the_entry_on() -> None:
         await eventually(lambda: leader.machine.version == NEXT)
 
 
-async def test_a_disk_is_not_bound_where_the_version_rose_since_its_node_asked() -> None:
-    """The leader looks again in the step in which it proposes the configuration."""
+async def test_disk_is_not_bound_if_the_version_rose_after_the_request() -> None:
+    """The leader checks the version again at the moment when it proposes the configuration."""
     async with VersionedGroup(known=dict.fromkeys("abc", NEXT)) as group:
         leader = await started(group)
         await raised(leader, NEXT)
@@ -153,7 +153,7 @@ async def test_a_disk_is_not_bound_where_the_version_rose_since_its_node_asked()
         assert f"the group has those of version {NEXT}" in less.reason
 
 
-async def test_a_node_that_runs_and_knows_less_is_not_added() -> None:
+async def test_running_node_with_an_older_version_is_not_added() -> None:
     async with VersionedGroup(known={**dict.fromkeys("abc", NEXT), "d": FIRST_VERSION}) as group:
         leader = await started(group)
         await raised(leader, NEXT)
@@ -166,8 +166,8 @@ async def test_a_node_that_runs_and_knows_less_is_not_added() -> None:
         assert "d" not in leader.core.configuration.members
 
 
-async def test_a_learner_does_not_vote_before_it_has_said_that_it_knows_enough() -> None:
-    """It holds all entries, and stops at the first that it does not know."""
+async def test_learner_is_not_promoted_before_it_reports_a_sufficient_version() -> None:
+    """A learner can store all entries and still stop at the first entry that it cannot apply."""
     async with VersionedGroup(known=dict.fromkeys("abcd", NEXT)) as group:
         leader = await started(group)
         await raised(leader, NEXT)
@@ -186,8 +186,8 @@ async def test_a_learner_does_not_vote_before_it_has_said_that_it_knows_enough()
         await eventually(lambda: "d" in leader.core.configuration.voters)
 
 
-async def test_a_group_that_was_never_raised_takes_in_whoever_says_nothing() -> None:
-    """Nodes of before there were versions are no worse off."""
+async def test_group_at_the_first_version_admits_a_node_that_reports_no_version() -> None:
+    """Releases from before log versions must keep working."""
     async with VersionedGroup(known={**dict.fromkeys("abc", NEXT), "d": FIRST_VERSION}) as group:
         leader = await started(group)
         leader.versions.said = lambda member: None
@@ -205,12 +205,12 @@ async def test_a_group_that_was_never_raised_takes_in_whoever_says_nothing() -> 
     ("header", "known"),
     [(None, 1), ("", 1), ("7", 7), ("9" * 9, 999_999_999), ("9" * 10, 1), ("-3", 1), ("\u00b2", 1)],
 )
-def test_a_peer_that_says_nothing_that_is_a_number_knows_the_first_version(header: str | None, known: int) -> None:
+def test_missing_or_invalid_version_header_means_the_first_version(header: str | None, known: int) -> None:
     assert Stated({} if header is None else {KNOWN_HEADER: header}).known == known
 
 
-async def test_what_counts_is_what_is_said_on_the_streams_that_stand_now() -> None:
-    """Of two, the lower: one of them may be of a process that is gone."""
+async def test_version_of_a_peer_comes_from_its_open_streams() -> None:
+    """With two streams the lower version counts, because either stream may belong to a dead process."""
     peers = peers_of(StubNode(leader="c"))
     async with listening(peers=peers) as client:
         before = peers.known_by("lock", "b")
@@ -225,7 +225,7 @@ async def test_what_counts_is_what_is_said_on_the_streams_that_stand_now() -> No
         assert before is None
 
 
-async def test_what_another_disk_says_under_a_members_id_does_not_count() -> None:
+async def test_version_from_another_disk_under_a_members_id_is_ignored() -> None:
     node = StubNode(leader="b")
     peers = peers_of(node)
     async with listening(peers=peers) as client:
