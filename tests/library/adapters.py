@@ -1,4 +1,4 @@
-"""What the tests of the adapters share: the program of the docs, and its workers."""
+"""Helpers for the adapter tests, which run the example programs of the docs and their workers."""
 
 import os
 import signal
@@ -10,17 +10,17 @@ from pathlib import Path
 from tests.cluster.tools import Cluster
 from tests.helpers import programs_of
 
-#: The commands of the frameworks are where our own Python is.
+#: The frameworks' executables are in the same directory as the Python interpreter.
 BIN = Path(sys.executable).parent
 
 
 def addresses_of(running: Cluster) -> str:
-    """As a client takes them."""
+    """Returns the cluster's addresses, separated by commas."""
     return ",".join(f"http://127.0.0.1:{port}" for port in running.ports())
 
 
 def program(number: int, nodes: str, **replaced: str) -> str:
-    """One program of docs/python-adapters.md for these nodes."""
+    """Returns an example program of docs/python-adapters.md, changed to use these nodes."""
     text = programs_of("python-adapters.md", "python")[number]
     addresses = ("http://localhost:8000,http://localhost:8001,http://localhost:8002", nodes)
     schemeless = tuple(each.replace("http://", "") for each in addresses)
@@ -30,7 +30,7 @@ def program(number: int, nodes: str, **replaced: str) -> str:
 
 
 class Process:
-    """A command with all that it starts, to be ended by its group."""
+    """Runs a command in its own process group, so that its children can be killed with it."""
 
     def __init__(self, folder: Path, *command: str) -> None:
         self.log = folder / f"{len(list(folder.glob('*.log')))}.log"
@@ -44,21 +44,21 @@ class Process:
             )
 
     def kill(self) -> None:
-        """As if its machine had lost power."""
+        """Kills the whole process group, as a power failure would."""
         with suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
 
     def stop(self, how: int = signal.SIGTERM) -> None:
-        """Ask it to end."""
+        """Signals the main process only."""
         self._process.send_signal(how)
 
     def stop_group(self) -> None:
-        """Ask it and all that it has started, as systemd does."""
+        """Sends SIGTERM to the whole process group, as systemd does."""
         os.killpg(self._process.pid, signal.SIGTERM)
 
     def wait(self, seconds: float) -> int:
-        """With which status it has ended."""
+        """Waits for the process and returns its exit code."""
         return self._process.wait(seconds)
 
     def __enter__(self) -> "Process":
@@ -66,11 +66,11 @@ class Process:
 
     def __exit__(self, *_: object) -> None:
         self.kill()
-        # pytest shows it where the test fails.
+        # pytest shows this output if the test fails.
         print(self.log.read_text("utf-8", "replace"))
 
 
 def run(folder: Path, file: str) -> str:
-    """What a program prints."""
+    """Runs a Python file and returns its output."""
     command = [sys.executable, file]
     return subprocess.run(command, cwd=folder, timeout=30, check=True, stdout=subprocess.PIPE, text=True).stdout

@@ -1,4 +1,4 @@
-"""One real node for all tests of this folder, a way to it that lets no WebSocket through, and one cluster."""
+"""Shared fixtures: a real node, a proxy to it that blocks WebSockets, and a three-node cluster."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from tests.cluster.tools import Cluster, free_node_port, is_ready, running_clust
 from tests.helpers import serving
 from tests.library.adapters import addresses_of
 
-#: What a proxy does not hand on: these concern one connection.
+#: Headers that a proxy does not forward, because they apply to one connection.
 HOP_BY_HOP = {hdrs.CONNECTION, hdrs.TRANSFER_ENCODING, hdrs.CONTENT_LENGTH, hdrs.CONTENT_ENCODING, hdrs.HOST}
 
 
 @pytest.fixture(scope="session")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Where a node with all three services is reached. Tests share it, each with names of its own."""
+    """The address of a node with all three services. Tests share it, so each test must use its own keys."""
     port = free_node_port()
     environ = {
         "PATH": os.environ["PATH"],
@@ -47,20 +47,20 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes with all services each, for tests that leave all of them running."""
+    """Three nodes with all services. A test must leave all of them running."""
     with running_cluster(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 
 @pytest.fixture(scope="session")
 def nodes(running: Cluster) -> str:
-    """Where these are reached."""
+    """The addresses of the `running` cluster."""
     return addresses_of(running)
 
 
 @pytest_asyncio.fixture
 async def proxy(node: str) -> AsyncIterator[str]:
-    """The same node behind a proxy that knows no WebSocket."""
+    """The address of a proxy to `node` that rejects WebSockets."""
     async with ClientSession(auto_decompress=False) as session:
 
         async def forward(request: web.Request) -> web.StreamResponse:
@@ -85,7 +85,7 @@ async def proxy(node: str) -> AsyncIterator[str]:
 
 @pytest.fixture
 def is_patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients go without the cache where it takes too long for an answer, which a busy machine does, too."""
+    """Raises the circuit breaker's timeouts, so that clients do not bypass the cache on a busy host."""
     for name in ("ANSWER_SECONDS", "ANSWER_EACH_SECONDS"):
         monkeypatch.setattr(_breaker, name, 10.0)
 
@@ -94,7 +94,7 @@ def is_patient(monkeypatch: pytest.MonkeyPatch) -> None:
 async def mk(
     request: pytest.FixtureRequest, node: str, proxy: str, is_patient: None
 ) -> AsyncIterator[mufakat.Client]:
-    """A client, over either way."""
+    """A client. Each test runs twice: over a WebSocket and over plain HTTP."""
     address = node if request.param == "stream" else proxy
     async with mufakat.connect(address, name="test") as client:
         yield client
@@ -102,7 +102,7 @@ async def mk(
 
 @pytest_asyncio.fixture
 async def other(node: str, is_patient: None) -> AsyncIterator[mufakat.Client]:
-    """Another application."""
+    """A second client, which represents another application."""
     async with mufakat.connect(node, name="other") as client:
         yield client
 
@@ -114,6 +114,6 @@ def key(request: pytest.FixtureRequest) -> str:
 
 
 async def is_free(client: mufakat.Client, key: str) -> bool:
-    """Nobody has the lock, and nobody waits for it."""
+    """Returns True if the lock has no holders and no waiters."""
     status: dict[str, Any] = await client.ask("lock.status", {"key": key}, changes=False)
     return not status["held"] and not status["queue_length"]

@@ -1,4 +1,4 @@
-"""A node that says what a test wants, when the test wants it: for moments that a real one meets by chance."""
+"""A fake node whose responses and timing a test controls, to reproduce situations that are rare on a real node."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from aiohttp.test_utils import TestServer
 import mufakat
 from tests.helpers import eventually
 
-#: What the node answers at once: a body, or a status and a body. None: nothing, until the test says it.
+#: An immediate response: a body, or a status and a body. With None, the test sends the response later.
 Said = dict[str, Any] | tuple[int, dict[str, Any]] | None
 
 
 def granted(ttl: float = 30.0, token: int = 1) -> dict[str, Any]:
-    """The answer to who gets a lock."""
+    """Returns the response body of a granted lock."""
     return {"token": token, "mode": "exclusive", "expires_in_s": ttl}
 
 
 def given(payload: Any = 1, *, message: str = "1", delivery: int = 1) -> dict[str, Any]:
-    """A message, as who takes it is told of it."""
+    """Returns the response body of a delivered message."""
     return {"msg_id": message, "payload": payload, "receipt": "1", "delivery": delivery, "queue": "q"}
 
 
-#: What it says where a test has no script: whoever asks gets what he asks for.
+#: The default script, in which these operations succeed.
 SERVES: dict[str, Said] = {
     "lock_acquire": granted(),
     "lock_release": {},
@@ -43,7 +43,7 @@ NO_LEADER = (503, {"reason": "no_leader", "detail": "There is no leader."})
 
 
 class Asked:
-    """One request of a client."""
+    """A request that the node has received."""
 
     def __init__(self, socket: web.WebSocketResponse, number: int, operation: str, body: Any, options: Any) -> None:
         self.socket = socket
@@ -57,23 +57,24 @@ class Asked:
         await self.socket.send_str(msgspec.json.encode([(self.number, status, body)]).decode())
 
     async def tell(self, *payloads: Any) -> None:
-        """Deliver messages to a consumer. Their ids are 1, 2 and so on."""
+        """Delivers messages to this consumer, with the ids 1, 2 and so on."""
         for number, payload in enumerate(payloads, 1):
             event = {"event": "message", "position": "", "data": given(payload, message=str(number))}
             await self.socket.send_str(msgspec.json.encode([(self.number, 100, event)]).decode())
 
 
 class ScriptedNode:
-    """See the module.
+    """A WebSocket server that records requests and responds according to a script.
 
     Args:
-        script: what it says, by operation with `_` for the dot; or a function that makes it of the request.
+        script: the response per operation (`lock_acquire` for `lock.acquire`), or a function that computes it from
+            the request.
     """
 
     def __init__(self, **script: Said | Callable[[Asked], Said]) -> None:
         self.script = {**SERVES, **script}
         self.groups = ["lock", "queue", "cache"]
-        #: Those that can be reached through it.
+        #: The node ids to report in the greeting.
         self.nodes = ["n"]
         self.asked: list[Asked] = []
         self.streams = 0
@@ -91,20 +92,20 @@ class ScriptedNode:
         return self._server.port
 
     def of(self, operation: str) -> list[Asked]:
-        """What was asked so far."""
+        """Returns the received requests for this operation."""
         return [asked for asked in self.asked if asked.operation == operation]
 
     def told(self, operation: str, field: str) -> list[Any]:
-        """What one field had each time."""
+        """Returns the value of one field in each request for this operation."""
         return [asked.body.get(field) for asked in self.of(operation)]
 
     async def wait_asked(self, operation: str, count: int = 1) -> Asked:
-        """The request with this number, the first being 1."""
+        """Waits for request number `count` of this operation and returns it. The first request is number 1."""
         await eventually(lambda: len(self.of(operation)) >= count)
         return self.of(operation)[count - 1]
 
     async def deliver(self, *payloads: Any) -> Asked:
-        """Wait for a consumer, and give it messages."""
+        """Waits for a consumer and delivers the payloads to it."""
         consumer = await self.wait_asked("queue.consume")
         await consumer.tell(*payloads)
         return consumer
@@ -140,7 +141,7 @@ class ScriptedNode:
 async def scripted(
     *, timeout: float = 3, **script: Said | Callable[[Asked], Said]
 ) -> AsyncIterator[tuple[mufakat.Client, ScriptedNode]]:
-    """A client, and the only node that it knows."""
+    """Yields a client and the only node that it knows."""
     node = ScriptedNode(**script)
     await node.start()
     try:
@@ -154,7 +155,7 @@ async def scripted(
 async def two_nodes(
     *, timeout: float = 1, **script: Said | Callable[[Asked], Said]
 ) -> AsyncIterator[tuple[mufakat.Client, ScriptedNode, ScriptedNode]]:
-    """A client that knows both."""
+    """Yields a client and the two nodes that it knows."""
     async with (
         scripted(**script) as (_, one),
         scripted(**script) as (_, other),
@@ -165,7 +166,7 @@ async def two_nodes(
 
 @asynccontextmanager
 async def beside(work: Coroutine[Any, Any, Any]) -> AsyncIterator[asyncio.Task[Any]]:
-    """Do this meanwhile. It ends with the body at the latest."""
+    """Runs `work` concurrently with the block, and cancels it when the block ends."""
     task = asyncio.create_task(work)
     try:
         yield task
@@ -175,7 +176,7 @@ async def beside(work: Coroutine[Any, Any, Any]) -> AsyncIterator[asyncio.Task[A
 
 
 async def first_of(messages: AsyncGenerator[Any, None], node: ScriptedNode, *payloads: Any) -> mufakat.Message[Any]:
-    """The first message of a consumer that was given these."""
+    """Delivers the payloads to the consumer `messages`, and returns its first message."""
     coming = asyncio.create_task(anext(messages))
     await node.deliver(*payloads)
     return await coming

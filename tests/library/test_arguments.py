@@ -1,4 +1,4 @@
-"""What a program gets wrong is told before the cluster is asked: with asyncio, and without."""
+"""Tests that the asyncio and sync clients reject invalid arguments before they send a request."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ import pytest
 import mufakat
 import mufakat.sync
 
-#: Nobody is there: whatever is asked fails otherwise.
+#: No server listens here, so a call that passes validation fails with a different error.
 NOWHERE = "http://localhost:9"
 
-#: What takes a time, by the name of the argument.
+#: Calls that take a duration, each with the name of that argument.
 TIMES: list[tuple[str, Callable[[Any, Any], Any]]] = [
     ("timeout", lambda mk, time: type(mk)(NOWHERE, timeout=time)),
     ("ttl", lambda mk, time: mk.lock("a", ttl=time)),
@@ -37,20 +37,20 @@ async def load(number: int, short: bool = False) -> int:
     return number
 
 
-#: An error, what it says, and a call that raises it.
+#: Exception type, message pattern, and a call that raises it.
 WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
     *(
         (TypeError, f"`{name}` is .*number of seconds", partial(lambda call, time, mk: call(mk, time), call, time))
         for name, call in TIMES
         for time in ("3", timedelta(seconds=3), True)
     ),
-    # JSON has no infinity: the cluster would grant the lock for ever, and the client would fail with the answer.
+    # JSON has no infinity. The cluster would grant the lock forever, and the client would fail on the response.
     *((ValueError, "ttl", partial(lambda ttl, mk: mk.lock("a", ttl=ttl), ttl)) for ttl in (0, -1, inf, nan)),
     (ValueError, "at most 300 seconds", lambda mk: mk.cache().cached(key="a", lease=301)),
-    # Nobody would ever get it.
+    # The message would expire before its delivery.
     (ValueError, "longer than `delay`", lambda mk: mk.queue("q").send(1, delay=5, ttl=5)),
     (ValueError, "longer than `delay`", lambda mk: mk.queue("q").send_many([1], delay=5, ttl=4)),
-    # Without a zone it would be another moment on another machine.
+    # A naive datetime means different times on different hosts.
     (ValueError, "must have a zone", lambda mk: mk.queue("q").send(1, at=datetime(2026, 12, 21, 8))),
     (ValueError, "exclude each other", lambda mk: mk.queue("q").send_many([1], at=datetime.now(UTC), delay=1)),
     (TypeError, "must be a datetime", lambda mk: mk.queue("q").send(1, at="08:00")),
@@ -59,15 +59,15 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
     (TypeError, "`headers` is 1, and must be text", lambda mk: mk.queue("q").send_many([1], headers={1: "a"})),
     (ValueError, "One process leads", lambda mk: mk.lock("a", slots=3).lead()),
     (TypeError, "`ids` is .* must be text", lambda mk: mk.queue("q").cancel(["12"])),
-    # One text is not taken for its letters. A value with the tags `u`, `s`, `e` and so on was not removed with
-    # `users`, and was served out of date.
+    # A string must not be treated as a list of characters. Regression: `tags="users"` set the tags `u`, `s`, `e`
+    # and so on, so invalidating `users` left a stale value.
     (TypeError, r'tags=\["users"\]', lambda mk: mk.cache().put("a", 1, tags="users")),
     (TypeError, r'tags=\["users"\]', lambda mk: mk.cache().cached(key="a", tags="users")),
     (TypeError, r'keys=\["abc"\]', lambda mk: mk.cache().get_many("abc")),
     (TypeError, r'keys=\["abc"\]', lambda mk: mk.cache().delete_many("abc")),
     (TypeError, r'payloads=\["abc"\]', lambda mk: mk.queue("q").send_many("abc")),
     (TypeError, r'ids=\["12"\]', lambda mk: mk.queue("q").dead.redrive("12")),
-    # The node closed the connection, and with it all else that was under way there.
+    # Regression: an invalid key made the node close the connection, which failed all other pending requests.
     (TypeError, "`key` is", lambda mk: mk.queue("q").send(1, key=4711)),
     *(
         (ValueError, "`key` is", partial(lambda key, mk: mk.ask("queue.push", key=key), key))
@@ -88,7 +88,7 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
             lambda mk: mk.cache().invalidate(1),
         )
     ),
-    # It failed with the first call, which may be a customer's.
+    # Regression: an invalid key template failed only at the first call, possibly in production.
     *(
         (ValueError, r"there are: \{number\}, ", partial(lambda key, mk: mk.cache().cached(key=key)(load), key))
         for key in ("{numbr}", "{}", "{0}")
@@ -98,7 +98,7 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
 
 @pytest.mark.parametrize("library", [mufakat, mufakat.sync], ids=["asyncio", "sync"])
 @pytest.mark.parametrize(("error", "told", "call"), WRONG, ids=[told for _, told, _ in WRONG])
-async def test_what_cannot_be_meant_is_told(library, error, told, call):
+async def test_invalid_argument_raises_a_helpful_error(library, error, told, call):
     mk = library.connect(NOWHERE, timeout=0.1)
     with pytest.raises(error, match=told):
         made = call(mk)
@@ -109,7 +109,7 @@ async def test_what_cannot_be_meant_is_told(library, error, told, call):
         await closing
 
 
-def test_a_key_may_be_formatted_as_python_does_it():
+def test_key_template_supports_format_specs_and_conversions():
     mufakat.connect(NOWHERE).cache().cached(key="{number:03}-{short!r}-{{}}")(load)
 
 
@@ -122,19 +122,19 @@ def test_a_key_may_be_formatted_as_python_does_it():
         *((each, TypeError) for each in (None, 8000, [None])),
     ],
 )
-def test_an_address_is_one_of_a_node(address, error):
-    """It was told ten seconds later, by an error that said that no node can be reached."""
+def test_invalid_address_is_rejected_immediately(address, error):
+    """Regression: the mistake showed only after ten seconds, as an unreachable node."""
     with pytest.raises(error, match="http://localhost:8000"):
         mufakat.connect(address)
 
 
-def test_addresses_may_be_written_in_many_ways():
+def test_addresses_are_accepted_in_several_formats():
     for address in ("a:8000/, http://[::1]:8000,", ("a:8000", "https://b"), "a"):
         mufakat.connect(address)
 
 
-def test_whom_to_trust_is_read_at_once(tmp_path, monkeypatch):
-    """Else the first call would fail, and say that no node can be reached."""
+def test_invalid_ca_file_is_rejected_immediately(tmp_path, monkeypatch):
+    """Otherwise the first call would misleadingly report that no node is reachable."""
     empty = tmp_path / "empty.pem"
     empty.touch()
 

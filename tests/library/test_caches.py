@@ -1,6 +1,6 @@
-"""`Client.cache`: one of all who want a value computes it, and nobody keeps what is out of date.
+"""Tests `Client.cache`: only one caller computes a missing value, and stale values are never stored.
 
-What each function does when all is well is played by the programs of the releases (`tests/released`).
+The programs in `tests/released` cover the normal behavior of each method.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class User:
     name: str
 
 
-async def test_of_all_who_want_a_value_one_computes_it(mk, other, key):
+async def test_only_one_of_many_callers_computes_a_missing_value(mk, other, key):
     computed = []
 
     async def load(name: str) -> User:
@@ -30,7 +30,7 @@ async def test_of_all_who_want_a_value_one_computes_it(mk, other, key):
         await asyncio.sleep(0.05)
         return User(name)
 
-    # Also where this machine has so much to do that the cache takes its time.
+    # `required` prevents callers from bypassing a slow cache on a busy host.
     wanted = [client.cache().get_or_set(key, load, required=True) for client in (mk, other) for _ in range(20)]
     values = await asyncio.gather(*wanted)
 
@@ -38,8 +38,8 @@ async def test_of_all_who_want_a_value_one_computes_it(mk, other, key):
     assert values == [User(key)] * 40
 
 
-async def test_where_it_cannot_be_computed_the_next_one_tries(mk, other, key):
-    """Goal: at once, and not when the first one's time is over."""
+async def test_next_caller_computes_the_value_if_the_first_one_fails(mk, other, key):
+    """The next caller starts immediately, without waiting for the lease to expire."""
     computing = asyncio.Event()
 
     async def fail(name: str) -> int:
@@ -58,7 +58,7 @@ async def test_where_it_cannot_be_computed_the_next_one_tries(mk, other, key):
         await failing
 
 
-async def test_what_was_computed_from_something_that_changed_is_computed_again(mk, other, key):
+async def test_value_invalidated_during_computation_is_computed_again(mk, other, key):
     numbers = count()
 
     async def load(name: str) -> int:
@@ -71,9 +71,7 @@ async def test_what_was_computed_from_something_that_changed_is_computed_again(m
     assert await other.cache().get(key) == 1
 
 
-async def test_nothing_stays_behind_wherever_a_caller_is_cancelled(mk, other, key):
-    """Goal: the lease to compute goes to the next one at once."""
-
+async def test_cancelled_caller_never_leaks_the_fill_lease(mk, other, key):
     async def load(name: str) -> int:
         await asyncio.sleep(0)
         return 1
@@ -89,7 +87,7 @@ async def test_nothing_stays_behind_wherever_a_caller_is_cancelled(mk, other, ke
             assert await other.cache().get_or_set(name, load) == 1
 
 
-async def test_many_changes_are_made_together_or_not_at_all(mk, key):
+async def test_commit_applies_all_changes_or_none(mk, key):
     cache = mk.cache(prefix=f"{key}:")
     version = await cache.put("stock", 3)
 
@@ -102,15 +100,15 @@ async def test_many_changes_are_made_together_or_not_at_all(mk, key):
     assert await cache.get_many(["stock", "sold"]) == {}
 
 
-async def test_a_watcher_is_told_that_it_missed_something(mk, key):
-    """Goal: a gap is an event, not silence. Here: a position that this cluster has not reached."""
+async def test_watch_reports_a_gap_for_missed_changes(mk, key):
+    """The watch resumes from a position that the cluster has not reached."""
     async for change in mk.cache().watch(key, since="999999999"):
         assert (change.cause, change.key) == ("gap", "")
         break
 
 
-async def test_what_takes_longer_than_its_lease_is_computed_once_by_each_caller(mk, key, caplog):
-    """It was computed again and again, each time in vain."""
+async def test_load_that_outlasts_its_lease_is_not_repeated(mk, key, caplog):
+    """Regression: the value was computed repeatedly, although it could never be stored."""
     called = []
 
     @mk.cache().cached(key=key, lease=0.1, required=True)
@@ -125,8 +123,8 @@ async def test_what_takes_longer_than_its_lease_is_computed_once_by_each_caller(
     assert await mk.cache().get(key) is None
 
 
-async def test_a_value_has_the_same_form_for_who_computed_it_and_for_all_others(mk, key):
-    """The first call gave what the function returned, and the next one a dict."""
+async def test_cache_hit_and_miss_return_the_same_type(mk, key):
+    """Regression: a miss returned the function's own object, and a hit returned a dict."""
     cache = mk.cache(prefix=f"{key}:")
 
     @cache.cached(key="annotated")
@@ -156,8 +154,8 @@ async def test_a_value_has_the_same_form_for_who_computed_it_and_for_all_others(
     assert [await cache.get_or_set("typed", lambda _: asyncio.sleep(0, {"name": "A"}), type=User)] == [User("A")]
 
 
-async def test_what_another_version_of_the_program_kept_is_computed_anew(mk, key):
-    """It would fail for as long as it is kept, which may be for ever."""
+async def test_cached_value_of_an_old_type_is_computed_again(mk, key):
+    """Otherwise every call would fail until the value expires, which may be never."""
     await mk.cache().put(key, {"first": "Arya"})
 
     async def load(_: str) -> User:
@@ -167,7 +165,7 @@ async def test_what_another_version_of_the_program_kept_is_computed_anew(mk, key
     assert await mk.cache().get(key) == {"name": "Arya"}
 
 
-async def test_what_is_none_of_its_type_is_not_kept(mk, key):
+async def test_result_of_the_wrong_type_is_not_cached(mk, key):
     async def load(_: str) -> Any:
         return 7
 
@@ -177,8 +175,8 @@ async def test_what_is_none_of_its_type_is_not_kept(mk, key):
     assert await mk.cache().get(key) is None
 
 
-async def test_a_value_that_is_too_large_is_refused_at_once(mk, key):
-    """A proxy says so in words of its own, and the value was sent again and again, for 10 s."""
+async def test_oversized_value_is_rejected_immediately(mk, key):
+    """Regression: the client did not recognize a proxy's own error page, and retried for 10 s."""
     with pytest.raises(mufakat.Refused) as refused:
         async with asyncio.timeout(5):
             await mk.cache().put(key, "x" * 1_200_000)

@@ -1,4 +1,4 @@
-"""How a call becomes an answer or an error: which node is asked, how often, and what each answer means."""
+"""Tests node selection, retries and the mapping of responses to exceptions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from services.operations.refusals import REFUSALS
 from tests.helpers import eventually, lead_names_to
 from tests.library.scripted import NO_LEADER, Said, beside, scripted
 
-#: What a program is told for each reason that ends a call at once; docs/clients.md has what to do about them.
+#: The exception for each error reason. All other reasons raise `Refused`; see docs/clients.md.
 ERRORS = {
     "deadlock": mufakat.Deadlock,
     "fenced": mufakat.Fenced,
@@ -37,15 +37,15 @@ ERRORS = {
     "too_slow": mufakat.Overloaded,
 }
 
-#: What a node says that does not have the group.
+#: The error response of a node that does not host the group.
 NOWHERE = {"reason": "no_such_route", "detail": "Ask a node of `queue`.", "group": "queue"}
 
 
-# What an answer means
+# Responses
 
 
 @pytest.mark.parametrize("reason", [reason for reason, row in REFUSALS.items() if row.status < 499])
-def test_each_reason_has_its_error(reason):
+def test_each_error_reason_maps_to_its_exception(reason):
     row = REFUSALS[reason]
     answer = {"ok": False, "reason": reason, "detail": row.detail, "more": 1}
 
@@ -55,13 +55,13 @@ def test_each_reason_has_its_error(reason):
     assert (error.reason, str(error), error.facts) == (reason, row.detail, {"more": 1})
 
 
-def test_what_http_asks_by_get_is_what_the_cluster_says():
+def test_client_and_server_agree_on_the_get_operations():
     named = {each.name for each in OPERATIONS if each.group or each.name.startswith("admin.")}
 
     assert {each.name for each in OPERATIONS if each.at.method == GET and each.name in named} == ASKED_BY_GET
 
 
-async def test_what_is_no_json_leaves_nothing_unanswered_behind():
+async def test_unencodable_body_leaves_no_pending_request():
     told: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
     async with scripted() as (client, _):
@@ -73,11 +73,11 @@ async def test_what_is_no_json_leaves_nothing_unanswered_behind():
     assert not told
 
 
-# Which node is asked
+# Node selection
 
 
-async def test_a_client_learns_where_a_group_is():
-    """Goal: the address of any node is enough."""
+async def test_client_discovers_the_nodes_of_another_group():
+    """The address of any node is enough to reach every group."""
     async with (
         scripted() as (_, queue),
         scripted(queue_push=lambda _: (404, {**NOWHERE, "addresses": [place]})) as (client, lock),
@@ -94,20 +94,20 @@ async def test_a_client_learns_where_a_group_is():
 @pytest.mark.parametrize(
     ("more", "error", "told"),
     [
-        # A node of another group would name them again and again.
+        # The node of the other group keeps naming the same unreachable node.
         ({"addresses": ["127.0.0.1:9"]}, mufakat.Unavailable, r"No node of `queue` can be reached \(127\.0\.0\.1:9"),
         ({}, mufakat.Refused, "Ask a node of `queue`"),
     ],
 )
-async def test_a_group_whose_nodes_are_away_or_unknown_is_said_to_be(more, error, told):
+async def test_group_with_unreachable_or_unknown_nodes_raises_a_clear_error(more, error, told):
     async with scripted(timeout=0.3, queue_push=(404, NOWHERE | more)) as (client, lock):
         lock.groups = ["lock"]
         with pytest.raises(error, match=told):
             await client.queue("q").send(1)
 
 
-async def test_a_search_whose_callers_have_gone_fails_in_silence():
-    """It was logged as an exception that nobody retrieved."""
+async def test_node_search_without_callers_fails_silently():
+    """Regression: asyncio logged "exception was never retrieved"."""
     told: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
 
@@ -134,8 +134,8 @@ async def test_a_search_whose_callers_have_gone_fails_in_silence():
             assert not told
 
 
-async def test_groups_that_are_asked_at_the_same_time_share_a_connection():
-    """One that was not shared was closed by nobody."""
+async def test_concurrent_calls_to_different_groups_share_one_connection():
+    """Regression: a duplicate connection was never closed."""
     async with scripted(lock_status={}, queue_stats={}, cache_get={"hit": False}) as (client, node):
         await asyncio.gather(
             client.ask("lock.status", {"key": "a"}, changes=False), client.queue("q").stats(), client.cache().get("a")
@@ -144,8 +144,8 @@ async def test_groups_that_are_asked_at_the_same_time_share_a_connection():
         assert 1 == node.streams
 
 
-def test_who_waits_at_a_node_that_is_cut_off_goes_to_another_one():
-    """A consumer, a watch and a waiting lock were told nothing for as long as the cut lasted."""
+def test_waiting_calls_leave_a_partitioned_node():
+    """Regression: a consumer, a watch and a lock waiter got no response until the partition ended."""
     told: dict[str, float] = {}
 
     async def note(name: str, waiting: Any) -> None:
@@ -187,11 +187,11 @@ def test_who_waits_at_a_node_that_is_cut_off_goes_to_another_one():
         cluster.run(story())
 
 
-# How often, and for how long
+# Retries and timeouts
 
 
 @pytest.mark.long
-async def test_the_first_try_counts_against_the_time_of_a_call():
+async def test_first_attempt_counts_against_the_call_timeout():
     async with scripted(cache_incr={"value": 1}) as (client, node):
         await client.cache().incr("a")
         del node.script["cache_incr"]
@@ -201,11 +201,11 @@ async def test_the_first_try_counts_against_the_time_of_a_call():
             async with asyncio.timeout(10):
                 await client.cache().incr("a")
 
-        assert monotonic() - began_s < 3.5, "the client was told 3 s"
+        assert monotonic() - began_s < 3.5, "the client's timeout is 3 s"
 
 
-async def test_a_pause_leaves_time_for_another_try(monkeypatch):
-    """A call gave up long before its time was over, and a cached function went without the cache."""
+async def test_backoff_leaves_time_for_another_attempt(monkeypatch):
+    """Regression: a call gave up long before its timeout, so a cached function bypassed the cache."""
     monkeypatch.setattr(_calls, "BETWEEN_CALLS", Backoff(first=0.05, factor=1_000, jitter=0))
     asked = count(1)
 
@@ -216,8 +216,8 @@ async def test_a_pause_leaves_time_for_another_try(monkeypatch):
         assert not (await client.ask("lock.status", {"key": "a"}, changes=False))["held"]
 
 
-async def test_a_node_that_has_moved_is_found_at_its_new_address():
-    """Its name leads there, as that of a pod that was started anew."""
+async def test_moved_node_is_found_at_its_new_address():
+    """The host name resolves to a new address, as after the restart of a pod."""
     async with scripted() as (_, node), mufakat.connect("http://node:1", timeout=3) as client:
         with socket() as left:
             left.bind(("127.0.0.1", 0))
@@ -226,14 +226,14 @@ async def test_a_node_that_has_moved_is_found_at_its_new_address():
             assert "1" == await client.queue("q").send(1)
 
 
-# Without a WebSocket
+# Plain HTTP
 
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def told(body: dict[str, Any], **options: Any) -> web.Response:
-    """An answer after which the connection is closed, so that each request makes its own."""
+    """Returns a response that closes the connection, so that each request opens a new connection."""
     response = web.json_response(body, **options)
     response.force_close()
     return response
@@ -247,14 +247,14 @@ def says(status: int = 200, **body: Any) -> Handler:
 
 
 def http_node(**handlers: Handler) -> TestServer:
-    """By path, with `_` for the slash."""
+    """Returns a fake HTTP node. Each keyword is a path, with `_` for the slash."""
     app = web.Application()
     for path, handler in {"health": says(groups={"queue": {}, "cache": {}, "lock": {}}), **handlers}.items():
         app.router.add_route("*", "/" + path.replace("_", "/"), handler)
     return TestServer(app)
 
 
-async def test_a_node_that_lets_nobody_in_does_not_keep_a_client_from_the_others():
+async def test_client_tries_other_nodes_if_one_denies_access():
     async with http_node(stream=says(403)) as foreign, scripted(cache_get={"hit": False}) as (_, node):
         for _ in range(5):
             async with mufakat.connect([str(foreign.make_url("/")), node.address]) as client:
@@ -267,20 +267,20 @@ async def test_a_node_that_lets_nobody_in_does_not_keep_a_client_from_the_others
 @pytest.mark.parametrize(
     ("handlers", "told"),
     [
-        # It has no room now, and is not asked by plain HTTP for ever.
+        # An overloaded node must not make the client fall back to plain HTTP permanently.
         ({"stream": says(429, ok=False, reason="overloaded")}, "429"),
-        # Nodes speak HTTP among themselves, too.
+        # The peer port of a node also speaks HTTP.
         ({"health": says(ok=True)}, "is no port on which a node serves clients"),
     ],
 )
-async def test_what_serves_no_clients_is_said_to(handlers, told):
+async def test_server_that_cannot_serve_clients_is_reported_as_unavailable(handlers, told):
     async with http_node(**handlers) as server, mufakat.connect(str(server.make_url("/")), timeout=0.2) as client:
         with pytest.raises(mufakat.Unavailable, match=told):
             await client.cache().get("a")
 
 
-async def test_what_waits_for_messages_ends_when_nobody_wants_them_any_more(monkeypatch):
-    """A consumer waited for ever. And a request that was withdrawn was logged as an exception in a callback."""
+async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch):
+    """Regressions: a consumer waited forever, and a cancelled request logged an exception in a callback."""
     monkeypatch.setattr(_http, "CROSSING_SECONDS", 0.01)
     logged: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: logged.append(context))
@@ -307,7 +307,7 @@ async def test_what_waits_for_messages_ends_when_nobody_wants_them_any_more(monk
     assert not logged
 
 
-async def test_what_no_node_took_was_not_done():
+async def test_refused_connection_raises_unavailable():
     server = http_node(queue_push=says(ok=True, msg_id="1"))
     await server.start_server()
     async with mufakat.connect(str(server.make_url("/")), timeout=0.5) as client:
@@ -319,7 +319,7 @@ async def test_what_no_node_took_was_not_done():
 
 
 @pytest.mark.parametrize("way", ["stream", "http"])
-async def test_a_node_that_has_too_much_to_do_is_given_the_time_that_it_asks_for(way):
+async def test_client_respects_the_retry_delay_of_an_overloaded_node(way):
     times: list[float] = []
     busy = {"ok": False, "reason": "overloaded", "detail": "Later."}
 

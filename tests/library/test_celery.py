@@ -1,4 +1,4 @@
-"""Celery's own workers over a cluster: a task that was begun is done, whatever becomes of its worker."""
+"""Tests real Celery workers on a cluster. A started task is completed even if its worker fails."""
 
 import os
 import re
@@ -18,7 +18,7 @@ from tests.library.adapters import BIN, Process, program, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: A task that says who does it, and ends when it is let.
+#: A task that records its process id, and finishes when the test creates the file `NAME.go`.
 HOLD = """
 import os, time
 from pathlib import Path
@@ -34,7 +34,7 @@ def hold(name: str) -> int:
 
 @pytest.fixture(scope="module")
 def shared(nodes: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The folder of a worker for all tests that do it no harm."""
+    """The folder of a worker that is shared by all tests that do not stop it."""
     folder = tmp_path_factory.mktemp("shared")
     write_tasks(folder, nodes, 30)
     with worker(folder, "shared"):
@@ -42,7 +42,7 @@ def shared(nodes: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pat
 
 
 def app_of(folder: Path, nodes: str) -> Celery:
-    """A program that asks the workers of this folder alone."""
+    """Returns an app that sends tasks only to the workers of this folder."""
     made = Celery(broker=url_of(nodes), backend="rpc://", set_as_current=False)
     made.conf.task_default_queue = folder.name
     return made
@@ -67,7 +67,7 @@ def url_of(nodes: str) -> str:
 def write_tasks(folder: Path, nodes: str, visibility: float) -> None:
     settings = (
         f"app.conf.task_default_queue = {folder.name!r}\n"
-        # Celery looks for a process of its own that was killed for so long, by default 10 s.
+        # Celery waits this long before it reports a killed pool process. The default is 10 s.
         "app.conf.worker_lost_wait = 0.1\n"
         f"app.conf.broker_transport_options = {{'visibility_timeout': {visibility}}}\n"
     )
@@ -81,7 +81,7 @@ def worker(folder: Path, name: str, *options: str) -> Process:
 
 
 def began(folder: Path, name: str) -> set[int]:
-    """The processes that have begun this task."""
+    """Returns the ids of the processes that have started this task."""
     return {int(file.suffix[1:]) for file in folder.glob(f"{name}.*") if file.suffix != ".go"}
 
 
@@ -90,21 +90,21 @@ def wait_begun(folder: Path, name: str) -> int:
     return int(process)
 
 
-def test_the_program_of_the_docs_adds(shared):
+def test_celery_example_in_the_docs_works(shared):
     assert "3\n" == run(shared, "tasks.py")
 
 
 @pytest.mark.parametrize(
     ("end", "visibility"),
     [
-        # Nobody says that they are gone: the visibility brings the task back.
+        # No process is left to requeue the task, so the visibility timeout does.
         (lambda worker, _: worker.kill(), 2),
-        # The one that began it says so at once.
+        # The worker's main process requeues the task immediately.
         (lambda _, process: os.kill(process, signal.SIGKILL), 3_600),
     ],
     ids=["all killed", "one process killed"],
 )
-def test_a_task_whose_worker_ends_is_done_by_another(app, nodes, tmp_path, end, visibility):
+def test_task_of_a_killed_worker_is_completed_by_another_worker(app, nodes, tmp_path, end, visibility):
     write_tasks(tmp_path, nodes, visibility)
     with worker(tmp_path, "one") as first:
         result = app.send_task("tasks.hold", ("a",))
@@ -118,8 +118,8 @@ def test_a_task_whose_worker_ends_is_done_by_another(app, nodes, tmp_path, end, 
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
-def test_a_worker_that_is_told_to_end_finishes_its_task_and_keeps_no_other(app, nodes, tmp_path, pool):
-    """It may begin another one in the moment in which it is told. Whatever it has and does not begin goes back."""
+def test_stopping_worker_finishes_its_task_and_requeues_the_rest(app, nodes, tmp_path, pool):
+    """The worker may start one more task just as the signal arrives."""
     write_tasks(tmp_path, nodes, 3_600)
     with worker(tmp_path, "one", "--pool", pool) as one, sync.connect(nodes) as mk:
         first, *_ = [app.send_task("tasks.hold", (name,)) for name in "abcdef"]
@@ -136,8 +136,8 @@ def test_a_worker_that_is_told_to_end_finishes_its_task_and_keeps_no_other(app, 
         assert (6, 0) == (stats["ready"] + stats["acknowledged_total"], stats["in_flight"])
 
 
-def test_a_worker_outlives_an_idle_process_of_its_own_and_ends_with_all_of_them(app, nodes, tmp_path):
-    """It stood still for ever in both cases: Celery's other pool has a lock that dies with a process."""
+def test_worker_survives_a_killed_idle_process_and_exits_on_group_sigterm(app, nodes, tmp_path):
+    """Regression: the worker hung in both cases, because Celery's other pool has a lock that a dead process keeps."""
     write_tasks(tmp_path, nodes, 30)
     with worker(tmp_path, "one") as one:
         (tmp_path / "a.go").touch()
@@ -150,8 +150,8 @@ def test_a_worker_outlives_an_idle_process_of_its_own_and_ends_with_all_of_them(
         one.wait(20)
 
 
-def test_a_task_that_is_revoked_is_not_done(shared_app, shared):
-    """It waits in the cluster meanwhile, and its worker remembers."""
+def test_revoked_task_does_not_run(shared_app, shared):
+    """The task waits in the cluster, and the worker remembers the revocation until the task is due."""
     wait_until(lambda: shared_app.control.ping(timeout=0.5))
     result = shared_app.send_task("tasks.hold", ("revoked",), countdown=1)
 
@@ -162,8 +162,8 @@ def test_a_task_that_is_revoked_is_not_done(shared_app, shared):
     assert not began(shared, "revoked")
 
 
-def test_who_asks_workers_or_waits_for_a_result_leaves_no_queue(shared_app, shared, nodes):
-    """Each process left one for a day, until there was no room for another queue."""
+def test_results_and_control_replies_leave_no_queue_behind(shared_app, shared, nodes):
+    """Regression: each process left a queue for a day, until the cluster reached its queue limit."""
     (shared / "a.go").touch()
     assert shared_app.send_task("tasks.hold", ("a",)).get(timeout=20)
 
@@ -172,13 +172,13 @@ def test_who_asks_workers_or_waits_for_a_result_leaves_no_queue(shared_app, shar
         cwd=shared, timeout=30, check=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
     ).stdout  # fmt: skip
 
-    assert re.fullmatch(r"->  shared@test: OK\s+pong\s+1 node online.\s+", told), "it says nothing else"
+    assert re.fullmatch(r"->  shared@test: OK\s+pong\s+1 node online.\s+", told), "there is no other output"
     with sync.connect(nodes) as mk:
         names = [row["queue"] for row in mk.ask("queue.list", changes=False)["queues"]]
     assert not [name for name in names if re.match(r"[0-9a-f]{8}-", name)]
 
 
-def test_a_worker_goes_on_while_the_nodes_are_restarted_one_after_the_other(running, shared_app, shared):
+def test_worker_continues_during_a_rolling_restart(running, shared_app, shared):
     (shared / "a.go").touch()
     process = shared_app.send_task("tasks.hold", ("a",)).get(timeout=20)
     for node in running.backend.topology.nodes:

@@ -1,4 +1,4 @@
-"""A client as long as it lives: in several event loops, threads and processes, and when it is closed."""
+"""Tests the lifecycle of a client: several event loops, threads, forks and shutdown."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from mufakat import _threads
 from tests.helpers import eventually
 from tests.library.scripted import ScriptedNode, given, granted, scripted
 
-# Other loops and other processes
+# Event loops and forks
 
 
 async def said_by(program: str, node: ScriptedNode, *options: str) -> str:
-    """What a program says that is given the node, and ends well."""
+    """Runs a program with the node's address, checks that it succeeds, and returns its output."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, *options, "-c", program, node.address, stdout=PIPE, stderr=STDOUT
     )
@@ -43,7 +43,7 @@ mk = mufakat.connect(sys.argv[1])
 queue, lock = mk.queue("q"), mk.lock("a")
 
 async def work():
-    # The development mode would report each step that a busy machine was slow with.
+    # The development mode would report slow callbacks on a busy host.
     asyncio.get_running_loop().slow_callback_duration = 60
     async with lock:
         await queue.send(1)
@@ -60,8 +60,8 @@ for each in (work, work, work_and_close, work):
 """
 
 
-async def test_a_client_begins_anew_in_the_next_loop_and_ends_with_each():
-    """`asyncio.run` twice: the second one found the connection of the first, whose loop was closed."""
+async def test_client_reconnects_in_each_event_loop_and_closes_with_it():
+    """Regression: a second `asyncio.run` reused the connection of the first, closed loop."""
     async with scripted(queue_deq=given()) as (_, node):
         assert "" == await said_by(LOOPS, node, "-X", "dev")
 
@@ -86,8 +86,8 @@ if child:
 """
 
 
-async def test_forked_workers_ask_by_names_and_keys_of_their_own():
-    """By one name, they held one lock together; by one key, what the second one asked for was not done."""
+async def test_forked_processes_use_distinct_owner_names_and_idempotency_keys():
+    """With a shared name, both would hold the same lock. With a shared key, the second request would be skipped."""
     async with scripted(cache_incr={"value": 1}) as (_, node):
         assert "" == await said_by(PRELOADS, node)
 
@@ -114,8 +114,8 @@ mk.close()
 """
 
 
-async def test_a_forked_process_uses_what_was_made_before_and_leaves_its_parent_alone():
-    """Its calls waited for a thread that only the parent has; and it left the body of the parent's lock, too."""
+async def test_forked_child_can_use_the_client_without_affecting_its_parent():
+    """Regressions: the child waited for a thread that only the parent has, and it released the parent's lock."""
     async with scripted() as (_, node):
         assert "" == await said_by(FORKS, node, "-W", "ignore::DeprecationWarning")
 
@@ -126,8 +126,8 @@ async def test_a_forked_process_uses_what_was_made_before_and_leaves_its_parent_
         assert 1 == len(node.of("lock.release"))
 
 
-async def test_a_client_whose_loop_goes_on_is_refused_in_another_one():
-    """It waited for an answer that only the other loop could hear."""
+async def test_client_cannot_be_used_in_two_running_event_loops():
+    """Regression: the call waited for a response that only the other loop could receive."""
     async with scripted() as (client, _):
         await client.queue("q").send(1)
 
@@ -137,7 +137,7 @@ async def test_a_client_whose_loop_goes_on_is_refused_in_another_one():
         await client.queue("q").send(3)
 
 
-async def test_a_client_that_nobody_has_any_more_hangs_up():
+async def test_garbage_collected_client_disconnects():
     async with scripted() as (_, node):
         client = mufakat.connect(node.address)
         await client.queue("q").send(1)
@@ -148,8 +148,8 @@ async def test_a_client_that_nobody_has_any_more_hangs_up():
         await eventually(lambda: socket.closed)
 
 
-def test_generators_of_a_program_may_ask_while_its_loop_ends(node):
-    """The client had hung up before them."""
+def test_async_generators_can_send_requests_during_loop_shutdown(node):
+    """Regression: the client disconnected before the generators were closed."""
     client = mufakat.connect(node)
     left = []
 
@@ -175,8 +175,8 @@ def test_generators_of_a_program_may_ask_while_its_loop_ends(node):
 # Threads
 
 
-async def test_what_a_load_raises_comes_to_its_caller_whatever_it_is():
-    """A `StopIteration` cannot pass through a future: the caller waited for ever."""
+async def test_stop_iteration_in_a_load_function_reaches_the_caller():
+    """Regression: the caller waited forever, because a future cannot carry `StopIteration`."""
 
     def read() -> str:
         with mufakat.sync.connect(node.address) as mk:
@@ -192,8 +192,8 @@ async def test_what_a_load_raises_comes_to_its_caller_whatever_it_is():
         assert {"key": "a", "lease": 7} == (await node.wait_asked("cache.delete")).body
 
 
-async def test_a_thread_that_looks_up_while_it_waits_gets_its_answer(monkeypatch):
-    """It has to look up on Windows: nothing else lets Ctrl-C end its wait."""
+async def test_thread_that_wakes_periodically_still_gets_its_response(monkeypatch):
+    """On Windows, the periodic wakeups are the only way for Ctrl-C to interrupt a wait."""
     monkeypatch.setattr(_threads, "LOOK_UP_SECONDS", 0.001)
     looked_up = Event()
 
@@ -214,8 +214,8 @@ async def test_a_thread_that_looks_up_while_it_waits_gets_its_answer(monkeypatch
             assert 7 == await reading
 
 
-async def test_payloads_are_made_in_the_thread_that_sends_them():
-    """The client's own thread renews locks, and may not be held up."""
+async def test_payload_iterator_runs_in_the_calling_thread():
+    """The client's own thread renews locks, so it must not be blocked."""
     makers = []
 
     def payloads() -> Iterator[int]:
@@ -233,8 +233,8 @@ async def test_payloads_are_made_in_the_thread_that_sends_them():
     assert makers[0] is makers[1]
 
 
-def test_a_program_that_fails_says_last_what_went_wrong():
-    """Below it stood "Unclosed client session", which sent people looking in the wrong place."""
+def test_error_is_the_last_output_of_a_failing_program():
+    """Regression: a misleading "Unclosed client session" followed the error."""
     program = "import mufakat.sync; mufakat.sync.connect('http://127.0.0.1:9', timeout=0.1).queue('q').send(1)"
 
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=20)
@@ -242,17 +242,17 @@ def test_a_program_that_fails_says_last_what_went_wrong():
     assert ended.stderr.splitlines()[-1].startswith("mufakat.errors.Unavailable: No node of `queue` can be reached")
 
 
-# The end
+# Shutdown
 
 
-async def test_what_is_under_way_ends_when_the_client_is_closed():
+async def test_close_ends_all_pending_calls():
     async with scripted(lock_acquire=None) as (client, node):
         threads = mufakat.sync.connect(node.address)
         waiting = {
             anext(client.queue("q").consume()): mufakat.Unavailable,
             anext(client.cache().watch()): mufakat.Unavailable,
             client.cache().put("a", 1): mufakat.OutcomeUnknown,
-            # Whatever became of the lock, it is given up.
+            # The outcome is known, because the client gives up the lock in either case.
             client.lock("a", wait=None).acquire(): mufakat.Unavailable,
             asyncio.to_thread(threads.lock("b", wait=None).acquire): mufakat.Unavailable,
             asyncio.to_thread(threads.ask, "lock.acquire", {"key": "c"}): mufakat.OutcomeUnknown,
@@ -272,8 +272,8 @@ async def test_what_is_under_way_ends_when_the_client_is_closed():
             threads.queue("q").send(1)
 
 
-async def test_locks_that_are_still_held_are_given_back_when_the_client_is_closed(caplog):
-    """Others waited for their whole time, and each second a line said that they are not renewed."""
+async def test_close_releases_held_locks(caplog):
+    """Regression: other owners waited for the whole TTL, and a renewal warning was logged every second."""
     async with scripted() as (client, node):
         inside = asyncio.Event()
 
@@ -289,7 +289,7 @@ async def test_locks_that_are_still_held_are_given_back_when_the_client_is_close
         with pytest.raises(mufakat.LockLost):
             async with client.lock("c"):
                 await client.close()
-                # Who closes the client inside a body hears of it at the end of that.
+                # A holder that closes the client gets `LockLost` only at the end of its block.
                 await asyncio.sleep(0)
 
         assert ["a", "b", "c"] == sorted(node.told("lock.release", "key"))
@@ -300,8 +300,8 @@ async def test_locks_that_are_still_held_are_given_back_when_the_client_is_close
         assert not caplog.records
 
 
-async def test_a_client_that_was_closed_does_not_connect_anew():
-    """A lock that was never released was renewed for ever, by a connection that nobody would close."""
+async def test_closed_client_does_not_reconnect():
+    """Regression: an unreleased lock was renewed forever, over a new connection that was never closed."""
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         async with scripted(lock_acquire=granted(0.3), lock_release=None) as (client, node):

@@ -1,4 +1,4 @@
-"""The commands for data, against a real node: what they print, and how they end."""
+"""Tests the output and exit codes of the CLI's data commands against a real node."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ from tests.powershell.web import EDITIONS, Response
 MUFAKAT = str(Path(sys.executable).with_name("mufakat"))
 PAGE = (Path(__file__).parents[2] / "docs" / "command-for-data.md").read_text("utf-8")
 
-#: Runs a command line, with a text as its standard input.
+#: Runs a command line, optionally with text on standard input.
 Run = Callable[..., Result]
 
 
@@ -48,26 +48,26 @@ def run(node: str) -> Run:
 
 
 def printed(result: Result) -> str:
-    """What a command printed that was done."""
+    """Checks that the command succeeded, and returns its output."""
     assert (0, "") == (result.exit_code, result.stderr)
     return result.stdout.removesuffix("\n")
 
 
-# What commands print, and how they end
+# Output and exit codes
 
 
-#: Command lines, one after the other, each with what it prints: a pattern, whose names are known behind it. `3!` is
-#: the exit code of one that was not done; its pattern is for the error. K is a name that no other session has.
-#: (`tests/released` plays what every script does.)
+#: Each session is a sequence of `COMMAND -> PATTERN` lines. The pattern matches the output, and later lines can use
+#: its named groups. A prefix such as `3!` gives the exit code, and the pattern then matches standard error. K is
+#: replaced by a name that is unique to the session. `tests/released` covers the most common commands.
 SESSIONS = {
-    "two scripts of one user keep each other out": r"""
+    "two scripts of one user exclude each other": r"""
         lock acquire K              -> \d+
         lock acquire K              -> 3! ^`K` is held by .+@.+:[0-9a-f]+\.$
         lock graph K                -> (?s)Nobody waits.*
         lock list --prefix K        -> (?s).*K .*
         lock list --contains K --sort waiting -> ^KEY .*WAITING$
     """,
-    "a script that was too slow ends nothing that is another one's now": r"""
+    "an old token cannot release a newer hold": r"""
         lock acquire K              -> (?P<first>\d+)
         lock renew K {first} --ttl 60 ->
         lock force-release K        -> (?s)TAKEN FROM.*
@@ -77,13 +77,13 @@ SESSIONS = {
         lock release K              -> 2! by the token
         lock release K {second}     ->
     """,
-    "who was too slow acknowledges nothing of others": r"""
+    "an old receipt cannot acknowledge a newer delivery": r"""
         queue send K x              -> \d+
         queue receive K --visibility 0.001 --wait 5 -> (?P<first>\S+) x
         queue receive K --wait 5    -> (?!{first} )\S+ x
         queue ack {first}           -> 3! delivered again
     """,
-    "dead letters are seen and sent back": r"""
+    "dead letters are listed and redriven": r"""
         queue send K letter         -> \d+
         queue receive K             -> (?P<message>\S+) letter
         queue peek K                -> ID +AGE +DELIVERIES +PRIORITY +VALUE
@@ -93,7 +93,7 @@ SESSIONS = {
         queue redrive K             -> 1
         queue receive K --ack       -> letter
     """,
-    "a message for later is taken back": r"""
+    "a delayed message is cancelled": r"""
         queue send K a --at 08:00   -> (?P<later>\d+)
         queue peek K --state delayed -> ID.* COMES IN +VALUE\n{later} .* (h|min|s) +a
         queue send K b --at 2026-12-21T08:00:00+01:00 --delay 5 -> 2! do not go together
@@ -103,7 +103,7 @@ SESSIONS = {
         queue cancel {ready} {later} -> 3! ^{ready}: somebody works on it, .*; {later}: it does not wait
         queue cancel {later}        -> 5! ^{later}: it does not wait
     """,
-    "a message is sent again and again": r"""
+    "a schedule is created, replaced and deleted": r"""
         queue schedule K jobs-of-K x --cron "0 8 1 1 *" --zone Asia/Jakarta -> \d{4}-01-01T08:00:00\+07:00
         queue schedules --prefix K  -> (?s)NAME.*K +jobs-of-K +0 8 1 1 \* Asia/Jakarta .*
         queue schedule K jobs-of-K x --every 3600 -> 20.*Z
@@ -119,7 +119,7 @@ SESSIONS = {
         queue moves K               -> ID +TO .*\n{move} +K-2 +20.* 1 +1 +completed
         queue cancel-move {move}    -> 5! The move {move} does not run
     """,
-    "a queue is dropped, and by force also where somebody has messages": r"""
+    "deleting a queue with in-flight messages needs --force": r"""
         queue send K a              -> \d+
         queue send K b              -> \d+
         queue receive K             -> \S+ a
@@ -136,7 +136,7 @@ SESSIONS = {
         queue peek K --id {pear}    -> ID.*\n{pear} .*
         queue peek K --id 999999999 -> 5! no message 999999999
     """,
-    "a queue has groups, settings, and one of a kind": r"""
+    "message groups, settings and deduplication": r"""
         queue send K a --group g    -> \d+
         queue send K b --group g    -> \d+
         queue send K c --once c     -> (?P<c>\d+)
@@ -156,14 +156,14 @@ SESSIONS = {
         queue peek K-dead           -> (?s).* e
         queue stats K               -> (?s).*dead_letter_queue +K-dead.*
     """,
-    "a queue is paused and goes on": r"""
+    "a queue is paused and resumed": r"""
         queue send K x              -> \d+
         queue pause K               ->
         queue run --idle 0 K -- cat -> 3! `K` is paused
         queue list --prefix K       -> (?s).*paused
         queue resume K              ->
     """,
-    "the name of a queue that there is not may be mistyped": r"""
+    "an unknown queue name is reported": r"""
         queue purge K --yes         -> 5! no queue `K`
         queue redrive K             -> 5! no queue `K`
         queue receive K             -> 5! no queue `K`
@@ -171,13 +171,13 @@ SESSIONS = {
         queue resume K              -> 0! `K` is new
         queue pause K-2             -> 0! `K-2` is new
     """,
-    "nothing is purged unless somebody agrees": r"""
+    "a purge needs confirmation": r"""
         queue send K x              -> \d+
         queue purge K               -> 2! would be lost: 1\.
         queue purge K --yes         -> 1
         queue stats K               -> (?s).*oldest age s +-\n.*
     """,
-    "a value is shown with the nodes that have it": r"""
+    "a cache line is shown with its holders": r"""
         cache put K hello --tag greetings -> \d+
         cache line K                -> (?s).*node1.*greetings
         cache line K-2              -> 5! no value for `K-2`
@@ -186,7 +186,7 @@ SESSIONS = {
 
 
 @pytest.mark.parametrize("session", SESSIONS)
-def test_a_session_goes_as_it_should(run, session):
+def test_session_prints_the_expected_output(run, session):
     name = f"session-{[*SESSIONS].index(session)}"
     known: dict[str, str] = {}
 
@@ -203,7 +203,7 @@ def test_a_session_goes_as_it_should(run, session):
 
 
 @pytest.mark.parametrize("output", [">&-", ">/dev/full"])
-def test_a_lock_whose_token_cannot_be_printed_is_given_back(node, run, key, output):
+def test_lock_is_released_if_its_token_cannot_be_printed(node, run, key, output):
     environ = {**os.environ, "MUFAKAT_NODES": node}
     script = f'"{MUFAKAT}" lock acquire "$0" {output}'
 
@@ -213,8 +213,8 @@ def test_a_lock_whose_token_cannot_be_printed_is_given_back(node, run, key, outp
     assert "free" == printed(run("lock", "status", key))
 
 
-async def test_a_lock_that_is_kept_for_somebody_is_not_called_free():
-    """It waits for others besides."""
+async def test_lock_with_only_waiters_is_not_shown_as_free():
+    """The waiter is still waiting for other locks."""
     waiter = {"owner": "ada", "mode": "exclusive", "node": "node1", "deadline_in_s": 9}
     async with scripted(lock_status={"held": False, "holders": [], "waiters": [waiter]}) as (_, node):
         arguments = ("lock", "status", "a", "--node", node.address)
@@ -224,8 +224,8 @@ async def test_a_lock_that_is_kept_for_somebody_is_not_called_free():
     assert b"waits  ada" in out
 
 
-async def test_ctrl_c_in_the_moment_of_a_grant_gives_the_lock_back():
-    """Nobody would know its token."""
+async def test_ctrl_c_during_the_grant_releases_the_lock():
+    """The token was never printed, so the user could not release the lock."""
     command: list[asyncio.subprocess.Process] = []
 
     def grant(_: Asked) -> Said:
@@ -241,8 +241,8 @@ async def test_ctrl_c_in_the_moment_of_a_grant_gives_the_lock_back():
         assert node.of("lock.acquire")[0].body["client_id"] == node.of("lock.release")[0].body["client_id"]
 
 
-def test_who_holds_up_whom_is_shown_as_a_tree():
-    """At its top stands who waits for nobody."""
+def test_wait_for_graph_is_shown_as_a_tree():
+    """The roots are the owners that are not waiting."""
     edges = [
         {"owner": "ben", "key": "B", "relation": "holds"},
         {"owner": "eve", "key": "B", "relation": "waits", "place": 2},
@@ -261,7 +261,7 @@ def test_who_holds_up_whom_is_shown_as_a_tree():
     assert [*first, "somebody holds C", "1. eve waits for it"] == told
 
 
-def test_a_message_that_could_not_be_printed_is_not_acknowledged(node, run, key):
+def test_message_is_not_acknowledged_if_it_cannot_be_printed(node, run, key):
     printed(run("queue", "send", key, "x"))
     reader, writer = os.pipe()
     os.close(reader)
@@ -274,15 +274,15 @@ def test_a_message_that_could_not_be_printed_is_not_acknowledged(node, run, key)
 
 
 @pytest.mark.parametrize("text", ["00:00", "08:30", "23:59"])
-def test_a_time_of_the_day_is_the_next_one_here(text):
+def test_time_of_day_means_its_next_local_occurrence(text):
     at = datetime.fromisoformat(Moment().convert(text, None, None)).astimezone()
 
-    # A day may have an hour more.
+    # A day has 25 hours when daylight saving time ends.
     assert timedelta(0) < at - datetime.now(UTC) <= timedelta(hours=25)
     assert text == f"{at:%H:%M}"
 
 
-def test_ctrl_c_at_a_question_has_its_exit_code(node, run, key):
+def test_ctrl_c_at_a_confirmation_prompt_exits_with_130(node, run, key):
     printed(run("queue", "send", key, "x"))
     ours, terminal = os.openpty()
     command = (MUFAKAT, "queue", "purge", "--node", node, key)
@@ -292,7 +292,7 @@ def test_ctrl_c_at_a_question_has_its_exit_code(node, run, key):
             more = process.stderr.read(1)
             assert more, asked
             asked += more
-        # Python does not notice a signal that comes just before it begins to read. People press again.
+        # Python misses a signal that arrives just before it starts to read. Repeat it, as a user would.
         for _ in range(100):
             process.send_signal(signal.SIGINT)
             with suppress(subprocess.TimeoutExpired):
@@ -305,7 +305,7 @@ def test_ctrl_c_at_a_question_has_its_exit_code(node, run, key):
     os.close(terminal)
 
 
-# What is given and what is printed
+# Input and output values
 
 
 @pytest.mark.parametrize(
@@ -322,7 +322,7 @@ def test_ctrl_c_at_a_question_has_its_exit_code(node, run, key):
         ('{"a":1}\n{"a":2}', '"{\\"a\\":1}\\n{\\"a\\":2}"'),
     ],
 )
-def test_a_value_is_json_or_else_text(run, key, given, stored):
+def test_value_is_parsed_as_json_or_else_as_text(run, key, given, stored):
     printed(run("cache", "put", key, "--", given, stdin="line 1\nline 2\n"))
 
     assert json.loads(stored) == json.loads(printed(run("cache", "get", key, "--json")))["val"]
@@ -352,8 +352,8 @@ def test_a_value_is_json_or_else_text(run, key, given, stored):
         ("{“limit”: 5}", "line 1: names stand in double quotes"),
     ],
 )
-def test_what_is_meant_as_json_and_is_none_is_refused(run, key, tmp_path, value, wrong):
-    """Programs that read it would find a text. It can be sent as one."""
+def test_malformed_json_is_rejected(run, key, tmp_path, value, wrong):
+    """Otherwise readers would unexpectedly get a string. `--text` still sends the value as a string."""
     file = tmp_path / "value"
     file.write_text(value)
 
@@ -364,7 +364,7 @@ def test_what_is_meant_as_json_and_is_none_is_refused(run, key, tmp_path, value,
 
 
 @pytest.mark.parametrize("value", ["[1e999]", '{"limit": -1e999}', f"[{'9' * 5000}]"], ids=["list", "map", "int"])
-def test_json_with_a_number_out_of_range_is_refused_for_that_reason(value):
+def test_json_number_out_of_range_is_rejected_with_that_reason(value):
     with pytest.raises(click.BadParameter, match="has a number that is out of range"):
         value_of(value)
 
@@ -372,8 +372,8 @@ def test_json_with_a_number_out_of_range_is_refused_for_that_reason(value):
 @pytest.mark.parametrize(
     ("text", "is_taken"), [("", False), ("<html>", False), ("1\n2", True), ('{"a": {{ a }}}', True)]
 )
-def test_a_file_that_is_named_json_holds_what_looks_like_it(tmp_path, text, is_taken):
-    """It may come from a download that failed."""
+def test_json_file_must_at_least_resemble_json(tmp_path, text, is_taken):
+    """The file may be the result of a failed download."""
     file = tmp_path / "value.json"
     file.write_text(text)
 
@@ -390,14 +390,14 @@ def test_a_file_that_is_named_json_holds_what_looks_like_it(tmp_path, text, is_t
      "[10.0.0.1]", "[error: disk]", "[#7] mended", "[/etc/hosts]", "[0-9]+", "[a, b]", '[ "$a" = 1 ]', '["a"] b',
      "[[1], [2]] is it", "[link](a)", '{"a": ${A}}'],
 )  # fmt: skip
-def test_text_in_brackets_is_text(text):
+def test_plain_text_in_brackets_stays_text(text):
     assert text == value_of(text)
 
 
 @pytest.mark.parametrize(
     "value", ["1.10", "1234e56", "0e12345", '{"price": 3.10, "id": [12345678901234567890.123456789, 1]}']
 )
-def test_numbers_are_printed_as_they_were_written(run, key, value):
+def test_numbers_are_printed_exactly_as_written(run, key, value):
     printed(run("cache", "put", key, value))
     printed(run("queue", "send", key, value))
 
@@ -406,7 +406,7 @@ def test_numbers_are_printed_as_they_were_written(run, key, value):
     assert value == printed(run("queue", "receive", key, "--ack"))
 
 
-def test_a_value_may_be_text_that_looks_like_json(run, key, tmp_path):
+def test_text_option_keeps_json_like_values_as_strings(run, key, tmp_path):
     (tmp_path / "number").write_text("007\n")
     for given in ("7", f"@{tmp_path}/number"):
         printed(run("queue", "send", key, "--text", given))
@@ -417,8 +417,8 @@ def test_a_value_may_be_text_that_looks_like_json(run, key, tmp_path):
 
 
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
-def test_a_file_whose_encoding_cannot_be_told_is_refused(run, key, tmp_path, encoding):
-    """Read as UTF-8, it would be a text with a NUL behind each letter."""
+def test_file_with_an_undetectable_encoding_is_rejected(run, key, tmp_path, encoding):
+    """Decoding it as UTF-8 would give text with a NUL next to each letter."""
     file = tmp_path / "value"
     file.write_text('{"limit": 5}', encoding)
 
@@ -428,15 +428,15 @@ def test_a_file_whose_encoding_cannot_be_told_is_refused(run, key, tmp_path, enc
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_value_may_come_from_a_file_that_windows_wrote(run, key, encoding):
-    """PowerShell puts marks before what it saves. They are no part of the value."""
+def test_input_with_a_byte_order_mark_is_decoded(run, key, encoding):
+    """PowerShell writes a byte order mark, which is not part of the value."""
     printed(run("cache", "put", key, "-", stdin='{"name": "Zoë"}\r\n'.encode(encoding)))
 
     assert {"name": "Zoë"} == json.loads(printed(run("cache", "get", key)))
 
 
-def test_files_and_programs_get_text_as_it_is(monkeypatch):
-    """Windows has an encoding of its own for them, and other ends of lines."""
+def test_redirected_output_is_utf8_with_unix_line_endings(monkeypatch):
+    """By default, Windows uses a legacy encoding and CRLF for files and pipes."""
     printed_to = BytesIO()
     monkeypatch.delenv("PYTHONIOENCODING", raising=False)
     monkeypatch.setattr(sys, "stdout", TextIOWrapper(printed_to, "cp1252", newline="\r\n"))
@@ -447,7 +447,7 @@ def test_files_and_programs_get_text_as_it_is(monkeypatch):
     assert "Zoë\nłódź\n".encode() == printed_to.getvalue()
 
 
-def test_a_closed_standard_input_is_told_in_one_sentence(node):
+def test_closed_standard_input_gives_a_short_error(node):
     script = f'"{MUFAKAT}" queue send q - --node {node} <&-'
 
     done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
@@ -479,14 +479,14 @@ def test_a_closed_standard_input_is_told_in_one_sentence(node):
         (("queue", "run", "a", "--", __file__), "test_commands.py` cannot be run"),
     ],
 )
-def test_what_cannot_be_meant_is_told_in_a_sentence(run, arguments, told):
+def test_invalid_command_argument_gives_a_helpful_error(run, arguments, told):
     wrong = run(*arguments, stdin=b"\xff")
 
     assert 2 == wrong.exit_code
     assert told in wrong.stderr
 
 
-def test_a_long_list_takes_as_many_pages_as_it_needs(run, key, monkeypatch):
+def test_long_listing_fetches_several_pages(run, key, monkeypatch):
     monkeypatch.setattr(asking, "PAGE_MAX", 2)
     for number in range(5):
         run("cache", "put", f"{key}{number}", "x")
@@ -497,19 +497,19 @@ def test_a_long_list_takes_as_many_pages_as_it_needs(run, key, monkeypatch):
     assert f"{key}3" == told["next"]
 
 
-def test_names_do_nothing_to_a_terminal(run, key):
-    """Neither what a terminal obeys, nor the markup of the library that draws tables."""
+def test_control_characters_and_markup_in_names_are_escaped(run, key):
+    """This covers terminal escape sequences and the markup of the `rich` library."""
     printed(run("cache", "put", f"{key}[red]:smile:\u202e", "x"))
 
     assert f"{key}[red]:smile:\\u202e " in printed(run("cache", "lines", "--prefix", key))
     assert "a\\u001b[31mb\\u009bc\n" == showing.visible("a\x1b[31mb\x9bc\n", keep="\n")
 
 
-# The nodes
+# Node status
 
 
-def test_a_node_that_does_not_answer_has_its_seat():
-    """The others say that it is a member."""
+def test_unreachable_member_is_listed_in_the_status():
+    """The other nodes report its membership."""
 
     def group(role: str, term: int, leader: str) -> dict[str, Any]:
         members = {"voters": ["a", "b", "c"], "learners": []}
@@ -530,18 +530,18 @@ def test_a_node_that_does_not_answer_has_its_seat():
     assert None is leader_of(seats, "cache")
 
 
-def test_a_cluster_is_looked_at_from_outside(run):
-    """With the rows and the document of the server's own `status`."""
+def test_status_works_over_the_client_port(run):
+    """The table and the JSON document have the same form as in the server's own `status` command."""
     document = json.loads(printed(run("status", "--json")))
 
     assert 3 == len(re.findall("^node1 .* running .* leader ", printed(run("status")), re.MULTILINE))
     assert ("node1", "running", "leader") == tuple(document["nodes"][0][name] for name in ("id", "state", "role"))
 
 
-# Where the cluster is
+# Finding the cluster
 
 
-def test_who_names_no_cluster_is_told_how(tmp_path):
+def test_missing_cluster_address_gives_instructions(tmp_path):
     lost = CliRunner(env={"MUFAKAT_HOME": str(tmp_path)}).invoke(DATA, ["lock", "list"])
 
     assert (4, "") == (lost.exit_code, lost.stdout)
@@ -549,14 +549,13 @@ def test_who_names_no_cluster_is_told_how(tmp_path):
 
 
 @pytest.mark.cluster
-def test_a_cluster_that_runs_on_this_machine_is_found(running):
-    """Nobody has to say where it is."""
+def test_local_cluster_is_found_automatically(running):
     environ = {"MUFAKAT_HOME": str(running.surroundings.home.root)}
 
     assert "free" == printed(CliRunner(env=environ).invoke(DATA, ["lock", "status", "a"]))
 
 
-def test_a_cluster_that_is_away_is_told_in_one_sentence(monkeypatch):
+def test_unreachable_cluster_gives_a_one_line_error(monkeypatch):
     monkeypatch.setattr(asking, "TIMEOUT_SECONDS", 0.1)
     away = CliRunner().invoke(DATA, ["lock", "list", "--node", "http://127.0.0.1:9"])
     wrong = CliRunner().invoke(DATA, ["lock", "list", "--node", "ftp://a"])
@@ -577,7 +576,7 @@ def test_a_cluster_that_is_away_is_told_in_one_sentence(monkeypatch):
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else "",
 )
-def test_each_error_of_the_library_has_its_exit_code(error, code, told):
+def test_each_library_error_maps_to_its_exit_code(error, code, told):
     async def fail(_: mufakat.Client) -> None:
         raise error
 
@@ -594,12 +593,12 @@ def test_each_error_of_the_library_has_its_exit_code(error, code, told):
     ("arguments", "meant"),
     [
         (("statsu",), "'status' or 'start'"),
-        # By the letters alone, these would be a pause and a read.
+        # By spelling alone, the suggestions would be `pause` and `get`.
         (("queue", "push"), "'send'"),
         (("cache", "set"), "'put'"),
     ],
 )
-def test_a_mistyped_command_is_told_which_one_is_near(arguments, meant):
+def test_mistyped_command_gets_a_suggestion(arguments, meant):
     commands = All(click.Group(commands={"start": click.Command("start")}))
 
     refused = CliRunner().invoke(commands, arguments)
@@ -608,8 +607,8 @@ def test_a_mistyped_command_is_told_which_one_is_near(arguments, meant):
     assert refused.stderr.endswith(f"No such command '{arguments[-1]}'. Did you mean {meant}?\n")
 
 
-def test_help_and_completion_do_not_wait_for_the_library():
-    """It imports aiohttp, which takes a moment."""
+def test_help_and_completion_do_not_import_the_library():
+    """The library imports aiohttp, which is slow to load."""
     program = (
         "import sys; from mufakat_cli import entry\n"
         "try: entry.main()\n"
@@ -621,7 +620,7 @@ def test_help_and_completion_do_not_wait_for_the_library():
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "powershell"])
-def test_shells_complete_the_commands_of_both_distributions(shell):
+def test_completion_includes_client_and_server_commands(shell):
     asked = {"_MUFAKAT_COMPLETE": f"{shell}_complete", "COMP_WORDS": "mufakat ", "COMP_CWORD": "1"}
     if shell == "fish":
         asked["COMP_CWORD"] = ""
@@ -632,7 +631,7 @@ def test_shells_complete_the_commands_of_both_distributions(shell):
     assert "_MUFAKAT_COMPLETE" in CliRunner().invoke(DATA, ["completion", shell]).stdout
 
 
-def test_the_page_names_every_command_and_every_exit_code():
+def test_docs_list_every_command_and_exit_code():
     table = PAGE.partition("## All commands")[2]
     named = set()
     for row in re.findall(r"^\| `mufakat (.+?) \|", table, re.MULTILINE):
@@ -650,8 +649,8 @@ def test_the_page_names_every_command_and_every_exit_code():
 
 
 @pytest.mark.parametrize("page", ["command-for-data.md", "recipes.md"])
-def test_the_examples_of_a_page_print_what_it_says(node, page):
-    """One after the other, in one shell."""
+def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
+    """All examples of a page run in order in one shell."""
     script = "".join(programs_of(page, "sh"))
     nodes = re.search(r"MUFAKAT_NODES=(\S+)", script)
     path = f"{Path(MUFAKAT).parent}:{os.environ['PATH']}"
@@ -667,8 +666,8 @@ def test_the_examples_of_a_page_print_what_it_says(node, page):
     assert (0, re.findall("# -> (.+)$", script, re.MULTILINE)) == (done.returncode, done.stdout.splitlines()), done
 
 
-def test_a_cron_job_on_several_machines_runs_once(node):
-    """As docs/locks.md has it, also where the first machine is done before the next one begins."""
+def test_cron_job_on_several_hosts_runs_once(node):
+    """Uses the crontab line of docs/locks.md. Each host finishes before the next host starts."""
     (line,) = programs_of("locks.md", "text")
     command = line.removeprefix("0 2 * * *").replace("send-invoices", "echo sent")
     environ = {"PATH": f"{Path(MUFAKAT).parent}:{os.environ['PATH']}", "MUFAKAT_NODES": node}
@@ -679,8 +678,8 @@ def test_a_cron_job_on_several_machines_runs_once(node):
 
 
 @pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: edition.name)
-def test_the_examples_for_windows_print_what_the_page_says(run, edition):
-    """As both PowerShells hand text on."""
+def test_windows_examples_in_the_docs_print_the_documented_output(run, edition):
+    """Simulates how both PowerShell editions pass text to a program."""
     script = "".join(programs_of("command-for-data.md", "powershell"))
 
     def call(words: list[str], given: bytes) -> bytes:
@@ -693,7 +692,7 @@ def test_the_examples_for_windows_print_what_the_page_says(run, edition):
     session = Session(edition, ask=lambda _: Response(404, ""), run=call)
 
     assert re.findall("# -> (.+)$", script, re.MULTILINE) == session.type(script)[-1:]
-    # The warning of the page. What came without its quotes is refused.
+    # The docs warn that Windows PowerShell strips the quotes. The command rejects the damaged value.
     session.type(r"""env\Scripts\mufakat cache put user:44 '{"a": 1}'""")
     (told,) = session.type(r"env\Scripts\mufakat cache get user:44")
     assert ('{"name": "Zoë"}' if edition.is_windows else '{"a": 1}') == told

@@ -1,4 +1,4 @@
-"""`mufakat doctor`: each thing that may be wrong is found, and nothing where all is well."""
+"""Tests that `mufakat doctor` finds each kind of problem, and reports no problem for a healthy cluster."""
 
 import copy
 import json
@@ -23,7 +23,7 @@ Answers = dict[str, dict[str, Any] | Away]
 
 
 def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
-    """What a node says that is well."""
+    """Returns the status of a healthy node."""
     members = {"voters": voters, "learners": (), "connected": voters}
     group = {"role_name": "follower", "term": 3, "leader": leader, "commit_index": 9, "last_index": 9}
     told = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
@@ -39,13 +39,13 @@ def told(
     *, all_say: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0,
     addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | Away,
 ) -> str:  # fmt: skip
-    """The findings about a site that is well but for these."""
+    """Returns the findings for a cluster that is healthy except for the given changes."""
     answers: Answers = {**dict.fromkeys(NODES, all_say or status()), **nodes}
     found = findings_of(answers, elected or {"a": elections()}, [{"queue": "jobs", "dead": dead}], addresses, groups)
     return "\n".join(each.what for each in found)
 
 
-def test_nothing_is_found_where_all_is_well():
+def test_healthy_cluster_has_no_findings():
     assert "" == told()
 
 
@@ -65,7 +65,7 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
         ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` refuses all requests: b lost what was stored"),
         ({"groups": ("lock", "queue")}, "`queue` refuses all requests: none of its nodes answers."),
         ({"all_say": LEADERLESS}, "Nobody leads `lock`"),
-        # It is to join, and has heard of nobody.
+        # The node is waiting to join, and knows no members yet.
         ({"all_say": status(None, (), not_ready={"lock": "no leader is known"})}, "Nobody leads `lock`"),
         ({"b": status(not_ready={"lock": "5000 entries behind"})}, "b is not ready for `lock`: 5000 entries behind."),
         ({"b": status(disk={"free_bytes": 1 << 20, "total_bytes": 100 << 30})}, "The disk of b is nearly full"),
@@ -79,12 +79,12 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_what_is_wrong_is_said_in_a_sentence(site, what):
+def test_each_problem_is_reported(site, what):
     assert what in told(**site)
 
 
-def test_a_node_that_is_ready_shows_that_its_group_works():
-    """The others run, and are of an earlier release that has no streams."""
+def test_one_ready_node_proves_that_its_group_works():
+    """The other nodes may be running an older release without the WebSocket API."""
     assert "b does not answer.\nc does not answer." == told(b=AWAY, c=AWAY)
 
 
@@ -95,8 +95,8 @@ def test_a_node_that_is_ready_shows_that_its_group_works():
         (status(), "d answers, but not to who leads `lock`."),
     ],
 )
-def test_of_a_member_that_never_joined_is_said_how_to_take_it_out(d, what):
-    """It was added with the address of another cluster's node, or knows another secret."""
+def test_member_that_never_joined_gets_advice_on_removal(d, what):
+    """The member was added with the address of another cluster's node, or it has a different secret."""
     leader = status()
     leader["groups"]["lock"] |= {"role_name": "leader", "learners": ("d",)}
 
@@ -106,8 +106,8 @@ def test_of_a_member_that_never_joined_is_said_how_to_take_it_out(d, what):
     assert "If h:8 is not its address: `mufakat member remove d`, then `mufakat member add d " in found.advice
 
 
-def test_who_has_wiped_a_disk_is_not_told_to_wait():
-    """The reason says what to do, once for all groups."""
+def test_wiped_node_gets_no_advice_to_wait():
+    """The reason already contains the advice, and is reported once for all groups."""
     why = _other_disk(AdmissionRequest("b", "b2", "h:2"))
     well, wiped = status(), status(not_ready={"lock": why, "queue": why})
     for each in (well, wiped):
@@ -120,7 +120,7 @@ def test_who_has_wiped_a_disk_is_not_told_to_wait():
     assert found.advice == ""
 
 
-async def test_whoever_answers_at_the_address_of_a_node_is_not_taken_for_it():
+async def test_other_node_at_a_members_address_is_detected():
     async with scripted(node_status=status()) as (_, node):
         node.nodes = ["n", "d"]
         async with Site(Here((node.address,), None)) as site:
@@ -130,8 +130,8 @@ async def test_whoever_answers_at_the_address_of_a_node_is_not_taken_for_it():
     assert isinstance(answers["n"], dict)
 
 
-def test_a_node_is_asked_and_the_exit_code_says_whether_something_is_wrong(node):
-    """The tests' node is alone."""
+def test_doctor_exits_with_1_if_it_finds_a_problem(node):
+    """The shared test node has no replicas, which is a finding."""
     done = CliRunner().invoke(DATA, ["doctor", "--node", node, "--json"])
 
     assert 1 == done.exit_code
@@ -139,7 +139,7 @@ def test_a_node_is_asked_and_the_exit_code_says_whether_something_is_wrong(node)
     assert "node1 alone has `lock`, `queue`, `cache`: if its disk is lost, all is lost." in found
 
 
-def test_a_data_directory_is_looked_at(tmp_path):
+def test_doctor_checks_a_data_directory(tmp_path):
     for group in ("lock", "queue"):
         filled(tmp_path / group)
     well = CliRunner().invoke(DATA, ["doctor", "--data-dir", str(tmp_path)])

@@ -1,4 +1,4 @@
-"""dogpile.cache over a cluster: one process of all computes, and the next one where it vanishes."""
+"""Tests dogpile.cache on a cluster. One process computes a value, and another process takes over if it dies."""
 
 import os
 
@@ -12,7 +12,7 @@ from tests.library.adapters import Process, program, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: Computes a value once it is let, and says who does.
+#: Records the computing process, and finishes the computation when the test creates the file `go`.
 COMPUTE = """
 import os, time
 from pathlib import Path
@@ -32,7 +32,7 @@ def region(nodes: str, **arguments: float) -> CacheRegion:
     return make_region().configure("mufakat", arguments={"addresses": nodes, **arguments})
 
 
-def test_the_program_of_the_docs_loads_once(nodes, tmp_path):
+def test_dogpile_example_in_the_docs_loads_once(nodes, tmp_path):
     (tmp_path / "users.py").write_text(program(1, nodes))
 
     told = run(tmp_path, "users.py")
@@ -41,7 +41,7 @@ def test_the_program_of_the_docs_loads_once(nodes, tmp_path):
     assert "{'name': 'user 7'} {'name': 'user 7'}\n" == run(tmp_path, "users.py")
 
 
-def test_a_value_whose_process_is_killed_is_computed_by_the_next_one(nodes, tmp_path):
+def test_another_process_computes_the_value_if_the_first_is_killed(nodes, tmp_path):
     def said(what: str) -> set[str]:
         return {file.stem for file in tmp_path.glob(f"*.{what}")}
 
@@ -59,7 +59,7 @@ def test_a_value_whose_process_is_killed_is_computed_by_the_next_one(nodes, tmp_
     assert {other} == {file.read_text() for file in tmp_path.glob("*.value")}
 
 
-def test_many_values_are_written_read_and_removed_together(nodes):
+def test_multi_key_set_get_and_delete(nodes):
     cached = region(nodes)
     long = "ключ " * 100
     cached.set_multi({"a": 1, "b": {"x": b"\xff"}, long: None})
@@ -70,7 +70,7 @@ def test_many_values_are_written_read_and_removed_together(nodes):
     assert [NO_VALUE, {"x": b"\xff"}, NO_VALUE] == cached.get_multi(["a", "b", long])
 
 
-def test_the_cluster_drops_a_value_after_its_time(nodes):
+def test_value_expires_after_its_ttl(nodes):
     cached = region(nodes, ttl=0.5)
     cached.set("short", 1)
 
@@ -78,7 +78,7 @@ def test_the_cluster_drops_a_value_after_its_time(nodes):
     wait_until(lambda: cached.get("short") is NO_VALUE)
 
 
-def test_a_forked_process_uses_the_region_of_its_parent(nodes):
+def test_forked_child_can_use_the_region_of_its_parent(nodes):
     cached = region(nodes)
     cached.set("forked", 7)
 

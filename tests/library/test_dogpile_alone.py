@@ -1,4 +1,4 @@
-"""A region of dogpile.cache while the cluster cannot help, and what it may keep."""
+"""Tests dogpile.cache while the cluster is unavailable, and which computed values it may store."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from tests.library.scripted import NO_LEADER, scripted
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: Less than a second is promised; the rest is for machines that have much to do.
+#: The documented limit is one second. The rest is a margin for busy hosts.
 SOON_SECONDS = 3.0
 
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[mufakat.testing.Cluster]:
-    """One node, which a test may freeze as long as it thaws it."""
+    """One shared node. A test that freezes it must thaw it again."""
     with mufakat.testing.cluster(1) as running:
         yield running
 
@@ -37,8 +37,8 @@ def region(nodes: mufakat.testing.Cluster) -> CacheRegion:
     return make_region().configure("mufakat", arguments={"addresses": nodes.addresses})
 
 
-def test_a_region_computes_the_values_while_the_cluster_cannot_help(nodes, caplog):
-    """Each call raised after 10 s, and a mutex waited for an hour."""
+def test_region_computes_values_while_the_cluster_is_unavailable(nodes, caplog):
+    """Regression: each call raised after 10 s, and a mutex waited for an hour."""
     cached = region(nodes)
     computed = []
 
@@ -55,17 +55,17 @@ def test_a_region_computes_the_values_while_the_cluster_cannot_help(nodes, caplo
         assert monotonic() - begun_s < SOON_SECONDS
         assert [*range(100)] == [load(number) for number in range(100)]
         assert not cached.key_is_locked("a")
-        assert monotonic() - begun_s < SOON_SECONDS, "the next calls cost nothing"
+        assert monotonic() - begun_s < SOON_SECONDS, "later calls do not wait"
     finally:
         nodes.thaw("node1")
 
     wait_until(lambda: "The cache helps again" in caplog.text)
     assert [0, 1, *range(100)] == computed
     assert [0, 7, 7] == [load(0), load(7), load(7)]
-    assert [7] == computed[102:], "what was computed alone was not kept"
+    assert [7] == computed[102:], "values computed during the outage were not stored"
 
 
-def test_who_waits_for_another_process_goes_on_where_the_cluster_does_not(nodes):
+def test_mutex_waiter_continues_if_the_cluster_freezes(nodes):
     theirs, mine = region(nodes), region(nodes)
     mutex = theirs.backend.get_mutex("waited")
     assert mutex.acquire()
@@ -90,8 +90,8 @@ def _waiting(nodes: mufakat.testing.Cluster, key: str) -> int:
         return int(client.ask("lock.status", {"key": f"dogpile:{key}"}, changes=False)["queue_length"])
 
 
-def test_of_all_threads_one_computes_a_value(nodes):
-    """They share a mutex."""
+def test_only_one_of_many_threads_computes_a_value(nodes):
+    """The threads share one mutex object."""
     cached = region(nodes)
     computed = []
 
@@ -107,8 +107,8 @@ def test_of_all_threads_one_computes_a_value(nodes):
     assert [7] == computed
 
 
-def test_what_a_program_writes_or_removes_by_itself_is_done_or_an_error():
-    """Others would go on with the old value, and nobody would know."""
+def test_explicit_set_and_delete_raise_if_the_cluster_is_unavailable():
+    """Otherwise other processes would silently keep using the old value."""
     cached = make_region().configure("mufakat", arguments={"addresses": "http://127.0.0.1:1", "timeout": 0.2})
 
     for change in (lambda: cached.set("a", 1), lambda: cached.delete("a"), lambda: cached.delete_multi(["a"])):
@@ -117,8 +117,8 @@ def test_what_a_program_writes_or_removes_by_itself_is_done_or_an_error():
     assert cached.get("a") is NO_VALUE
 
 
-def test_what_was_written_or_removed_meanwhile_is_not_replaced_by_what_was_computed_before(nodes):
-    """The old value came back, and stayed."""
+def test_computed_value_does_not_overwrite_a_concurrent_set_or_delete(nodes):
+    """Regression: the stale value was stored and stayed in the cache."""
     theirs, mine = region(nodes), region(nodes)
 
     def load_while(change: object) -> int:
@@ -138,9 +138,9 @@ def test_what_was_written_or_removed_meanwhile_is_not_replaced_by_what_was_compu
     assert theirs.get("removed") is NO_VALUE
 
 
-def test_an_earlier_release_of_the_library_finds_nothing_where_a_value_is_computed(nodes):
-    """Its processes got a `TypeError` until the value was there, and for a day where that was never."""
-    # It gives dogpile.cache what lies in the cluster, as this one does.
+def test_older_library_treats_the_placeholder_as_a_miss(nodes):
+    """Regression: older clients got a `TypeError` until the value was stored, or for a day if it never was."""
+    # This region acts like the older library, which passes the stored bytes to dogpile.cache unchanged.
     earlier = make_region().configure("dogpile.cache.memory_pickle")
 
     def load() -> int:
@@ -154,8 +154,8 @@ def test_an_earlier_release_of_the_library_finds_nothing_where_a_value_is_comput
     assert 8 == earlier.get_or_create("begun", lambda: 8)
 
 
-def test_nobody_waits_for_a_value_that_is_not_kept(nodes):
-    """Each of them had computed it, one after the other."""
+def test_callers_do_not_wait_for_a_value_that_cannot_be_stored(nodes):
+    """Regression: the callers computed the value one after the other."""
     cached = region(nodes)
     together = Barrier(3)
 
@@ -169,8 +169,8 @@ def test_nobody_waits_for_a_value_that_is_not_kept(nodes):
         assert {b"x" * 900_000} == {each.result() for each in found}
 
 
-async def test_a_value_is_kept_also_where_only_the_locks_are_away():
-    """They may be on nodes of their own."""
+async def test_value_is_stored_if_only_the_lock_service_is_unavailable():
+    """The lock service may run on separate nodes."""
     async with scripted(
         cache_mget=lambda asked: {"items": [{"key": key, "hit": False} for key in asked.body["keys"]]},
         cache_get={"hit": False},

@@ -1,4 +1,4 @@
-"""A message that the cluster marks as `suspect` runs alone in its client."""
+"""Tests that a `suspect` message (one that may have crashed earlier consumers) runs alone in its client."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from tests.library.scripted import Asked, ScriptedNode, beside, given, scripted
 
 
 def delivery(name: str) -> dict[str, Any]:
-    """A message whose id and payload are its name. Names that start with `suspect` are suspects."""
+    """Returns a message whose id and payload are `name`. Names that start with `suspect` are suspects."""
     return given(name, message=name, delivery=3) | ({"suspect": True} if name.startswith("suspect") else {})
 
 
@@ -31,7 +31,7 @@ def given_back(node: ScriptedNode) -> list[str]:
 
 
 class Jobs:
-    """A worker function whose calls end when the test says so."""
+    """A worker function whose calls finish when the test sets their event."""
 
     def __init__(self) -> None:
         self.begun: dict[str, asyncio.Event] = {}
@@ -50,7 +50,7 @@ def jobs_of(client: mufakat.Client, *queues: str) -> Jobs:
     return jobs
 
 
-async def test_a_suspect_starts_after_running_messages_and_after_the_others_are_back_in_the_queue():
+async def test_suspect_starts_after_other_messages_are_finished_or_requeued():
     async with scripted(queue_nack=None) as (client, node):
         jobs = jobs_of(client, "q")
         async with beside(client.run()):
@@ -88,7 +88,7 @@ async def test_workers_of_all_queues_pause_until_the_suspect_is_done():
             assert 2 == operations[: operations.index("queue.ack")].count("queue.consume")
 
 
-async def test_messages_that_wait_for_each_other_do_not_block_the_worker_for_ever(monkeypatch):
+async def test_messages_that_wait_for_each_other_do_not_block_the_worker_forever(monkeypatch):
     monkeypatch.setattr(_isolation, "LIMIT_SECONDS", 0.02)
     async with scripted() as (client, node):
         jobs = jobs_of(client, "q")
@@ -101,7 +101,7 @@ async def test_messages_that_wait_for_each_other_do_not_block_the_worker_for_eve
             assert ["endless", "suspect", "next"] == [*jobs.begun]
 
 
-async def test_a_suspect_that_has_not_begun_goes_back_uncounted_when_the_worker_stops():
+async def test_unstarted_suspect_is_requeued_uncounted_when_the_worker_stops():
     async with scripted() as (client, node):
         jobs_of(client, "q")
         async with beside(client.run()):
@@ -111,7 +111,7 @@ async def test_a_suspect_that_has_not_begun_goes_back_uncounted_when_the_worker_
         await eventually(lambda: ["suspect"] == given_back(node))
 
 
-async def test_a_loop_that_collects_messages_gets_more_while_it_holds_a_suspect():
+async def test_loop_that_collects_messages_gets_more_while_it_holds_a_suspect():
     async with scripted() as (client, node):
         messages = client.queue("q").consume(concurrency=2)
 
@@ -126,7 +126,7 @@ async def test_a_loop_that_collects_messages_gets_more_while_it_holds_a_suspect(
         await messages.aclose()
 
 
-async def test_an_adapter_gets_a_suspect_without_the_rest_of_its_batch():
+async def test_adapter_gets_a_suspect_without_the_rest_of_its_batch():
     batches = [["a", "suspect 1", "suspect 2"], ["a", "b"]]
     async with scripted(queue_deq=lambda _: {"messages": [*map(delivery, batches.pop(0))]}) as (client, node):
         consumer = Consumer(client, "q", 30, 0)
@@ -141,7 +141,7 @@ async def test_an_adapter_gets_a_suspect_without_the_rest_of_its_batch():
             assert ["a", "b"] == [each.payload for each in await taking]
 
 
-async def test_an_adapter_takes_one_message_after_a_suspect_and_then_doubles_its_batches():
+async def test_adapter_batch_size_restarts_at_one_after_a_suspect_and_doubles():
     def answer(asked: Asked) -> dict[str, Any]:
         names = ["suspect"] if len(node.of("queue.deq")) == 1 else map(str, range(asked.body["max"]))
         return {"messages": [*map(delivery, names)]}
@@ -168,7 +168,7 @@ async def make_suspects(queue: mufakat.Queue, count: int) -> None:
 
 
 @pytest.mark.cluster
-async def test_give_backs_grow_linearly_with_suspects_and_the_worker_regains_its_concurrency(mk, key, monkeypatch):
+async def test_requeues_grow_linearly_with_suspects_and_concurrency_recovers(mk, key, monkeypatch):
     count, queue, done, returned = 20, mk.queue(key), [], []
     await make_suspects(queue, count)
     give_back, together = mufakat.Message.give_back, asyncio.Barrier(count)
@@ -208,7 +208,7 @@ async def test_a_handler_can_consume_another_queue(outer, reply):
             assert [reply, "last", outer] == node.told("queue.ack", "msg_id")
 
 
-async def test_a_handler_that_a_suspect_waits_for_keeps_its_consumer():
+async def test_nested_consumer_is_not_paused_while_a_suspect_waits():
     async with scripted() as (client, node):
 
         @client.queue("q").worker

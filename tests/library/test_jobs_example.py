@@ -1,6 +1,6 @@
-"""clients/python/examples/jobs: no order is taken that cannot be filled, and none is lost, whoever is killed.
+"""Tests that the shop in clients/python/examples/jobs never oversells or loses an order when processes are killed.
 
-Its processes are simulated, as are the customers and the nodes, so nights pass in a moment.
+The shop's processes, the customers and the nodes are simulated, so a night passes in a moment.
 """
 
 import asyncio
@@ -25,13 +25,13 @@ PROGRAM = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"
 LINES_MAX = 130
 EVENING = datetime(2026, 3, 1, 23, 50, tzinfo=UTC)
 DELIVERED = 100
-#: They want more than that together.
+#: Together, the customers order more than one delivery.
 CUSTOMERS = 60
 PORT = 8080
 
 
 async def serve(program: ModuleType) -> None:
-    """What `web.run_app` does."""
+    """Starts the web server, like `web.run_app`."""
     runner = web.AppRunner(program.shop())
     await runner.setup()
     await web.TCPSite(runner, "0.0.0.0", PORT).start()
@@ -44,13 +44,13 @@ ROLES: dict[str, Callable[[ModuleType], Any]] = {
 
 
 class Shop:
-    """The processes of the example, each on a computer of its own, and what customers and its owner see."""
+    """Runs each process of the example on its own simulated host, and gives access to its HTTP API and database."""
 
     def __init__(self, nodes: SimulatedCluster, database: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.nodes, self.database = nodes, database
         monkeypatch.setenv("NODES", ",".join(nodes.world.url(node) for node in nodes.nodes))
         monkeypatch.setenv("DATABASE", str(database))
-        #: By name, such as `worker 3`.
+        #: Processes by name, such as `worker 3`.
         self.processes: dict[str, Any] = {}
         for role, count in (("web", 2), ("worker", 4)):
             for number in range(count):
@@ -65,7 +65,7 @@ class Shop:
         process.start(ROLES[name.split()[0]](program), name)
 
     async def ask(self, method: str, path: str, **more: Any) -> tuple[int, str]:
-        """As a customer does who hears nothing: the same again, at the other web process."""
+        """Sends a request like a customer: after a failure, repeats it at the other web process."""
         async with ClientSession(timeout=ClientTimeout(total=15)) as http:
             while True:
                 for name in ("web 0", "web 1"):
@@ -78,7 +78,7 @@ class Shop:
                         await asyncio.sleep(0.1)
 
     async def order(self, name: str, count: int = 1) -> bool:
-        """Whether it is accepted."""
+        """Returns True if the order is accepted."""
         status, _ = await self.ask("PUT", f"/orders/{name}", json={"item": "tea", "count": count})
         assert status in (202, 409)
         return status == 202
@@ -100,8 +100,8 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
         yield Shop(nodes, tmp_path / "shop.db", monkeypatch)
 
 
-def test_two_customers_never_get_the_last_item_both(shop):
-    """Who was refused gets one after the next delivery."""
+def test_only_one_of_two_customers_gets_the_last_item(shop):
+    """The rejected customer gets an item after the next delivery."""
 
     async def story() -> None:
         await shop.until_there_are(DELIVERED)
@@ -118,18 +118,18 @@ def test_two_customers_never_get_the_last_item_both(shop):
 
 
 @pytest.mark.parametrize("wanted", [{"item": "tea", "count": -5}, {"item": "tea", "count": 0.5}, {"item": "tea"}, []])
-def test_an_order_that_makes_no_sense_changes_nothing(shop, wanted):
+def test_invalid_order_changes_nothing(shop, wanted):
     async def story() -> None:
         await shop.until_there_are(DELIVERED)
         status, told = await shop.ask("PUT", "/orders/1", json=wanted)
-        assert status == 400 and "Order as this" in told
+        assert status == 400 and "Expected an order like" in told
         await shop.until_there_are(DELIVERED)
 
     shop.nodes.run(story())
 
 
-def test_an_order_that_its_web_process_passed_to_nobody_is_packed_at_night(shop):
-    """It died, and the customer did not ask again."""
+def test_order_that_was_never_enqueued_is_packed_at_night(shop):
+    """The web process died after booking the order, and the customer did not retry."""
 
     async def story() -> None:
         await shop.until_there_are(DELIVERED)
@@ -141,8 +141,8 @@ def test_an_order_that_its_web_process_passed_to_nobody_is_packed_at_night(shop)
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))])
-def test_what_is_accepted_is_packed_whoever_is_killed(shop, seed):
-    """And what is refused has no effect."""
+def test_accepted_orders_are_packed_despite_killed_processes(shop, seed):
+    """Rejected orders have no effect."""
     random = Random(seed)
     accepted: dict[str, int] = {}
 

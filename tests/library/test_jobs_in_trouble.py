@@ -1,4 +1,4 @@
-"""Work that goes on while nodes are stopped, killed, frozen and cut off, in simulated clusters."""
+"""Tests that jobs continue while simulated nodes are stopped, killed, frozen or partitioned."""
 
 import asyncio
 from collections import Counter
@@ -10,13 +10,13 @@ import pytest
 import mufakat
 from mufakat.testing import simulated_cluster
 
-#: Longer than a client needs to leave a node that says nothing, and to find another one.
+#: Longer than a client needs to leave a silent node and connect to another node.
 VISIBILITY_SECONDS = 8.0
 JOBS = 40
 
 
 async def trouble(cluster: Any, random: Random, kind: str) -> None:
-    """One node after the other is gone for a while."""
+    """Makes random nodes fail for a while, one at a time."""
     for _ in range(6):
         await asyncio.sleep(random.uniform(2, 10))
         node = random.choice(cluster.nodes)
@@ -30,8 +30,8 @@ async def trouble(cluster: Any, random: Random, kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["stop", "kill", "freeze", "cut"])
 @pytest.mark.long
-def test_each_job_is_begun_once_whatever_becomes_of_nodes(kind, seed=0):
-    """Only the consumer's own end gives a message to another one."""
+def test_each_job_starts_once_despite_node_failures(kind, seed=0):
+    """A message is redelivered only if its consumer fails."""
     begun: Counter[int] = Counter()
     random = Random(f"{kind} {seed}")
 
@@ -63,8 +63,8 @@ def test_each_job_is_begun_once_whatever_becomes_of_nodes(kind, seed=0):
     assert begun == Counter(range(JOBS))
 
 
-def test_what_ends_while_no_node_serves_has_ended():
-    """The program said so for ten seconds, and the job was begun anew after half a minute."""
+def test_job_that_finishes_during_an_outage_is_acknowledged_later():
+    """Regression: the client retried the ack for only ten seconds, so the job ran again after half a minute."""
     begun: Counter[str] = Counter()
 
     async def story() -> None:
@@ -96,14 +96,14 @@ def test_what_ends_while_no_node_serves_has_ended():
     assert max(begun.values()) == 1
 
 
-def test_what_dead_consumers_held_is_delivered_again_under_the_next_leader():
-    """Known bug 80: deliveries under way are replicated, and an acknowledgement holds under every leader."""
+def test_new_leader_redelivers_the_messages_of_dead_consumers():
+    """Known bug 80: in-flight deliveries and acknowledgements must be replicated to survive a leader change."""
 
     async def story() -> None:
         async with mufakat.connect(cluster.addresses) as client:
             queue = client.queue("jobs")
             await queue.send_many(["done", "held"])
-            # Nobody extends these.
+            # These raw deliveries are never extended.
             taken = [await client.ask("queue.deq", {"queue": "jobs", "visibility": 60}) for _ in range(2)]
             await client.ask("queue.ack", {name: taken[0][name] for name in ("msg_id", "receipt")})
 

@@ -1,4 +1,4 @@
-"""The transport `mufakat://` as programs of kombu see it, without a Celery worker."""
+"""Tests the `mufakat://` transport with plain kombu, without a Celery worker."""
 
 import asyncio
 import subprocess
@@ -33,7 +33,7 @@ def mk(node: str) -> Iterator[sync.Client]:
 
 @pytest.fixture
 def app(url: str, key: str) -> Iterator[Celery]:
-    """Sends tasks to a queue of this test, where no worker is."""
+    """An app that sends tasks to this test's own queue, which has no worker."""
     made = Celery(broker=url, set_as_current=False)
     made.conf.task_default_queue = key
     yield made
@@ -52,7 +52,7 @@ def publish(connection: Connection, queues: list[Queue], count: int) -> None:
 
 
 def received(connection: Connection, queue: Queue, count: int, **options: Any) -> list[Message]:
-    """So many messages, none of which is acknowledged."""
+    """Receives `count` messages without acknowledging them."""
     messages: list[Message] = []
     with Consumer(connection.channel(), [queue], on_message=messages.append, **options):
         while len(messages) < count:
@@ -60,7 +60,7 @@ def received(connection: Connection, queue: Queue, count: int, **options: Any) -
     return messages
 
 
-def test_a_connection_that_is_closed_gives_back_what_it_had(url, key, mk):
+def test_closing_a_connection_requeues_its_unacknowledged_messages(url, key, mk):
     (queue,) = queues_of(key, 1)
     with Connection(url, transport_options={"visibility_timeout": 3_600}) as first:
         publish(first, [queue], 4)
@@ -71,7 +71,7 @@ def test_a_connection_that_is_closed_gives_back_what_it_had(url, key, mk):
     with Connection(url) as second:
         messages = received(second, queue, 2)
         assert [2, 3] == sorted(message.payload for message in messages)
-        # Nobody had begun them, so they have as many tries as before.
+        # The messages were never processed, so the first delivery does not count as an attempt.
         assert not any(message.delivery_info["redelivered"] for message in messages)
     assert [refused.properties["delivery_tag"].partition("-")[0]] == [
         letter.id for letter in mk.queue(queue.name).dead.list()
@@ -98,15 +98,15 @@ message.ack()
 """
 
 
-def test_a_forked_process_gives_back_nothing_that_its_parent_has(url, key):
+def test_forked_child_does_not_requeue_the_messages_of_its_parent(url, key):
     command = [sys.executable, "-c", FORKS, url, key]
 
     assert "1\n" == subprocess.run(command, timeout=30, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 @pytest.mark.parametrize(("queues", "prefetch"), [(1, 2), (2, 1), (2, 3), (12, 4)])
-def test_a_consumer_never_has_more_than_it_may_over_all_its_queues(url, key, mk, queues, prefetch):
-    """What it was given beyond that went back, and was a dead letter after 20 times, though nobody had begun it."""
+def test_prefetch_limit_applies_across_all_queues(url, key, mk, queues, prefetch):
+    """Regression: excess messages were requeued, and became dead letters after 20 deliveries without ever running."""
     consumed = queues_of(key, queues)
     messages: list[Message] = []
 
@@ -126,8 +126,8 @@ def test_a_consumer_never_has_more_than_it_may_over_all_its_queues(url, key, mk,
     assert 6 * queues == total("delivered_total")
 
 
-def test_a_message_of_any_queue_comes_soon_where_there_is_room_for_one(url, key):
-    """Queues that are empty take turns."""
+def test_every_queue_is_served_promptly_with_a_prefetch_of_one(url, key):
+    """Empty queues are polled in round-robin order."""
     consumed = queues_of(key, 3)
     messages: list[Message] = []
     with (
@@ -143,8 +143,8 @@ def test_a_message_of_any_queue_comes_soon_where_there_is_room_for_one(url, key)
             messages.pop().ack()
 
 
-def test_a_consumer_that_ends_withdraws_what_it_asked_for(url, key, mk):
-    """Its connection may stay open, and nobody would look at what comes."""
+def test_cancelled_consumer_cancels_its_pending_requests(url, key, mk):
+    """The connection may stay open, so a late message would be held but never processed."""
     (queue,) = queues_of(key, 1)
     with Connection(url) as connection:
         with Consumer(connection.channel(), [queue], on_message=print), pytest.raises(TimeoutError):
@@ -164,14 +164,14 @@ def test_a_consumer_that_ends_withdraws_what_it_asked_for(url, key, mk):
     ],
     ids=["at once", "a moment ago", "before it is due"],
 )
-def test_a_task_that_is_never_to_run_is_not_sent(app, key, mk, options):
-    """A broker drops it. It is no error of whoever sends it."""
+def test_task_that_expires_before_it_is_due_is_not_sent(app, key, mk, options):
+    """Like other brokers, the transport drops the task without an error."""
     app.send_task("some", **options)
 
     assert not mk.queue(key).stats()["exists"]
 
 
-def test_a_task_waits_in_the_cluster_until_it_is_due_or_expires(app, key, mk):
+def test_task_waits_in_the_cluster_until_it_is_due_or_expires(app, key, mk):
     year = 365 * 86_400
     app.send_task("some", countdown=10, expires=20)
     app.send_task("some", countdown=2 * year, expires=3 * year)
@@ -179,7 +179,7 @@ def test_a_task_waits_in_the_cluster_until_it_is_due_or_expires(app, key, mk):
     first, second = mk.ask("queue.peek", {"queue": key, "state": "delayed"}, changes=False)["messages"]
 
     assert (9, 19) < (first["due_in_s"], first["expires_in_s"]) <= (10, 20)
-    # The cluster keeps nothing for longer. A worker looks at the times of the task itself.
+    # These times exceed the cluster's limit, so the worker has to check them itself.
     assert second["due_in_s"] > year
     assert second["expires_in_s"] is None
 
@@ -196,7 +196,7 @@ def test_the_eta_of_a_task_is_sent_as_a_date(app, monkeypatch):
     assert [(each["at"], each["delay"]) for each in sent] == [(eta, 0), (None, 0)]
 
 
-def test_a_purge_drops_tasks_that_wait_for_their_time(app, key, mk):
+def test_purge_deletes_delayed_tasks(app, key, mk):
     app.send_task("some")
     app.send_task("some", countdown=3_600)
 
@@ -205,7 +205,7 @@ def test_a_purge_drops_tasks_that_wait_for_their_time(app, key, mk):
     assert (0, 0) == (mk.queue(key).stats()["ready"], mk.queue(key).stats()["delayed"])
 
 
-def test_an_exclusive_queue_goes_with_its_connection(url, key, mk):
+def test_exclusive_queue_is_deleted_with_its_connection(url, key, mk):
     with Connection(url) as connection:
         queue = Queue(key, exclusive=True)(connection.default_channel)
         queue.declare()
@@ -215,8 +215,8 @@ def test_an_exclusive_queue_goes_with_its_connection(url, key, mk):
     assert not mk.queue(key).stats()["exists"]
 
 
-def test_a_queue_without_a_name_is_none_of_the_cluster(url, mk, monkeypatch):
-    """It goes with its program, however that ends. Others know it by `reply_to`."""
+def test_anonymous_queue_creates_no_queue_in_the_cluster(url, mk, monkeypatch):
+    """An anonymous queue must not outlive its program, even after a crash. Senders know it from `reply_to`."""
     monkeypatch.setattr(_celery_told, "PAGE_MAX", 2)
     with Connection(url) as connection, Connection(url) as other:
         queue = Queue("", exclusive=True)(connection.default_channel)
@@ -239,13 +239,13 @@ def test_a_queue_without_a_name_is_none_of_the_cluster(url, mk, monkeypatch):
         assert not mk.queue(queue.name).stats()["exists"]
 
 
-#: Tokens with all that means something in an address, and one that looks as if it were encoded.
+#: Tokens with characters that are special in a URL, and tokens that look percent-encoded.
 TOKENS = ["plain-token", "Qm/3+aB9x/Kz==", "p@ss:word#1?", "pa%2Fss12345", "pa%ss12345", "pa%0Ass12345"]
 
 
 @pytest.mark.parametrize("token", TOKENS)
 @pytest.mark.parametrize("typed", [str, lambda token: quote(token, safe="")], ids=["as it is", "encoded"])
-async def test_a_token_in_the_address_is_the_same_encoded_and_as_it_is(token, typed):
+async def test_token_in_the_url_works_with_and_without_percent_encoding(token, typed):
     class Node(ScriptedNode):
         async def _stream(self, request: web.Request) -> web.WebSocketResponse:
             if request.headers.get("Authorization") != f"Bearer {token}":
@@ -264,13 +264,13 @@ async def test_a_token_in_the_address_is_the_same_encoded_and_as_it_is(token, ty
 
 @pytest.mark.parametrize("token", TOKENS)
 @pytest.mark.parametrize("scheme", ["mufakat://", "mufakat+https://"])
-def test_nothing_that_is_printed_shows_a_token(scheme, token):
+def test_printed_connection_details_hide_the_token(scheme, token):
     address = f"{scheme}:{token}@a:8000,b:8000//"
     for connection in Connection(address), Connection(address).clone(), Connection(address).clone().clone():
         info = connection.info()
 
         assert f"{scheme.removeprefix('mufakat+')}:**@a:8000,b:8000//" == connection.as_uri()
-        # `celery inspect stats` prints the rest of this.
+        # `celery inspect stats` prints all other fields.
         assert token == info.pop("password")
         assert token not in repr((info, connection))
         assert token in connection.as_uri(include_password=True)
@@ -279,16 +279,16 @@ def test_nothing_that_is_printed_shows_a_token(scheme, token):
     assert {} == with_option.info()["transport_options"]
 
 
-def test_nobody_is_told_that_he_is_connected_where_no_node_is():
-    """A worker with a wrong address said "Connected to", and ten seconds later that the connection was lost."""
+def test_connecting_fails_if_no_node_is_reachable():
+    """Regression: a worker with a wrong address logged "Connected to", and a lost connection ten seconds later."""
     with Connection("mufakat://127.0.0.1:9//") as connection:
         with pytest.raises(OperationalError, match=r"No node can be reached .*refused"):
             connection.ensure_connection(max_retries=1, interval_start=0)
         assert not connection.connected
 
 
-def test_a_result_comes_as_the_program_awaits_it_that_sent_the_task(url, mk, key):
-    """One with an earlier release of the library waits for a message in a queue. Its workers may be newer."""
+def test_result_is_sent_through_the_cache_or_a_queue_as_the_sender_expects(url, mk, key):
+    """A sender with an older library expects the result in a real queue, even if the workers are newer."""
     waits = str(uuid3(NAMESPACE_DNS, key))
     with Connection(url) as connection:
         producer = connection.Producer()

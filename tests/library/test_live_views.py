@@ -1,4 +1,4 @@
-"""`mufakat watch` and `mufakat top`: what the nodes tell becomes one picture, live on a terminal."""
+"""Tests `mufakat watch` and `mufakat top`, which combine the reports of all nodes in one live view."""
 
 import os
 import pty
@@ -18,7 +18,7 @@ from mufakat_cli.top import figures_of
 
 
 def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, int, str]) -> dict[str, Any]:
-    """What one node remembers of the election of term 2, which `a` lost and `b` won."""
+    """Returns one node's record of the election in term 2, in which `b` replaced `a` as the leader."""
     election = {
         "term": 2,
         "leader": "b",
@@ -39,8 +39,8 @@ TOLD = {
 }  # fmt: skip
 
 
-def test_what_nodes_remember_of_one_term_is_one_election():
-    """Whatever their clocks say."""
+def test_records_of_one_term_are_merged_into_one_election():
+    """The merge corrects for differences between the nodes' clocks."""
     (election,) = elections_of(TOLD, now_s=100.0)
 
     assert ("lock", 2, "a", "b") == (election.group, election.term, election.previous, election.leader)
@@ -50,7 +50,7 @@ def test_what_nodes_remember_of_one_term_is_one_election():
 
 
 def test_an_election_is_drawn_with_a_lane_for_each_node():
-    """A leader that was killed is there at the beginning only."""
+    """The lane of the killed leader shows only the beginning."""
     (election,) = elections_of(TOLD, now_s=100.0)
     screen = console()
     with screen.capture() as captured:
@@ -64,8 +64,8 @@ def test_an_election_is_drawn_with_a_lane_for_each_node():
     assert ["+   55 ms  b no longer hears a", "+  105 ms  b takes writes"] == steps
 
 
-def test_a_node_that_was_away_is_not_drawn_as_if_it_had_been_there():
-    """It was killed, too, and remembers no leader that it has lost."""
+def test_lane_of_a_restarted_node_shows_its_downtime():
+    """The restarted node has no record of losing the leader."""
     back = remembered(100.0, 90.0, 0, ("vote", 30, "b"), ("elected", 40, "b"))
     (election,) = elections_of({**TOLD, "a": back}, now_s=100.0)
     screen = console()
@@ -77,7 +77,7 @@ def test_a_node_that_was_away_is_not_drawn_as_if_it_had_been_there():
     assert ["█", " ", "·", "─"] == list(dict.fromkeys(lane[3:].rstrip()))
 
 
-def test_rates_of_nodes_are_added_up_and_the_slowest_counts():
+def test_rates_are_summed_and_latency_is_the_maximum_over_nodes():
     first = {"columns": {"lock.requests_per_s": [1.0, 2.0], "lock.write_p99_ms": [9.0, 5.0], "lock.held": [3, 3]}}
     second = {"columns": {"lock.requests_per_s": [4.0], "lock.write_p99_ms": [None], "lock.held": [3], "lag": [1.0]}}
 
@@ -86,14 +86,14 @@ def test_rates_of_nodes_are_added_up_and_the_slowest_counts():
     assert {"lock": {"requests_per_s": 6.0, "write_p99_ms": 5.0, "held": 3}} == found
 
 
-def test_without_a_terminal_there_is_one_picture(node):
+def test_live_views_print_once_without_a_terminal(node):
     watched, loaded = (CliRunner().invoke(DATA, [command, "--node", node]) for command in ("watch", "top"))
 
     assert (0, 0) == (watched.exit_code, loaded.exit_code)
     assert "node1  leader" in watched.stdout and "REQUESTS/S" in loaded.stdout
 
 
-def test_ctrl_c_gives_the_terminal_back(node):
+def test_ctrl_c_restores_the_terminal(node):
     command = (str(Path(sys.executable).with_name("mufakat")), "watch", "--node", node)
     ours, theirs = pty.openpty()
     environ = {**os.environ, "TERM": "xterm"}

@@ -1,4 +1,4 @@
-"""`mufakat lock run`: a command runs while a lock is held, and no longer."""
+"""Tests `mufakat lock run`, which runs a command only while a lock is held."""
 
 import os
 import re
@@ -19,13 +19,13 @@ from tests.cluster.tools import ask, wait_until
 pytestmark = pytest.mark.cluster
 
 MUFAKAT = (str(Path(sys.executable).with_name("mufakat")),)
-#: The same, with less patience for a command whose lock is lost.
+#: The CLI with a shorter grace period before it kills a command whose lock is lost.
 IMPATIENT = (
     sys.executable,
     "-c",
     "from mufakat_cli import entry, running; running.KILL_SECONDS = 0.1; entry.main()",
 )
-#: The same at a terminal of its own, of which this process has keys and screen. It says what it hands on.
+#: The CLI on a pseudo-terminal that the test controls. It prints each signal that it forwards.
 AT_A_TERMINAL = (
     sys.executable,
     "-c",
@@ -36,7 +36,7 @@ AT_A_TERMINAL = (
     "Guarded.send_signal = lambda self, number: (print('hands on', number.name, flush=True), send(self, number))\n"
     "entry.main()",
 )
-#: Waits for Ctrl-C, then has itself told to end.
+#: Waits for Ctrl-C, then sends SIGTERM to its parent and waits for the next signal.
 INTERRUPTED = """
 import os, signal
 watched = {signal.SIGINT, signal.SIGTERM}
@@ -57,7 +57,7 @@ def environ(node: str) -> dict[str, str]:
 def running(
     *arguments: str, env: Mapping[str, str], program: Sequence[str] = MUFAKAT
 ) -> Iterator[subprocess.Popen[str]]:
-    """`mufakat lock run` with these arguments, ended with its command at the latest in the end."""
+    """Starts `mufakat lock run` with these arguments, and terminates it when the block ends."""
     with subprocess.Popen(
         [*program, "lock", "run", *arguments],
         env=env,
@@ -75,7 +75,7 @@ def running(
 
 
 def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
-    """Its exit code, and what it wrote, once it has ended."""
+    """Waits for the process, and returns its exit code, standard output and standard error."""
     out, err = process.communicate(timeout=30)
     return process.returncode, out, err
 
@@ -103,12 +103,12 @@ def force_release(node: str, key: str) -> None:
 
 
 def is_gone(pid: int) -> bool:
-    """Whether a process has ended, be it that nobody has asked yet how."""
+    """Returns True if the process has exited, even if it is still a zombie."""
     shown = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False).stdout
     return not shown.strip() or shown.startswith("Z")
 
 
-def test_who_waits_at_a_terminal_hears_for_what(environ, node):
+def test_waiting_for_a_lock_prints_a_hint_on_a_terminal(environ, node):
     ask(int(node.rpartition(":")[2]), "/lock/acquire", {"key": "taken", "client_id": "somebody"})
 
     with running("--wait", "3", "taken", "--", "true", env=environ, program=AT_A_TERMINAL) as process:
@@ -116,13 +116,13 @@ def test_who_waits_at_a_terminal_hears_for_what(environ, node):
 
 
 @pytest.mark.parametrize(("command", "code"), [("exit 0", 0), ("exit 7", 7), ("kill -KILL $$", 137)])
-def test_the_exit_code_is_that_of_the_command(environ, command, code):
-    """Also where a signal ended it; then it is the one that a shell says."""
+def test_exit_code_of_the_command_is_passed_through(environ, command, code):
+    """If a signal killed the command, the exit code is 128 plus the signal number, as in a shell."""
     assert (code, "", "") == run("a", "--", "sh", "-c", command, env=environ)
 
 
 def test_a_command_runs_while_its_lock_is_held(node, environ):
-    """It knows its token, and a `--` of its own reaches it. Another one is told who has the lock."""
+    """The command gets its token and its own `--` argument. A second `lock run` reports the holder."""
     with running("b", "--", "sh", "-c", 'echo "$MUFAKAT_LOCK_TOKEN $*"; cat', "sh", "--", "x", env=environ) as first:
         printed = line(first)
         (holder,) = status(node, "b")["holders"]
@@ -135,8 +135,8 @@ def test_a_command_runs_while_its_lock_is_held(node, environ):
     assert not status(node, "b")["held"]
 
 
-def test_a_lost_lock_ends_the_command_and_what_it_started(node, environ):
-    """A shell that is ended would leave its present step behind."""
+def test_lost_lock_ends_the_command_and_its_children(node, environ):
+    """Terminating only the shell would leave its current child running."""
     with running("--ttl", "1", "d", "--", "sh", "-c", "sleep 1000 & echo $!; wait", env=environ) as process:
         step = int(line(process))
         force_release(node, "d")
@@ -146,7 +146,7 @@ def test_a_lost_lock_ends_the_command_and_what_it_started(node, environ):
     wait_until(lambda: is_gone(step))
 
 
-def test_a_command_that_does_not_end_by_itself_is_killed(node, environ):
+def test_command_that_ignores_sigterm_is_killed(node, environ):
     stubborn = 'trap "echo no" TERM; echo ready; while :; do sleep 0.01; done'
     with running("--ttl", "1", "e", "--", "sh", "-c", stubborn, env=environ, program=IMPATIENT) as process:
         line(process)
@@ -157,8 +157,8 @@ def test_a_command_that_does_not_end_by_itself_is_killed(node, environ):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_signals_are_handed_on(environ, number):
-    """The command decides what to do about them, and the lock is held until it has."""
+def test_signals_are_forwarded_to_the_command(environ, number):
+    """The command decides how to react, and the lock is held until it exits."""
     command = f'trap "echo told; exit 5" {number.name[3:]}; echo ready; while :; do sleep 0.01; done'
     with running("f", "--", "sh", "-c", command, env=environ) as process:
         line(process)
@@ -168,7 +168,7 @@ def test_signals_are_handed_on(environ, number):
 
 
 def test_a_signal_ends_the_wait_for_a_lock(node, environ):
-    """Nothing is granted later."""
+    """The waiter is removed, so the lock is not granted later."""
     with running("g", "--", "sh", "-c", "echo; cat", env=environ) as first:
         line(first)
         with running("g", "--", "echo", "never", env=environ) as second:
@@ -180,7 +180,7 @@ def test_a_signal_ends_the_wait_for_a_lock(node, environ):
 
 
 def test_ctrl_c_reaches_a_command_once(environ):
-    """A terminal sends it to both. Many programs give up their work in order when they are told twice."""
+    """The terminal signals both processes. Many programs abort their graceful shutdown on a second SIGINT."""
     with running("h", "--", sys.executable, "-c", INTERRUPTED, env=environ, program=AT_A_TERMINAL) as process:
         assert "ready" == line(process)
         type_in(process, "\x03")
@@ -188,7 +188,7 @@ def test_ctrl_c_reaches_a_command_once(environ):
         assert line(process).endswith("hands on SIGTERM")
 
 
-def test_what_could_not_be_run_has_codes_of_its_own(environ):
+def test_failures_to_start_the_command_have_distinct_exit_codes(environ):
     codes = [
         run(*arguments, env=environ)[0]
         for arguments in (
@@ -204,13 +204,13 @@ def test_what_could_not_be_run_has_codes_of_its_own(environ):
     assert [2, 2, 126, 127, 2, 2] == codes
 
 
-def test_a_period_that_never_changes_is_refused(environ):
-    """The job would be done once, and then never again, without a word."""
+def test_constant_period_is_rejected(environ):
+    """Otherwise the job would run once and then silently never again."""
     assert 2 == run("--once", "daily", "j", "--", "echo", "never", env=environ)[0]
 
 
-def test_two_machines_that_start_at_once_do_it_once(environ):
-    """Also where the second one asks when the first has done it; and cron has nothing to send a mail about."""
+def test_job_started_on_two_hosts_runs_once(environ):
+    """A later start also skips the job. Skipping prints no output, so cron sends no mail."""
     work = ("--once", "month", "j", "--", "echo", "works")
     with running(*work, env=environ) as first, running(*work, env=environ) as second:
         told = sorted([ended(first), ended(second)])
@@ -221,8 +221,8 @@ def test_two_machines_that_start_at_once_do_it_once(environ):
 
 
 @pytest.mark.parametrize("ends", ["exit 7", "kill -KILL $PPID; cat"])
-def test_the_next_one_does_what_was_not_done(node, environ, ends):
-    """The command failed, or its machine died. Whoever waits goes on at once, or when `--ttl` is over."""
+def test_waiter_runs_the_job_if_the_first_attempt_fails(node, environ, ends):
+    """The waiter starts immediately if the command fails, or after `--ttl` if the first host dies."""
     key = f"k{len(ends)}"
     with running("--once", "day", "--ttl", "1", key, "--", "sh", "-c", f"read go; {ends}", env=environ) as first:
         wait_until(lambda: status(node, key)["held"])
@@ -233,7 +233,7 @@ def test_the_next_one_does_what_was_not_done(node, environ, ends):
             assert (0, "works\n", "") == ended(second)
 
 
-def test_a_script_says_itself_that_it_is_done(environ):
+def test_script_can_mark_a_period_as_done(environ):
     def lock(*arguments: str) -> subprocess.CompletedProcess[str]:
         words = [*MUFAKAT, "lock", *arguments]
         return subprocess.run(words, env=environ, capture_output=True, text=True, check=False)
@@ -246,14 +246,14 @@ def test_a_script_says_itself_that_it_is_done(environ):
     assert "free, and done for release 42\n" == lock("status", "l").stdout
 
 
-def test_who_finds_no_cluster_runs_nothing(environ, tmp_path):
+def test_command_does_not_run_without_a_cluster(environ, tmp_path):
     code, out, err = run("i", "--", "echo", "never", env={"PATH": environ["PATH"], "MUFAKAT_HOME": str(tmp_path)})
 
     assert (125, "", 1) == (code, out, err.count("\n"))
 
 
-def test_the_help_says_every_exit_code():
-    """docs/command-for-data.md sends its readers there."""
+def test_help_lists_every_exit_code():
+    """docs/command-for-data.md refers readers to this help text."""
     shown = subprocess.check_output([*MUFAKAT, "lock", "run", "--help"], text=True)
     codes = {commands.LOST, commands.NOT_FREE, commands.NOT_ASKED, guard.NOT_EXECUTABLE, guard.NOT_FOUND, 2}
 

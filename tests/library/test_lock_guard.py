@@ -1,4 +1,7 @@
-"""`mufakat lock run`: no process of the command outlives the lock, whatever happens to `lock run`."""
+"""Tests that no process of the command outlives the lock, even if `mufakat lock run` is killed or stopped.
+
+The guard is a helper process between `lock run` and the command.
+"""
 
 import os
 import signal
@@ -27,8 +30,8 @@ from tests.library.test_lock_command import (
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper")]
 
-#: Starts a child, and an orphan in a session of its own. Both ignore SIGTERM, and SIGHUP from a closing terminal.
-#: Prints the ids of `lock run`, the guard, itself, and the two.
+#: Starts a child, and an orphan in its own session. Both ignore SIGTERM, and SIGHUP from a closing terminal. Prints
+#: the process ids of `lock run`, the guard, the script, the child and the orphan.
 FAMILY = """
 trap '' TERM HUP
 sleep 60 & child=$!
@@ -38,7 +41,7 @@ echo $(ps -o ppid= -p $PPID) $PPID $$ $child $orphan
 wait
 """
 
-#: Reports its first signal, and shuts down until its input ends. Then it prints the signals that came meanwhile.
+#: Prints its first signal, and simulates a shutdown until it reads a line. Then prints all further signals.
 GRACEFUL = """
 import signal, sys
 watched = {signal.SIGINT, signal.SIGTERM}
@@ -48,7 +51,7 @@ print(signal.sigwait(watched).name, flush=True)
 sys.stdin.readline()
 print("finished", sorted(signal.sigpending()), flush=True)
 """
-#: Starts a program in a PID namespace, as its first process.
+#: Starts a program as the first process of a new PID namespace.
 IN_A_NAMESPACE = ("unshare", "-Urpf", "--kill-child", "--mount-proc")
 
 
@@ -69,7 +72,7 @@ def environ(node: str) -> dict[str, str]:
 
 
 def assert_stays_held(environ: dict[str, str], key: str) -> None:
-    """Another process waits two seconds for the lock in vain. That is longer than the ttl and the grace time."""
+    """Checks that the lock stays held for two seconds, which is longer than the TTL plus the grace period."""
     assert 124 == run("--wait", "2", key, "--", "true", env=environ)[0]
 
 
@@ -82,7 +85,7 @@ def family(*arguments: str, env: dict[str, str], program: Sequence[str] = IMPATI
 
 @pytest.mark.parametrize("program", [IMPATIENT, AT_A_TERMINAL], ids=["cron", "terminal"])
 @pytest.mark.parametrize("kill", [os.kill, os.killpg], ids=["process", "group"])
-def test_sigkill_ends_all_processes_of_the_command_while_the_lock_is_still_held(node, environ, key, kill, program):
+def test_sigkill_ends_all_processes_of_the_command_before_the_lock_expires(node, environ, key, kill, program):
     with family(key, env=environ, program=program) as started:
         kill(started.lock_run, signal.SIGKILL)
 
@@ -124,7 +127,7 @@ def test_children_that_survive_a_signal_are_killed_when_the_lock_ends(node, envi
 
 
 @pytest.mark.parametrize("wrapper", ["", "setsid -w"], ids=["same-group", "own-session"])
-def test_a_job_behind_a_shell_gets_one_sigterm_and_keeps_the_lock_for_its_shutdown(environ, key, wrapper):
+def test_job_behind_a_shell_gets_one_sigterm_and_keeps_the_lock_until_exit(environ, key, wrapper):
     words = ("sh", "-c", f'{wrapper} "$@"; true', "sh", sys.executable, "-c", GRACEFUL)
     with running("--ttl", "1.5", key, "--", *words, env=environ, program=IMPATIENT) as process:
         line(process)
@@ -160,7 +163,7 @@ def test_a_second_ctrl_c_ends_background_processes_that_ignore_it(environ, key):
 
 
 def test_ctrl_z_does_not_stop_a_job_that_no_shell_can_resume(environ, key):
-    """`lock run` leads the session, as with `ssh -t`."""
+    """`lock run` is the session leader, as with `ssh -t`."""
     with running(key, "--", "sh", "-c", "echo $$; read word", env=environ, program=AT_A_TERMINAL) as process:
         command = int(line(process))
         type_in(process, "\x1atea\n")
@@ -170,7 +173,7 @@ def test_ctrl_z_does_not_stop_a_job_that_no_shell_can_resume(environ, key):
 
 
 def test_the_command_ends_with_the_lock_while_lock_run_is_stopped(environ, key):
-    """Ctrl-Z stops only `lock run` if the job was started in the background and then brought back with `fg`."""
+    """Ctrl-Z stops only `lock run` if the job was started in the background and then resumed with `fg`."""
     with family("--ttl", "2", key, env=environ) as started:
         started.process.send_signal(signal.SIGSTOP)
         try:
@@ -195,7 +198,8 @@ def test_a_command_that_exits_by_itself_may_leave_a_daemon(environ, key, exit_co
 
 @pytest.mark.parametrize("wrapper", [(), IN_A_NAMESPACE], ids=["plain", "pid-namespace"])
 def test_a_command_reads_from_the_terminal(environ, key, wrapper):
-    """Only the foreground process group may, and the guard is not in it. In the namespace, that group has no id."""
+    """Only the foreground process group may read, and the guard is not in it. In the namespace, that group has no
+    id."""
     if wrapper and subprocess.run(["env", *wrapper, "true"], capture_output=True, check=False).returncode:
         pytest.skip("this user cannot create a PID namespace")
     program = (*AT_A_TERMINAL[:3], *wrapper, *AT_A_TERMINAL[3:])

@@ -1,5 +1,7 @@
-"""Whose a lock is, and how long, however late an answer is and whoever leaves it. Moments that a real node meets by
-chance; `test_locks` has the rest."""
+"""Tests lock expiry and ownership with a scripted node, for timings that are rare on a real node.
+
+`test_locks` has the tests against a real node.
+"""
 
 import asyncio
 import time
@@ -20,16 +22,16 @@ from tests.library.scripted import NO_LEADER, NOT_HELD, Asked, Said, beside, gra
 
 
 def rising(asked: Asked) -> Said:
-    """A token of its own for each."""
+    """Grants each request with a new token."""
     return granted(token=int(asked.number))
 
 
-# Its time
+# Expiry
 
 
 @pytest.mark.parametrize("is_sure", [True, False])
-async def test_a_lock_that_came_late_is_asked_again_before_it_counts(is_sure):
-    """Nobody knows how long the answer was on its way, or lay in a process that stood still."""
+async def test_late_grant_is_confirmed_by_a_second_request(is_sure):
+    """The client cannot know how long the response was in transit, or how long the process was paused."""
     async with scripted(lock_acquire=None) as (client, node):
         acquiring = asyncio.create_task(client.lock("a", ttl=0.9, wait=5).acquire())
         first = await node.wait_asked("lock.acquire")
@@ -50,18 +52,18 @@ async def test_a_lock_that_came_late_is_asked_again_before_it_counts(is_sure):
             assert released.body == {"key": "a", "client_id": first.body["client_id"]}
 
 
-async def test_a_body_that_held_up_the_loop_for_too_long_has_lost_its_lock():
-    """No timer could run meanwhile: the clock decides."""
+async def test_lock_is_lost_if_the_event_loop_is_blocked_beyond_the_ttl():
+    """No timer can run while the loop is blocked, so `lost` must check the clock."""
     async with scripted(lock_acquire=granted(0.2)) as (client, _):
         with pytest.raises(mufakat.LockLost):
             async with client.lock("a", ttl=0.2) as held:
                 assert not held.lost
-                time.sleep(0.25)  # noqa: ASYNC251 - a body that should not
+                time.sleep(0.25)  # noqa: ASYNC251 - blocks the loop on purpose
                 assert held.lost
 
 
-async def test_a_lock_outlives_the_node_by_which_it_was_taken():
-    """It ended while its renewal waited for a node that was frozen."""
+async def test_lock_survives_a_freeze_of_the_granting_node():
+    """Regression: the lock expired while its renewal waited for the frozen node."""
 
     def renew(asked: Asked) -> Said:
         first = (one.of("lock.acquire") or other.of("lock.acquire"))[0]
@@ -74,7 +76,7 @@ async def test_a_lock_outlives_the_node_by_which_it_was_taken():
         assert not await held.sleep_or_lost(2.5)
 
 
-async def test_a_lock_that_no_node_renews_is_lost_in_its_time(caplog):
+async def test_lock_is_lost_after_its_ttl_if_renewals_fail(caplog):
     async with scripted(timeout=0.05, lock_acquire=granted(0.6), lock_renew=NO_LEADER) as (client, _):
         with pytest.raises(mufakat.LockLost):
             async with client.lock("a", ttl=0.6):
@@ -83,7 +85,7 @@ async def test_a_lock_that_no_node_renews_is_lost_in_its_time(caplog):
     assert "the lock 'a' is not renewed, and ends in " in caplog.text
 
 
-async def test_a_lock_whose_time_ended_while_its_release_was_on_its_way_was_held_by_its_body():
+async def test_expiry_during_the_release_does_not_count_as_a_lost_lock():
     async with scripted(lock_acquire=granted(0.3), lock_release=None) as (client, node):
         held = await client.lock("a", ttl=0.3).acquire()
         releasing = asyncio.create_task(held.release())
@@ -95,26 +97,26 @@ async def test_a_lock_whose_time_ended_while_its_release_was_on_its_way_was_held
         assert await releasing
 
 
-#: No answer is here before a lock of so many seconds has ended.
+#: A TTL that is over before any response can arrive.
 TOO_SHORT = 1e-6
 
 
 @pytest.mark.parametrize("wait", [0, 0.4])
-async def test_a_lock_whose_time_is_too_short_for_the_way_ends_with_an_error_in_time(wait):
-    """It was asked for without a pause, for ever."""
+async def test_ttl_shorter_than_the_latency_raises_within_the_wait(wait):
+    """Regression: the client repeated the request forever, without a backoff."""
     async with scripted(lock_acquire=lambda asked: granted(TOO_SHORT, asked.number)) as (client, node):
         with pytest.raises(mufakat.Unavailable, match="Give `a` a longer `ttl` than 1e-06 s"):
             async with asyncio.timeout(wait + 1):
                 await client.lock("a", ttl=TOO_SHORT, wait=wait).acquire()
 
-        # Two for each pause, of which there is room for few.
+        # Two requests are sent per backoff, and only a few backoffs fit in the wait.
         assert len(node.of("lock.acquire")) <= 12
         await node.wait_asked("lock.release")
 
 
 @pytest.mark.parametrize("answer", [granted(TOO_SHORT), {**NOT_HELD, "token": 1}])
-async def test_who_waits_without_end_for_a_lock_that_ends_at_once_asks_ever_more_rarely(answer, caplog):
-    """Each time writes to the cluster."""
+async def test_unlimited_wait_backs_off_if_each_grant_expires_immediately(answer, caplog):
+    """The backoff matters because each request is a write to the cluster."""
     asked_s = []
 
     def grant(_: Asked) -> Said:
@@ -132,8 +134,8 @@ async def test_who_waits_without_end_for_a_lock_that_ends_at_once_asks_ever_more
     assert "longer `ttl`" in caplog.messages[0]
 
 
-async def test_a_wait_whose_node_goes_ends_in_its_time():
-    """It was asked anew for all of its time, and the lock went to who had given up."""
+async def test_failover_does_not_extend_a_lock_wait():
+    """Regression: the retry used the full wait again, so the lock was granted to a caller that had given up."""
     asked = count(1)
     over = {"ok": False, "reason": "timeout", "holders": []}
     async with scripted(lock_acquire=lambda _: None if next(asked) == 1 else over) as (client, node):
@@ -149,13 +151,12 @@ async def test_a_wait_whose_node_goes_ends_in_its_time():
         assert first_s == pytest.approx(1, abs=0.1) and 0 < second_s <= 0.6
 
 
-# Its name
+# Owner names
 
 
 @pytest.mark.parametrize(("release", "names"), [({}, 1), pytest.param(None, 2, marks=pytest.mark.long)])
-async def test_who_holds_a_lock_waits_for_others_by_one_name_unless_a_release_may_come_late(release, names):
-    """By another name, the cluster could not see that two wait for each other. But a late release would end the next
-    hold of that name."""
+async def test_nested_locks_share_an_owner_name_unless_a_release_is_pending(release, names):
+    """Deadlock detection needs one name per task. But a delayed release would end the next hold under that name."""
     async with scripted(lock_release=release) as (client, node):
         async with client.lock("a"):
             for _ in range(2):
@@ -165,8 +166,8 @@ async def test_who_holds_a_lock_waits_for_others_by_one_name_unless_a_release_ma
         assert names == len({each.body["client_id"] for each in node.of("lock.acquire") if each.body["key"] == "b"})
 
 
-async def test_each_task_gives_back_the_lead_that_it_had_itself():
-    """One that had lost it gave back that of the next one."""
+async def test_each_task_releases_only_its_own_leadership():
+    """Regression: a task that had lost the lock released the hold of the next leader."""
     tokens = iter((1, 2))
 
     def grant(_: Asked) -> Said:
@@ -194,11 +195,11 @@ async def test_each_task_gives_back_the_lead_that_it_had_itself():
             assert next_one.token == 2
 
 
-# Who leaves it
+# Leaving the block
 
 
-async def test_a_generator_that_is_not_read_to_its_end_gives_back_its_own_lock():
-    """Python closes it in a task of its own, which was not known: the lock was renewed for ever."""
+async def test_abandoned_async_generator_releases_its_own_hold():
+    """Regression: Python closes the generator in a separate task, so the lock was renewed forever."""
     async with scripted(lock_acquire=rising) as (client, node):
         lock = client.lock("a", shared=True)
         tokens = asyncio.Queue[int]()
@@ -228,8 +229,8 @@ async def test_a_generator_that_is_not_read_to_its_end_gives_back_its_own_lock()
         await asyncio.wait(reading)
 
 
-async def test_a_generator_that_is_not_read_to_its_end_does_not_keep_its_reader_from_the_lock():
-    """Goal: Python closes it a little later."""
+async def test_lock_of_an_abandoned_async_generator_can_be_acquired_again():
+    """Python closes the generator a little later, which must not be reported as a deadlock."""
     async with scripted(lock_acquire=rising) as (client, node):
 
         async def lines() -> AsyncGenerator[int, None]:
@@ -243,8 +244,8 @@ async def test_a_generator_that_is_not_read_to_its_end_does_not_keep_its_reader_
         await node.wait_asked("lock.release", 2)
 
 
-async def test_a_lock_is_left_by_another_task_than_it_was_entered_by():
-    """As the fixtures of pytest do it. One that is in it still stays there."""
+async def test_lock_can_be_entered_and_exited_by_different_tasks():
+    """pytest fixtures do this. The hold of a third task is not affected."""
     async with scripted(lock_acquire=rising) as (client, node):
         lock = client.lock("a", shared=True)
         async with lock as own:
@@ -257,7 +258,7 @@ async def test_a_lock_is_left_by_another_task_than_it_was_entered_by():
         assert [held.token, own.token] == node.told("lock.release", "token")
 
 
-async def test_who_leaves_a_lock_that_was_lost_hears_of_it():
+async def test_exit_from_another_task_reports_a_lost_lock():
     async with scripted(lock_acquire=granted(0.3), lock_renew=NOT_HELD) as (client, _):
         lock = client.lock("a", ttl=0.3)
         held = await asyncio.create_task(lock.__aenter__())
@@ -267,8 +268,8 @@ async def test_who_leaves_a_lock_that_was_lost_hears_of_it():
             await lock.__aexit__(None, None, None)
 
 
-async def test_threads_leave_the_holds_of_a_lock_that_they_share():
-    """Each its own: it gave back that of the last one who entered. And one leaves that of a thread that has ended."""
+async def test_threads_that_share_a_lock_object_release_their_own_holds():
+    """Regression: a thread released the most recent hold. A thread may also exit a block that another one entered."""
     inside, may_go = Event(), Event()
 
     def hold(lock: mufakat.sync.Lock) -> int:
@@ -304,8 +305,8 @@ def interrupted_early(_: Portal, work: Coroutine[Any, Any, Any]) -> None:
     raise KeyboardInterrupt
 
 
-async def test_a_lock_is_given_back_where_its_grant_or_its_release_is_interrupted(monkeypatch):
-    """The program did not know of it, or had left it, and it was renewed for ever."""
+async def test_lock_is_released_if_ctrl_c_interrupts_acquire_or_release(monkeypatch):
+    """Regression: the lock was renewed forever, although the program did not use it."""
 
     def work() -> None:
         with mufakat.sync.connect(node.address) as mk:
@@ -316,7 +317,7 @@ async def test_a_lock_is_given_back_where_its_grant_or_its_release_is_interrupte
             with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
                 patched.setattr(Portal, "run", interrupted_early)
                 held.release()
-            # Who closes the client gives back what it holds, too.
+            # Keep the client open, because closing it would release the locks too.
             released.wait(2 * WITHIN_SECONDS)
 
     released = Event()

@@ -1,6 +1,6 @@
-"""`Client.lock`: who has it, who hears of its loss, and that nothing stays behind.
+"""Tests `Client.lock`: mutual exclusion, reporting of lost locks, and cleanup.
 
-What each function does when all is well is played by the programs of the releases (`tests/released`).
+The programs in `tests/released` cover the normal behavior of each method.
 """
 
 from __future__ import annotations
@@ -21,9 +21,7 @@ async def is_waited_for(client: mufakat.Client, key: str) -> bool:
     return bool((await client.ask("lock.status", {"key": key}, changes=False))["queue_length"])
 
 
-async def test_a_body_has_the_lock_alone(mk, other, key):
-    """Goal: also against another task of the same process."""
-
+async def test_lock_excludes_other_clients_and_other_tasks(mk, other, key):
     async def enter(client: mufakat.Client) -> int:
         async with client.lock(key, wait=0.05) as held:
             return held.token
@@ -38,8 +36,8 @@ async def test_a_body_has_the_lock_alone(mk, other, key):
     assert await enter(other) > held.token
 
 
-async def test_a_lock_that_is_lost_stops_its_body(mk, other, key):
-    """kazoo#565, curator#985."""
+async def test_lost_lock_cancels_its_block(mk, other, key):
+    """Other libraries had this bug: kazoo#565, curator#985."""
     with pytest.raises(mufakat.LockLost):
         async with mk.lock(key, ttl=0.6) as held:
             await other.ask("lock.force_release", {"key": key})
@@ -51,8 +49,8 @@ async def test_a_lock_that_is_lost_stops_its_body(mk, other, key):
         held.ensure_held()
 
 
-async def test_a_body_that_has_not_noticed_hears_of_it_at_its_end(mk, key):
-    """Goal: it may have done what only one may do."""
+async def test_block_that_ignores_cancellation_gets_lock_lost_at_its_end(mk, key):
+    """The caller must learn that its work may have overlapped with another holder's work."""
     with pytest.raises(mufakat.LockLost):
         async with mk.lock(key, ttl=0.6) as held:
             await mk.ask("lock.force_release", {"key": key})
@@ -63,8 +61,8 @@ async def test_a_body_that_has_not_noticed_hears_of_it_at_its_end(mk, key):
                     continue
 
 
-async def test_a_body_that_ends_before_the_next_renewal_hears_that_its_lock_was_taken_away(mk, other, key):
-    """Somebody else had been at work beside it, and nobody was told."""
+async def test_forced_release_is_reported_even_before_the_next_renewal(mk, other, key):
+    """Regression: two holders worked at the same time, and no error was raised."""
     with pytest.raises(mufakat.LockLost):
         async with mk.lock(key) as held:
             await other.ask("lock.force_release", {"key": key})
@@ -74,7 +72,7 @@ async def test_a_body_that_ends_before_the_next_renewal_hears_that_its_lock_was_
     assert held.lost
 
 
-async def test_who_gives_a_lock_back_by_hand_hears_whether_it_was_held_until_then(mk, key):
+async def test_release_returns_false_only_if_the_lock_was_lost(mk, key):
     held = await mk.lock(key).acquire()
     assert [True, True] == [await held.release() for _ in range(2)]
 
@@ -83,8 +81,8 @@ async def test_who_gives_a_lock_back_by_hand_hears_whether_it_was_held_until_the
     assert [False, False] == [await held.release() for _ in range(2)]
 
 
-async def test_a_release_whose_answer_was_lost_is_asked_again_and_does_not_count_as_a_lost_lock(mk, key, monkeypatch):
-    """The cluster knows the second one by its key: by itself it would be `not_held`."""
+async def test_retried_release_does_not_count_as_a_lost_lock(mk, key, monkeypatch):
+    """The idempotency key replays the first response. Without the key, the retry would get `not_held`."""
     answers = []
     async with mk.lock(key):
         link = mk.calls.nodes.chosen("lock")
@@ -101,8 +99,8 @@ async def test_a_release_whose_answer_was_lost_is_asked_again_and_does_not_count
     assert [{"ok": True}, {"ok": True, "replayed": True}] == [answer.body for answer in answers]
 
 
-async def test_two_bodies_that_wait_for_each_other_are_told_so(mk, key):
-    """Goal: the cluster sees it, since all that a task waits for and holds is under one name."""
+async def test_deadlock_between_two_tasks_is_reported(mk, key):
+    """The cluster can detect it because each task uses one owner name for all its locks."""
     both = asyncio.Barrier(2)
 
     async def take(first: str, second: str) -> str:
@@ -120,8 +118,8 @@ async def test_two_bodies_that_wait_for_each_other_are_told_so(mk, key):
     assert sorted(outcomes) == ["deadlock", "done"]
 
 
-async def test_nothing_stays_behind_wherever_a_client_is_cancelled(mk, other, key):
-    """redis-py#3847. Goal: cancelled after each turn of the loop, alone and in line behind somebody."""
+async def test_cancellation_at_any_point_leaves_the_lock_free(mk, other, key):
+    """Cancels after each loop iteration, with and without another holder. Compare redis-py#3847."""
 
     async def work() -> None:
         async with mk.lock(key):
@@ -142,8 +140,8 @@ async def test_nothing_stays_behind_wherever_a_client_is_cancelled(mk, other, ke
                 break
 
 
-async def test_what_is_done_for_a_period_is_not_done_again(mk, other, key):
-    """Also by whoever waited for it. Without a period, and for another one, the lock is there as ever."""
+async def test_completed_period_is_not_repeated(mk, other, key):
+    """This also applies to waiters. The lock still works without a period, and for other periods."""
 
     async def work(client: mufakat.Client, period: str | None) -> None:
         async with client.lock(key, period=period):
@@ -160,7 +158,7 @@ async def test_what_is_done_for_a_period_is_not_done_again(mk, other, key):
     await work(other, "2026-12-21")
 
 
-async def test_what_was_given_up_in_the_middle_is_done_by_the_next_one(mk, other, key):
+async def test_unfinished_period_is_available_to_the_next_holder(mk, other, key):
     with pytest.raises(ZeroDivisionError):
         async with mk.lock(key, period="today"):
             raise ZeroDivisionError
@@ -174,17 +172,15 @@ async def test_what_was_given_up_in_the_middle_is_done_by_the_next_one(mk, other
         await mk.lock(key, period="today").acquire()
 
 
-async def test_who_locks_without_a_period_cannot_say_that_it_is_done(mk, other, key):
-    """It keeps the lock, and hears of it at once."""
+async def test_release_with_done_requires_a_period(mk, other, key):
+    """The error is raised immediately, and the lock stays held."""
     async with mk.lock(key) as held:
         with pytest.raises(ValueError, match="without `period`"):
             await held.release(done=True)
         assert not await is_free(other, key)
 
 
-async def test_threads_do_it_once_as_well(node, key):
-    """Goal: `mufakat.sync` says the same."""
-
+async def test_sync_client_completes_a_period_once(node, key):
     def work() -> list[str]:
         told = []
         with mufakat.sync.connect(node) as client:
@@ -201,8 +197,8 @@ async def test_threads_do_it_once_as_well(node, key):
     assert ["works", "ZeroDivisionError", "works", "AlreadyDone"] == await asyncio.to_thread(work)
 
 
-async def test_who_leads_no_more_goes_on_behind_the_block(mk, key):
-    """Goal: a loop around it leads again."""
+async def test_program_continues_after_the_block_when_leadership_is_lost(mk, key):
+    """A loop around the block can therefore become the leader again."""
     tokens = []
     for _ in range(2):
         async with mk.lock(key, ttl=0.6).lead() as me:
@@ -214,8 +210,8 @@ async def test_who_leads_no_more_goes_on_behind_the_block(mk, key):
     assert len(set(tokens)) == 2
 
 
-async def test_who_led_no_more_at_the_end_of_the_block_can_see_it(mk, key):
-    """Goal: no error, as for whoever was stopped."""
+async def test_leadership_lost_at_the_end_of_the_block_sets_lost(mk, key):
+    """No error is raised, just as when the block is cancelled."""
     async with mk.lock(key).lead() as me:
         await mk.ask("lock.force_release", {"key": key})
 
@@ -223,7 +219,7 @@ async def test_who_led_no_more_at_the_end_of_the_block_can_see_it(mk, key):
 
 
 async def test_many_locks_are_renewed_together(node, key):
-    """Goal: a thousand locks do not cost a thousand frames at a thousand moments."""
+    """Renewals are batched, so that many locks need only a few frames."""
     async with mufakat.connect(node) as client:
         held = await asyncio.gather(*(client.lock(f"{key}-{n}", ttl=1.5).acquire() for n in range(200)))
         due = {each._next.when() for each in held}

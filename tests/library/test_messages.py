@@ -1,4 +1,4 @@
-"""Messages whose node goes, or that the program lets go. `test_queues` has the rest."""
+"""Tests delivered messages when nodes fail or the program abandons them. `test_queues` has the other tests."""
 
 import asyncio
 import gc
@@ -17,21 +17,21 @@ from tests.library.scripted import NO_LEADER, STALE, Asked, Said, beside, first_
 
 
 async def work_on_one(client: mufakat.Client, ends: asyncio.Event) -> object:
-    """The payload of a message whose body was not disturbed."""
-    # It is not extended for its time's sake.
+    """Handles one message until `ends` is set, checks that it was not lost, and returns its payload."""
+    # The long visibility timeout rules out periodic extensions.
     async for message in client.queue("q", visibility=3600).consume():
         async with message:
             await ends.wait()
         assert not message.lost
         return message.payload
-    raise AssertionError("it goes on for ever")
+    raise AssertionError("the consumer never ends")
 
 
-# Nodes that go
+# Node failures
 
 
-async def test_a_consumer_gets_messages_after_one_was_lost():
-    """The loop still names the message that was lost while it waits for the next one."""
+async def test_consumer_gets_more_messages_after_losing_one():
+    """The loop variable still references the lost message while the loop waits for the next message."""
     async with scripted(queue_extend=STALE) as (client, node):
         began = asyncio.Event()
 
@@ -47,7 +47,7 @@ async def test_a_consumer_gets_messages_after_one_was_lost():
         first = await node.deliver("first")
         await began.wait()
 
-        # The node gives to others what nobody has extended.
+        # The client extends the message after the disconnect, and learns that it was requeued.
         await first.socket.close()
 
         second = await node.wait_asked("queue.consume", 2)
@@ -57,9 +57,11 @@ async def test_a_consumer_gets_messages_after_one_was_lost():
 
 
 @pytest.mark.parametrize("is_told", [True, False])
-async def test_a_body_goes_on_whatever_becomes_of_its_nodes(is_told):
-    """Each upgrade cancelled the jobs of healthy workers. Of the second node the consumer asks for nothing, so only
-    its message ties it to that."""
+async def test_handler_continues_when_its_nodes_fail(is_told):
+    """Regression: each upgrade cancelled the jobs of healthy workers.
+
+    The consumer requests no messages from the second node, so only the extension ties it to that node.
+    """
     async with two_nodes() as (client, one, other):
         working = asyncio.create_task(work_on_one(client, ends := asyncio.Event()))
         await eventually(lambda: one.of("queue.consume") or other.of("queue.consume"))
@@ -78,8 +80,8 @@ async def test_a_body_goes_on_whatever_becomes_of_its_nodes(is_told):
         assert "first" == await working
 
 
-async def test_a_wait_that_its_node_does_not_end_is_asked_elsewhere_for_what_is_left_and_then_withdrawn():
-    """Who had given up was given messages: they were with nobody until their visibility was over."""
+async def test_take_retries_with_the_remaining_wait_and_cancels_on_timeout():
+    """Regression: messages were delivered after the caller had given up, and stayed hidden until they timed out."""
     async with two_nodes() as (client, one, other):
         taking = asyncio.create_task(client.queue("q").take(wait=1))
         await eventually(lambda: one.asked or other.asked)
@@ -99,17 +101,17 @@ async def test_a_wait_that_its_node_does_not_end_is_asked_elsewhere_for_what_is_
 
 
 @pytest.mark.parametrize("has_message", [True, False])
-async def test_who_waits_for_messages_is_told_once_that_no_node_serves_and_once_that_one_does(
+async def test_consumer_logs_an_outage_once_and_the_recovery_once(
     has_message, monkeypatch, caplog
 ):
-    """Workers stood still without a word, for as long as the cluster was away. Celery's logged two lines a second."""
+    """Regression: workers were silent during an outage, and Celery workers logged two lines per second."""
     caplog.set_level("INFO", "mufakat")
     monkeypatch.setattr(_subscription, "OUTAGE_SECONDS", 0.2)
     monkeypatch.setattr(_subscription, "BEGUN_SECONDS", 60 if has_message else 0.2)
     serves = False
 
     def told() -> list[str]:
-        """By the subscription: a connection of Celery's from another test may still be looking for its nodes."""
+        """Returns only the subscription's log messages. A Celery connection of another test may still be logging."""
         return [record.getMessage() for record in caplog.records if record.module == "_subscription"]
 
     async with (
@@ -132,7 +134,7 @@ async def test_who_waits_for_messages_is_told_once_that_no_node_serves_and_once_
         assert 3 == len(told())
 
 
-async def test_a_consumer_gives_a_node_the_time_that_it_asks_for():
+async def test_consumer_respects_the_retry_delay_of_an_overloaded_node():
     times: list[float] = []
 
     def consume(_: Asked) -> Said:
@@ -145,14 +147,14 @@ async def test_a_consumer_gives_a_node_the_time_that_it_asks_for():
     assert times[1] - times[0] >= 0.5
 
 
-async def test_a_consumer_that_finds_no_node_at_its_beginning_says_so_in_the_time_of_a_call():
+async def test_consumer_raises_within_the_call_timeout_if_it_cannot_start():
     async with scripted(timeout=0.1, queue_consume=NO_LEADER) as (client, _):
         with pytest.raises(mufakat.Unavailable, match="There is no leader"):
             await anext(client.queue("q").consume())
 
 
-async def test_a_consumer_of_an_empty_queue_outlives_its_node(monkeypatch):
-    """It had been told nothing yet, and so it ended with the first node that did."""
+async def test_consumer_of_an_empty_queue_survives_a_node_failure(monkeypatch):
+    """Regression: a consumer that had not received any event yet failed together with its first node."""
     monkeypatch.setattr(_subscription, "BEGUN_SECONDS", 0.2)
     async with scripted(timeout=0.1) as (client, node), beside(anext(client.queue("q").consume())):
         consumer = await node.wait_asked("queue.consume")
@@ -163,11 +165,11 @@ async def test_a_consumer_of_an_empty_queue_outlives_its_node(monkeypatch):
         await node.wait_asked("queue.consume", 2)
 
 
-# Messages that were told
+# Delivered messages
 
 
-async def test_an_acknowledgement_reaches_the_cluster_although_its_caller_is_cancelled():
-    """The message stayed in flight for its whole visibility, and was done again."""
+async def test_ack_is_retried_after_its_caller_is_cancelled():
+    """Regression: the message stayed in flight until its visibility timeout, and was then processed again."""
     async with scripted(queue_ack=None) as (client, node):
         message = await first_of(client.queue("q").consume(), node, 1)
         async with beside(message.ack()):
@@ -178,8 +180,8 @@ async def test_an_acknowledgement_reaches_the_cluster_although_its_caller_is_can
         assert first.body == again.body
 
 
-async def test_a_message_is_extended_after_its_consumer_has_ended():
-    """It is worked on still, by a task that the loop began."""
+async def test_message_is_extended_after_its_consumer_is_closed():
+    """A task that the consumer loop started may still be working on the message."""
     async with scripted() as (client, node):
         coming = client.queue("q", visibility=0.3).consume()
         async with await first_of(coming, node, 1):
@@ -190,7 +192,7 @@ async def test_a_message_is_extended_after_its_consumer_has_ended():
         assert 1 == len(node.of("queue.ack"))
 
 
-async def test_a_body_that_finds_its_message_lost_is_stopped_and_nothing_behind_it():
+async def test_message_lost_inside_its_block_does_not_cancel_later_code():
     async with scripted(queue_extend=STALE) as (client, node):
         message = await first_of(client.queue("q").consume(), node, 1)
 
@@ -201,21 +203,21 @@ async def test_a_body_that_finds_its_message_lost_is_stopped_and_nothing_behind_
         await asyncio.sleep(0)
 
 
-async def test_what_the_program_has_not_begun_is_extended_and_goes_back_uncounted():
-    """Messages that no program had seen became dead letters."""
+async def test_buffered_messages_are_extended_and_requeued_uncounted():
+    """Regression: messages became dead letters although no program had seen them."""
     async with scripted() as (client, node):
         coming = client.queue("q", visibility=0.3).consume(concurrency=3)
         async with await first_of(coming, node, 1, 2, 3):
             await eventually(lambda: {"1", "2", "3"} == {*node.told("queue.extend", "msg_id")})
 
-        # As a program does that leaves the loop by a `break`: Python closes the generator later.
+        # The generator is still open, as after a `break`: Python closes it only later.
         await client.close()
 
         assert {"2": True, "3": True} == {each.body["msg_id"]: each.body["unseen"] for each in node.of("queue.nack")}
         await coming.aclose()
 
 
-async def test_a_message_that_comes_after_its_consumer_has_ended_goes_back():
+async def test_message_that_arrives_after_the_consumer_closed_is_requeued():
     async with scripted() as (client, node):
         coming = client.queue("q").consume()
         await (await first_of(coming, node, 1)).ack()
@@ -226,8 +228,8 @@ async def test_a_message_that_comes_after_its_consumer_has_ended_goes_back():
         assert (await node.wait_asked("queue.nack")).body["unseen"]
 
 
-async def test_a_message_that_came_back_before_it_was_begun_is_passed_over():
-    """Somebody else has it by now."""
+async def test_buffered_message_that_was_lost_is_skipped():
+    """Another consumer may already have the message."""
     async with scripted(queue_extend=lambda asked: {"ok": asked.body["msg_id"] != "2"}) as (client, node):
         coming = client.queue("q", visibility=0.3).consume(concurrency=3)
         async with await first_of(coming, node, 1, 2, 3):
@@ -236,8 +238,8 @@ async def test_a_message_that_came_back_before_it_was_begun_is_passed_over():
         assert 3 == (await anext(coming)).payload
 
 
-async def test_a_node_of_an_earlier_release_is_told_in_the_words_that_it_knows():
-    """While a cluster was upgraded, messages that nobody had begun were with nobody for their whole visibility."""
+async def test_request_is_repeated_without_new_fields_for_an_older_node():
+    """Regression: during an upgrade, unprocessed messages stayed hidden until their visibility timeout."""
 
     def refuse(asked: Asked) -> Said:
         if later := {"unseen", "consumed"} & asked.body.keys():
@@ -256,8 +258,8 @@ async def test_a_node_of_an_earlier_release_is_told_in_the_words_that_it_knows()
 
 
 @pytest.mark.parametrize(("text", "value"), [("1e999", inf), ("9" * 5000, Decimal("9" * 5000))])
-async def test_a_number_of_any_size_costs_nothing_else(text, value):
-    """A payload that could not be read broke the connection, again and again, with all that was under way there."""
+async def test_huge_number_in_a_payload_does_not_break_the_connection(text, value):
+    """Regression: each delivery of an undecodable payload broke the connection and failed all pending requests."""
     async with scripted() as (client, node):
         coming = client.queue("q").consume(concurrency=2)
 
@@ -266,12 +268,12 @@ async def test_a_number_of_any_size_costs_nothing_else(text, value):
         assert 1 == node.streams
 
 
-# Messages that the program forgets
+# Unsettled messages
 
 
 @pytest.mark.parametrize("kind", ["asyncio", "sync"])
-async def test_a_loop_that_ends_no_message_is_told_why_no_other_comes(kind, monkeypatch, caplog):
-    """It stood still for ever, without a word."""
+async def test_loop_that_never_settles_messages_gets_a_warning(kind, monkeypatch, caplog):
+    """Regression: the loop hung silently forever."""
     monkeypatch.setattr(messages, "FORGOTTEN_SECONDS", 0.1)
 
     async def read() -> None:
@@ -291,8 +293,9 @@ async def test_a_loop_that_ends_no_message_is_told_why_no_other_comes(kind, monk
             await asyncio.to_thread(thread_client.close)
 
 
-async def test_nothing_stays_of_who_has_ended_its_messages():
-    """Whoever takes a message for each request had thousands of consumers, for a third of their visibility."""
+async def test_finished_consumers_are_garbage_collected():
+    """Regression: a program that took one message per request accumulated thousands of consumers, each for a third
+    of the visibility timeout."""
     async with scripted(queue_deq=given()) as (client, node):
         for _ in range(10):
             message = await client.queue("q", visibility=3600).take()
@@ -305,7 +308,7 @@ async def test_nothing_stays_of_who_has_ended_its_messages():
                     await coming.aclose()
             await coming.aclose()
             await node.of("queue.consume")[0].answer(499, reason="cancelled")
-        # What it answers comes behind that.
+        # This round trip ensures that the client has received the previous response.
         await client.ask("queue.ack")
 
         del message, coming
@@ -314,13 +317,13 @@ async def test_nothing_stays_of_who_has_ended_its_messages():
         assert not client.holders
 
 
-# The end of the client
+# Closing the client
 
 
 @pytest.mark.parametrize("is_inside", [True, False])
-async def test_a_message_that_was_taken_is_lost_with_its_client(is_inside):
-    """Others get it after its visibility, so nobody is to work on it here any more. But who closes the client inside
-    the body is not stopped in the middle of that."""
+async def test_taken_message_is_lost_when_its_client_closes(is_inside):
+    """The handler is stopped, because the message will be redelivered after its visibility timeout. But a handler
+    that closes the client itself is not cancelled during that call."""
     began, was_closed = asyncio.Event(), asyncio.Event()
     async with scripted(queue_deq=given()) as (client, _):
         message = await client.queue("q").take()

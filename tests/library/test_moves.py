@@ -1,4 +1,4 @@
-"""Moves through whole nodes: `queue.move`, while the leader changes under way."""
+"""Tests `Queue.move` in a simulated cluster while the leader changes."""
 
 import asyncio
 
@@ -10,8 +10,8 @@ from mufakat.testing import simulated_cluster
 COUNT, PER_SECOND = 60, 10
 
 
-def test_a_move_goes_on_with_another_leader():
-    """At its rate. Each message comes once, in its order."""
+def test_move_continues_under_a_new_leader():
+    """The move keeps its rate, and each message arrives once and in order."""
 
     async def story() -> tuple[mufakat.Move, list[int], float]:
         async with mufakat.connect(nodes.addresses) as mk:

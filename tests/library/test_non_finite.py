@@ -1,4 +1,4 @@
-"""NaN and infinity, which JSON does not have, are never replaced by None."""
+"""Tests that NaN and infinity, which JSON cannot represent, are never silently replaced by None."""
 
 from dataclasses import dataclass
 from enum import Enum
@@ -41,7 +41,7 @@ def test_a_non_finite_number_is_found_at_any_depth(value):
 
 @pytest.mark.parametrize("value", [Report(1.7e308), "null", 2**70, b"\xcb\x7f\xf8", 0xCB7FF8, msgspec.Raw(b"1e999")])
 def test_other_values_are_encoded_unchanged(value):
-    """Some of these look like NaN in the quick search, or cannot be searched."""
+    """Some of these values look like NaN to the fast MessagePack search, or cannot be encoded for it."""
     assert msgspec.json.encode([value, None]) == encode([value, None])
 
 
@@ -89,7 +89,7 @@ async def test_a_cached_function_returns_its_non_finite_result_each_time(mk, key
         await cache.get_or_set("required", lambda _: mean(), required=True)
 
 
-def test_a_cached_function_without_asyncio_does_so_also_after_its_client_is_closed(node, key):
+def test_sync_cached_function_returns_non_finite_results_even_after_close(node, key):
     with mufakat.sync.connect(node) as client:
 
         @client.cache(prefix=key).cached(key="report")
@@ -101,7 +101,7 @@ def test_a_cached_function_without_asyncio_does_so_also_after_its_client_is_clos
 
 
 def test_dogpile_stores_non_finite_numbers(node, key):
-    """Its values are pickled."""
+    """dogpile.cache pickles its values."""
     region = make_region().configure("mufakat", arguments={"addresses": node})
 
     region.set(key, Report(inf))

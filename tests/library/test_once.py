@@ -1,4 +1,4 @@
-"""Work that is done once in each period, while nodes die."""
+"""Tests that periodic work runs once per period while nodes fail."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
@@ -12,8 +12,8 @@ NOON = datetime(2026, 12, 20, 12, tzinfo=UTC)
 MINUTES = 3
 
 
-def test_two_machines_do_a_job_of_each_minute_once():
-    """The clock of one is a little late, the leader dies while the job ends, and every third time the job fails."""
+def test_two_hosts_run_a_per_minute_job_once():
+    """One host is slightly late, the leader dies as each job ends, and every third attempt fails."""
     tries: list[int] = []
     done: list[int] = []
     dead: list[str] = []
@@ -52,9 +52,8 @@ def test_two_machines_do_a_job_of_each_minute_once():
 
 
 @pytest.mark.parametrize(("silent_s", "outcome"), [(12, mufakat.AlreadyDone), (45, mufakat.LockLost)])
-def test_a_job_that_ends_while_no_node_answers(silent_s, outcome):
-    """The cluster is told as long as the lock is held, so that nobody does the job again. After that, its program
-    hears that somebody may."""
+def test_job_that_ends_during_an_outage_is_recorded_or_reports_lock_lost(silent_s, outcome):
+    """The client retries marking the period as done until the lock expires. After that, the job may be repeated."""
     with simulated_cluster() as nodes:
 
         async def story() -> None:

@@ -1,4 +1,4 @@
-"""A date in the past sends the message immediately, with a warning."""
+"""Tests that a message with a date in the past is sent immediately, with a warning."""
 
 from datetime import UTC, datetime
 

@@ -1,4 +1,4 @@
-"""Timers that call `--once` over many periods, against a model of the lock service."""
+"""Tests timers that call `lock run --once` over many periods, against a model of the lock service."""
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
@@ -11,12 +11,12 @@ from mufakat_cli.periods import UNITS, ClockPeriod
 from tests.library.test_periods import berlin, local  # noqa: F401 - pytest finds the autouse fixture `berlin`
 
 DAY, HOUR, MINUTE = timedelta(days=1), timedelta(hours=1), timedelta(minutes=1)
-#: A Monday and the first day of a month. Its local time has no zone, so that adding days keeps the time of day.
+#: A Monday and the first day of a month. The datetime is naive, so that adding days keeps the time of day.
 START = datetime.fromisoformat("2027-02-01")
 
 
 class Locks:
-    """A client whose cluster stores the done period of each lock."""
+    """A fake client that stores the last completed period of each lock."""
 
     name = "machine"
 
@@ -33,7 +33,7 @@ class Locks:
         return {"ok": True, "done_period": self._done.get(key, "")}
 
     async def call(self, moment: datetime, unit: str = "day", *, succeeds: bool = True) -> bool:
-        """Takes the steps of `lock run --once`. Returns whether the job was started."""
+        """Performs the steps of `lock run --once`. Returns True if the job was started."""
         period = ClockPeriod(unit, moment.astimezone())
         await period.choose(self, "job")
         while self._done.get("job") != period.name:
@@ -55,7 +55,7 @@ STARTS = {
 
 @pytest.mark.parametrize("machines", [1, 2, 3])
 @pytest.mark.parametrize("unit", UNITS)
-async def test_a_timer_with_a_random_delay_around_the_start_runs_the_job_once_each_time(unit, machines):
+async def test_timer_with_jitter_around_the_period_start_runs_the_job_once(unit, machines):
     spread = UNITS[unit].margin / 4
     for seed in range(5):
         locks, random = Locks(), Random(seed)
@@ -65,7 +65,7 @@ async def test_a_timer_with_a_random_delay_around_the_start_runs_the_job_once_ea
 
 
 @pytest.mark.parametrize(("unit", "minutes"), [("day", 5), ("day", 60), ("hour", 5), ("hour", 15), ("week", 60)])
-async def test_a_crontab_that_polls_runs_the_job_at_the_start_of_each_period(unit, minutes):
+async def test_polling_crontab_runs_the_job_at_the_start_of_each_period(unit, minutes):
     locks, starts = Locks(), STARTS[unit][:5]
     moments = [starts[0] + MINUTE * each for each in range(0, (starts[-1] - starts[0]) // MINUTE + 1, minutes)]
 
@@ -73,14 +73,14 @@ async def test_a_crontab_that_polls_runs_the_job_at_the_start_of_each_period(uni
 
 
 @pytest.mark.parametrize("hour", [0, 1, 2, 11.5, 21.5, 22.9])
-async def test_a_timer_that_stays_within_the_date_runs_the_job_at_its_first_call(hour):
+async def test_timer_that_stays_within_one_date_runs_the_job_at_its_first_call(hour):
     locks, random = Locks(), Random(1)
     for start in STARTS["day"]:
         moments = sorted(start + HOUR * (hour + random.random()) for _ in range(3))
         assert [True, False, False] == [await locks.call(moment) for moment in moments], moments
 
 
-async def test_a_call_by_hand_in_the_evening_does_not_replace_a_timer_at_two():
+async def test_manual_call_in_the_evening_does_not_replace_the_run_at_two():
     locks, moments = Locks(), ["03-01 02:00", "03-01 23:30", "03-02 02:00"]
 
     assert [True, False, True] == [await locks.call(local(moment)) for moment in moments]
@@ -96,7 +96,7 @@ async def test_failed_attempts_count_as_polls():
 
 
 @pytest.mark.parametrize("retry", ["03-01 23:55", "03-02 00:10"])
-async def test_another_machine_repeats_an_early_attempt_that_failed(retry):
+async def test_another_host_repeats_a_failed_early_attempt(retry):
     locks = Locks()
     await locks.call(local("03-01 00:05"))
     assert await locks.call(local("03-01 23:40"), succeeds=False)

@@ -1,4 +1,4 @@
-"""`lock run --once` and `lock acquire --period` near the start of a period."""
+"""Tests `lock run --once` and `lock acquire --period` near the start of a period."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -32,7 +32,7 @@ def local(moment: str) -> datetime:
 
 @pytest.fixture
 def invoke(node: str, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Result]:
-    """Runs `mufakat lock` in this process, at a local time of 2027."""
+    """Runs `mufakat lock` in this process, with the clock set to a local time in 2027."""
 
     def invoke(moment: str, *words: str) -> Result:
         monkeypatch.setattr(periods, "now", lambda: local(moment))
@@ -50,7 +50,7 @@ def call(invoke: Callable[..., Result], key: str, monkeypatch: pytest.MonkeyPatc
         ran.append("failed" if self._command == ("false",) else "ran")
         return ran.count("failed")
 
-    # Other tests start real commands. These need many calls.
+    # These tests need many calls, so they start no real commands. Other tests cover that.
     monkeypatch.setattr(running.Locked, "_run", run)
 
     def call(moment: str, unit: str = "day", *options: str, job: str = "true") -> str:
@@ -90,13 +90,13 @@ def test_a_late_call_repeats_a_failed_job_for_the_period_of_that_job(call):
     assert ["ran", "warned", "ran"] == [*map(call, ["03-02 00:05", "03-02 00:10", "03-02 23:50"])]
 
 
-def test_a_late_repair_by_hand_does_not_skip_the_next_run(call):
+def test_late_manual_retry_does_not_skip_the_next_run(call):
     assert "failed" == call("03-01 00:30", job="false")
 
     assert ["ran", "ran"] == [*map(call, ["03-01 23:30", "03-02 00:30"])]
 
 
-def test_machines_whose_clocks_differ_at_midnight_run_once_a_night_in_any_order(call):
+def test_hosts_with_clock_skew_at_midnight_run_the_job_once_per_night(call):
     nights = [
         ["03-01 23:59:58", "03-02 00:00:01"],
         ["03-03 00:00:01", "03-02 23:59:58", "03-03 00:00:02"],
@@ -106,7 +106,7 @@ def test_machines_whose_clocks_differ_at_midnight_run_once_a_night_in_any_order(
     assert [1, 1, 1] == [[*map(call, night)].count("ran") for night in nights]
 
 
-def test_frequent_calls_run_the_job_once_a_day_without_drift_and_without_output(call):
+def test_frequent_calls_run_the_job_once_a_day_without_drift_or_output(call):
     moments = [f"{local('03-01 23:00') + timedelta(hours=hours):%m-%d %H:%M}" for hours in range(50)]
 
     outcomes = {moment: outcome for moment in moments if (outcome := call(moment)) != "skipped"}
@@ -119,7 +119,7 @@ def test_a_skip_is_explained_if_the_first_call_may_have_been_late(call):
     assert ["ran", "warned"] == [call("03-02 08:00"), call("03-02 23:50")]
 
 
-def test_period_start_decides_that_case(call):
+def test_period_start_resolves_ambiguous_calls_near_midnight(call):
     moments = ["03-02 00:05", "03-02 23:50", "03-03 08:00", "03-03 23:50"]
 
     assert ["ran", "ran", "skipped", "ran"] == [call(each, "day", "--period-start", "12:00") for each in moments]
@@ -130,7 +130,7 @@ def test_period_start_decides_that_case(call):
     [
         ("hour", ":30", "03-01 11:29", "2027-03-01T09Z+00:30"),
         ("day", "00:00", "03-01 00:00", "2027-03-01"),
-        ("day", "12:00", "03-28 12:00", "2027-03-28+12:00"),  # Summer time starts on this day.
+        ("day", "12:00", "03-28 12:00", "2027-03-28+12:00"),  # Daylight saving time starts on this day.
         ("week", "6:00", "03-08 05:59", "2027-W09+06:00"),
         ("month", "12:00", "01-01 11:59", "2026-12+12:00"),
     ],
@@ -142,15 +142,15 @@ def test_a_period_with_a_start_is_named_after_its_start(monkeypatch, unit, start
 
 
 @pytest.mark.parametrize("options", ["24:00 --once day", "12:00 --once hour", "12:00 --once 2027", "12:00"])
-def test_an_invalid_period_start_is_refused(invoke, options):
+def test_invalid_period_start_is_rejected(invoke, options):
     result = invoke("03-01 12:00", "run", "--period-start", *options.split(), "key", "--", "true")
 
     assert 2 == result.exit_code
     assert "--period-start" in result.output
 
 
-def test_a_client_that_uses_the_date_alone_shares_the_periods(call, node, key):
-    """The command of earlier releases is such a client."""
+def test_client_that_uses_plain_dates_shares_periods_with_the_cli(call, node, key):
+    """The CLI of older releases also uses plain dates."""
     with mufakat.sync.connect(node) as client:
         with client.lock(key, period="2027-03-01"):
             pass
@@ -160,7 +160,7 @@ def test_a_client_that_uses_the_date_alone_shares_the_periods(call, node, key):
             client.lock(key, period="2027-03-02").acquire()
 
 
-def test_acquire_follows_the_same_rule(invoke, key):
+def test_acquire_counts_a_late_call_for_the_previous_date(invoke, key):
     token = invoke("03-01 23:50", "acquire", key, "--period", "day").output.strip()
     invoke("03-01 23:55", "release", key, token, "--done")
 
@@ -178,7 +178,7 @@ def test_acquire_counts_an_early_call_for_the_next_date(invoke, key):
     assert "done for 2027-03-03" in invoke("03-03 00:05", "acquire", key, "--period", "day").output
 
 
-def test_the_longest_key_has_a_record_too(invoke):
+def test_late_call_is_detected_for_a_key_of_maximum_length(invoke):
     words = ("run", "--once", "day", "k" * 256, "--", "true")
 
     assert "" == invoke("03-01 23:50", *words).output

@@ -1,4 +1,4 @@
-"""One message crashes its worker process again and again. The messages beside it are done."""
+"""Tests that a poison message, which always crashes its worker, does not make other messages dead letters."""
 
 from pathlib import Path
 
@@ -43,7 +43,7 @@ def consume():
     client.queue(QUEUE).worker(work)
     client.run()
 """
-#: The other messages are prefetched and never begun.
+#: The other messages are prefetched but never started.
 LOOP = """
 def consume():
     for message in mufakat.sync.connect(NODE).queue(QUEUE).consume(concurrency=3):

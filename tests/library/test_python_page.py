@@ -1,4 +1,4 @@
-"""The programs of the pages for users of the library do what the pages say: `# ->` stands before what they print."""
+"""Runs the Python examples of the docs, and compares their output with the `# ->` comments."""
 
 import asyncio
 import os
@@ -22,15 +22,15 @@ READMES = [
     program
     for page in ("../README.md", "../clients/python/README.md")
     for program in programs_of(page, "python")
-    # `tests/services/redis/test_pages.py` runs those of Redis's clients.
+    # `tests/services/redis/test_pages.py` runs the examples for Redis clients.
     if "import redis" not in program
 ]
 JOBS = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"
 
-#: Where the pages reach a node.
+#: The node address that the docs use.
 ADDRESS = "http://localhost:8001"
 
-#: The console of Python shows nothing but what the examples print.
+#: Makes the Python console print only the output of the examples.
 QUIET = """
 import sys
 sys.ps1 = sys.ps2 = ""
@@ -41,7 +41,7 @@ print("quiet")
 
 @asynccontextmanager
 async def python(node: str, *arguments: str) -> AsyncIterator[Process]:
-    """A process that ends with the test, whatever it waits for."""
+    """Starts a Python process, and kills it when the block ends."""
     environ = {**os.environ, "MUFAKAT_NODES": node}
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-u", *arguments, stdin=PIPE, stdout=PIPE, stderr=STDOUT, env=environ
@@ -52,7 +52,7 @@ async def python(node: str, *arguments: str) -> AsyncIterator[Process]:
     finally:
         with suppress(ProcessLookupError):
             process.kill()
-        # pytest shows it where the test fails.
+        # pytest shows this output if the test fails.
         print((await process.stdout.read()).decode())
         await process.wait()
 
@@ -62,13 +62,13 @@ async def line_of(process: Process) -> str:
 
 
 async def check_told(process: Process, program: str) -> None:
-    """It prints what the page says, and nothing else."""
+    """Checks that the process prints exactly the documented lines."""
     for told in re.findall(r"# -> (.+)$", program, re.MULTILINE):
         assert told == await line_of(process)
 
 
 @pytest.mark.parametrize("program", [FIRST, *READMES, *MOVED])
-async def test_a_program_prints_what_its_page_says(program, node, tmp_path):
+async def test_program_prints_the_documented_output(program, node, tmp_path):
     assert ADDRESS in program and "# ->" in program
     file = tmp_path / "program.py"
     file.write_text(program.replace(ADDRESS, node))
@@ -81,7 +81,7 @@ async def test_a_program_prints_what_its_page_says(program, node, tmp_path):
         assert 0 == await process.wait()
 
 
-async def test_the_example_ends_by_an_interrupt_without_a_word(node, other, tmp_path, monkeypatch):
+async def test_shop_example_exits_silently_on_ctrl_c(node, other, tmp_path, monkeypatch):
     monkeypatch.setenv("NODES", node)
     monkeypatch.setenv("DATABASE", str(tmp_path / "shop.db"))
     orders = other.queue("shop orders")
@@ -99,8 +99,8 @@ async def test_the_example_ends_by_an_interrupt_without_a_word(node, other, tmp_
 
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="this console takes no blocks from a pipe")
 @pytest.mark.parametrize("examples", [EXAMPLES, RECIPES], ids=["python.md", "recipes.md"])
-async def test_the_examples_can_be_pasted_into_the_console_of_asyncio(node, examples):
-    """One after the other, as a reader does it."""
+async def test_examples_can_be_pasted_into_the_asyncio_console(node, examples):
+    """The examples run in order in one console, as a reader would paste them."""
     async with python(node, "-m", "asyncio") as process:
         process.stdin.write(QUIET.encode())
         while not (await line_of(process)).endswith("quiet"):
@@ -111,7 +111,7 @@ async def test_the_examples_can_be_pasted_into_the_console_of_asyncio(node, exam
             await check_told(process, example)
 
 
-def test_the_page_says_what_to_do_about_each_error():
+def test_docs_explain_how_to_handle_each_error():
     page = (Path(__file__).parents[2] / "docs" / "python.md").read_text("utf-8")
 
     told = re.findall(r"^\| `(\w+)` \|.*\|.*\|.+\|$", page, re.MULTILINE)

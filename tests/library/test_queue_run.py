@@ -1,4 +1,4 @@
-"""`mufakat queue run`: a command does the work of a queue, and no message is lost with it."""
+"""Tests `mufakat queue run`, which runs a command for each message and must not lose messages."""
 
 import asyncio
 import signal
@@ -17,7 +17,7 @@ MUFAKAT = str(Path(sys.executable).with_name("mufakat"))
 
 
 def test_a_command_is_run_for_each_message(node, key):
-    """One that fails comes again later."""
+    """A message is redelivered later if its command fails."""
     with mufakat.sync.connect(node) as mk:
         queue = mk.queue(key)
         queue.send_many(["good", {"bad": msgspec.Raw(b"1.10")}])
@@ -36,8 +36,8 @@ def test_a_command_is_run_for_each_message(node, key):
 
 
 @pytest.mark.parametrize(("told", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
-def test_a_worker_that_is_told_to_end_gives_its_message_back(node, key, told, code):
-    """At once, and with all that its command had started."""
+def test_signalled_worker_requeues_its_message(node, key, told, code):
+    """The message is requeued immediately, and the children of the command are ended too."""
     with mufakat.sync.connect(node) as mk:
         queue = mk.queue(key)
         queue.send("long")
@@ -46,7 +46,7 @@ def test_a_worker_that_is_told_to_end_gives_its_message_back(node, key, told, co
             assert "long\n" == process.stdout.readline()
             process.send_signal(told)
 
-            # What the command had started would keep it open.
+            # A surviving child of the command would keep the pipe open.
             assert ("", code) == (process.stdout.read(), process.wait(timeout=30))
         message = queue.take(wait=5)
 
@@ -54,8 +54,8 @@ def test_a_worker_that_is_told_to_end_gives_its_message_back(node, key, told, co
         message.ack()
 
 
-async def test_a_command_goes_on_when_the_node_ends_that_gave_its_message(tmp_path):
-    """Else its work would be torn off, and begin anew half a minute later."""
+async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
+    """Otherwise the work would be aborted and start again half a minute later."""
 
     def give(_: Asked) -> Said:
         return given("long") if len(node.of("queue.deq")) == 1 else {"ok": False, "msg_id": None}
@@ -79,7 +79,7 @@ async def test_a_command_goes_on_when_the_node_ends_that_gave_its_message(tmp_pa
         assert (0, 1) == (await worker.wait(), len(node.of("queue.ack")))
 
 
-def test_a_worker_that_reaches_no_node_says_so_in_one_sentence():
+def test_worker_without_a_reachable_node_prints_a_one_line_error():
     impatient = "from mufakat_cli import asking, entry; asking.TIMEOUT_SECONDS = 0.5; entry.main()"
     command = ("queue", "run", "--node", "http://127.0.0.1:9", "--idle", "0.4", "q", "--", "cat")
 

@@ -1,6 +1,6 @@
-"""`Client.queue`: nothing is lost, nothing that one process has is done by another, and what fails comes back.
+"""Tests `Client.queue`: messages are not lost or processed concurrently, and failed messages are redelivered.
 
-What each function does when all is well is played by the programs of the releases (`tests/released`).
+The programs in `tests/released` cover the normal behavior of each method.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ async def stands(queue: mufakat.Queue, **expected: int) -> bool:
     return {name: stats[name] for name in expected} == expected
 
 
-async def test_others_see_which_client_has_a_message(mk, other, key):
+async def test_peek_shows_the_client_that_holds_a_message(mk, other, key):
     queue = mk.queue(key)
     await queue.send_many(["consumed", "taken"])
     coming = queue.consume()
@@ -39,16 +39,15 @@ async def test_others_see_which_client_has_a_message(mk, other, key):
     await coming.aclose()
 
 
-async def test_many_messages_go_in_batches_that_a_node_takes(mk, key):
+async def test_send_many_splits_messages_into_batches_that_a_node_accepts(mk, key):
     ids = await mk.queue(key).send_many("x" * 300_000 for _ in range(5))
     more = await mk.queue(key).send_many(range(2_500))
 
     assert len({*ids, *more}) == 2_505
 
 
-async def test_nothing_stays_behind_wherever_a_consumer_is_cancelled(mk, other, key):
-    """taskiq-redis#130, celery#10302. Goal: cancelled after each turn of the loop, the message is there for
-    others."""
+async def test_consumer_cancelled_at_any_point_leaves_no_message_in_flight(mk, other, key):
+    """Cancels after each loop iteration. Compare taskiq-redis#130 and celery#10302."""
     queue = mk.queue(key)
     await queue.send("a")
 
@@ -66,18 +65,18 @@ async def test_nothing_stays_behind_wherever_a_consumer_is_cancelled(mk, other, 
         await asyncio.gather(task, return_exceptions=True)
         await eventually(lambda: stands(other.queue(key), in_flight=0))
         if not await stands(queue, ready=1):
-            # It was done before it was cancelled.
+            # The message was processed before the cancellation.
             break
         if turns == 60:
             break
 
 
-async def test_a_message_comes_at_its_moment_unless_it_is_cancelled(mk, key):
+async def test_scheduled_message_arrives_on_time_unless_it_is_cancelled(mk, key):
     queue = mk.queue(key)
     soon = datetime.now(UTC).astimezone() + timedelta(seconds=0.5)
     dropped, kept = await queue.send_many(["dropped", "kept"], at=soon)
 
-    assert await queue.cancel(dropped, "none of ours", dropped) == {dropped: "cancelled", "none of ours": "not_found"}
+    assert await queue.cancel(dropped, "unknown id", dropped) == {dropped: "cancelled", "unknown id": "not_found"}
     message = await queue.take(wait=10)
 
     assert (message.id, datetime.now(UTC) >= soon) == (kept, True)
@@ -85,8 +84,8 @@ async def test_a_message_comes_at_its_moment_unless_it_is_cancelled(mk, key):
     assert await queue.take() is None
 
 
-async def test_who_works_on_a_message_that_is_cancelled_is_stopped(mk, other, key):
-    """As one who has lost it. Nobody else gets it."""
+async def test_cancelling_a_message_stops_its_handler(mk, other, key):
+    """The message counts as lost, and is not redelivered."""
     queue = mk.queue(key, visibility=0.6)
     sent = await queue.send("a")
     is_stopped = False
@@ -105,8 +104,8 @@ async def test_who_works_on_a_message_that_is_cancelled_is_stopped(mk, other, ke
     await eventually(lambda: stands(queue, in_flight=0, ready=0, purged_total=1))
 
 
-async def test_payloads_become_what_the_consumer_wants(mk, key):
-    """Goal: one that does not fit stops nobody."""
+async def test_payloads_are_converted_to_the_requested_type(mk, key):
+    """A payload of the wrong type becomes a dead letter and does not block the consumer."""
     queue = mk.queue(key)
     await queue.send({"too": "late"})
     await queue.send(Mail("arya@example.org"))
@@ -120,13 +119,13 @@ async def test_payloads_become_what_the_consumer_wants(mk, key):
     assert dead.payload == {"too": "late"}
 
 
-async def test_no_dead_letter_is_put_back_where_none_is_named(mk, key):
-    """A program puts back those that it has found, and may find none."""
+async def test_redrive_with_an_empty_list_moves_no_messages(mk, key):
+    """A program may pass the result of a search that found no dead letters."""
     assert await mk.queue(key).dead.redrive([]) == 0
 
 
-async def test_messages_of_a_group_are_worked_on_one_after_the_other(mk, key):
-    """However many a worker may have at one time. One that fails comes again before the next."""
+async def test_messages_of_a_message_group_are_processed_one_at_a_time(mk, key):
+    """This holds for any concurrency. A failed message is redelivered before the next message."""
     queue, done = mk.queue(key), []
     await queue.send_many(range(4), group="customer-7")
     under_way = 0
@@ -152,8 +151,8 @@ async def test_messages_of_a_group_are_worked_on_one_after_the_other(mk, key):
     assert done == [0, 1, 2, 3]
 
 
-async def test_what_is_done_next_is_put_in_with_the_ack(mk, key):
-    """And only once, while there is such a message."""
+async def test_follow_up_messages_are_enqueued_with_the_ack(mk, key):
+    """The test also checks that a `dedup_id` prevents a duplicate while the message exists."""
     queue, next_queue = mk.queue(key), mk.queue(f"{key}-next")
     first = await queue.send("order", dedup_id="order-1")
     assert await queue.send("order", dedup_id="order-1") == first
@@ -168,8 +167,8 @@ async def test_what_is_done_next_is_put_in_with_the_ack(mk, key):
 
 
 @pytest.mark.parametrize("payload", [object(), "x" * (2 << 20)], ids=["no JSON", "too large"])
-async def test_a_message_whose_next_one_is_refused_is_not_done(mk, key, payload):
-    """It comes back like any that fails, and not only after its visibility."""
+async def test_message_stays_unsettled_if_its_follow_up_is_rejected(mk, key, payload):
+    """The program can still nack it, and need not wait for the visibility timeout."""
     queue = mk.queue(key)
     await queue.send("order")
     message = await queue.take()
@@ -184,8 +183,8 @@ async def test_a_message_whose_next_one_is_refused_is_not_done(mk, key, payload)
     assert await again.ack()
 
 
-async def test_dead_letters_say_why(mk, key):
-    """The error of the function, also where nobody gave a reason."""
+async def test_dead_letters_record_the_failure_reason(mk, key):
+    """Without an explicit reason, the handler's exception is recorded."""
     queue = mk.queue(key)
     await queue.configure(max_deliveries=1)
     await queue.send_many(["rejected", "failed"])
@@ -206,8 +205,8 @@ async def test_dead_letters_say_why(mk, key):
     ]  # fmt: skip
 
 
-async def test_headers_come_beside_the_payload(mk, key):
-    """Also those of a dead letter, wherever it went."""
+async def test_headers_are_delivered_with_the_payload(mk, key):
+    """Dead letters keep their headers, even in a separate dead letter queue."""
     queue, failed = mk.queue(key), mk.queue(f"{key}-failed")
     await queue.configure(dead_letter_queue=failed.name, labels={"team": "mail"})
     await queue.send("a", headers={"trace": "4bf9"})

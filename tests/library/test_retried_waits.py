@@ -1,4 +1,4 @@
-"""The cluster must accept the retry of a call that waits, under the idempotency key of the first attempt."""
+"""Tests that the cluster accepts the retry of a waiting call under the idempotency key of the first attempt."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_each_operation_with_a_wait_is_tested():
 
 @pytest.mark.parametrize("operation", NAMED_BY)
 async def test_a_node_accepts_the_retry_under_the_key_of_the_first_attempt(other, operation):
-    """A scripted node records both attempts. A real node, which compares their fingerprints, then gets them."""
+    """A scripted node records both attempts. They are then sent to a real node, which compares their fingerprints."""
     answers = iter([(504, {"reason": "outcome_unknown", "detail": "The leader was lost."}), {}])
     async with scripted(**{operation.replace(".", "_"): lambda _: next(answers)}) as (client, node):
         await client.ask(operation, body_of(operation, f"retried-{operation}"), wait=WAIT_SECONDS)

@@ -1,4 +1,4 @@
-"""`mufakat.sync` has what `mufakat` has, under the same names and with the same arguments; and how both are built."""
+"""Tests that `mufakat.sync` has the same API as `mufakat`, and that the library has no import cycles."""
 
 import ast
 import inspect
@@ -12,9 +12,9 @@ import mufakat
 import mufakat.sync
 from tests.test_architecture import ring
 
-#: Leads to the client with asyncio; and what is an attribute there.
+#: Only in the sync API: `begin` gives access to the asyncio client, where `name` is an instance attribute.
 WITHOUT_ASYNCIO = {"Client": {"begin", "name"}}
-#: What the parts of the library tell each other.
+#: Only in the asyncio API: members that the library's modules use internally.
 WITH_ASYNCIO = {
     "Client": {"calls", "see_through"},
     "Lock": {"for_leading"},
@@ -30,7 +30,7 @@ def surface(kind: type) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("name", SHARED)
-def test_each_class_has_the_same_surface_with_asyncio_and_without(name):
+def test_sync_and_asyncio_classes_have_the_same_methods_and_arguments(name):
     with_it = surface(getattr(mufakat, name))
     without = surface(getattr(mufakat.sync, name))
 
@@ -46,13 +46,12 @@ def arguments(method: object) -> list[tuple[str, object, object]]:
 
 
 @pytest.mark.parametrize("name", ["Backoff", "Change", "DeadLetter", "LockLost"])
-def test_what_is_the_same_for_both_can_be_named_in_both(name):
-    """Programs import it from where their client is."""
+def test_shared_types_can_be_imported_from_both_apis(name):
     assert getattr(mufakat, name) is getattr(mufakat.sync, name)
 
 
-def test_the_modules_of_the_library_are_there_once_it_is_imported():
-    """Programs write `mufakat.workers.Worker`, and import nothing but `mufakat`."""
+def test_importing_the_package_also_imports_its_public_modules():
+    """Programs use `mufakat.workers.Worker` after a plain `import mufakat`."""
     found = subprocess.run(
         [sys.executable, "-c", "import mufakat; print(*vars(mufakat))"], capture_output=True, text=True, check=True
     ).stdout.split()
@@ -61,12 +60,12 @@ def test_the_modules_of_the_library_are_there_once_it_is_imported():
     assert set() == modules - set(found)
 
 
-def test_both_are_connected_in_the_same_way():
+def test_both_connect_functions_have_the_same_arguments():
     assert arguments(mufakat.connect) == arguments(mufakat.sync.connect)
 
 
-def test_each_module_knows_only_those_below_it():
-    """Types included: the library and its commands can be read from the bottom to the top."""
+def test_library_and_cli_have_no_import_cycles():
+    """Imports that are used only for types count too."""
     folder = Path(mufakat.__file__).parents[1]
     modules = {f"{path.parent.name}.{path.stem}": path for path in folder.glob("mufakat*/*.py")}
     known: dict[str, frozenset[str]] = {}

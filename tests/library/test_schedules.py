@@ -1,4 +1,4 @@
-"""Schedules through whole nodes: `queue.schedule`, in weeks that pass in a moment."""
+"""Tests `Queue.schedule` in a simulated cluster, over weeks of virtual time."""
 
 import asyncio
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from mufakat.testing import simulated_cluster
 from services.testing.cluster import SimulatedCluster
 
 BERLIN = ZoneInfo("Europe/Berlin")
-#: A Saturday, before the night in which clocks change there.
+#: The Saturday before daylight saving time starts in Berlin.
 SATURDAY = datetime(2026, 3, 28, 12, tzinfo=BERLIN)
 MONDAY_AT_EIGHT = datetime(2026, 3, 30, 8, tzinfo=BERLIN)
 
@@ -31,8 +31,8 @@ async def weekly(mk: mufakat.Client, **more: Any) -> datetime:
     return await queue.schedule("report", cron="0 8 * * MON", zone="Europe/Berlin", payload={"of": "week"}, **more)
 
 
-def test_a_message_comes_every_monday_at_eight(nodes: SimulatedCluster):
-    """Also where the leader of Saturday is gone on Monday, and all nodes are started anew before the next one."""
+def test_weekly_message_arrives_every_monday_at_eight(nodes: SimulatedCluster):
+    """The leader is killed before the first Monday, and all nodes restart before the second Monday."""
 
     async def story() -> list[datetime]:
         came = []
@@ -62,8 +62,8 @@ def test_a_message_comes_every_monday_at_eight(nodes: SimulatedCluster):
 
 
 @pytest.mark.parametrize(("missed", "count"), [("none", 0), ("last", 1), ("all", 3)])
-def test_what_the_cluster_missed_is_made_up_for(nodes: SimulatedCluster, missed: Any, count: int):
-    """It did not run from Saturday to Tuesday."""
+def test_missed_option_selects_the_occurrences_sent_after_an_outage(nodes: SimulatedCluster, missed: Any, count: int):
+    """The cluster is down from Saturday to Tuesday."""
 
     async def story() -> int:
         async with mufakat.connect(nodes.addresses) as mk:

@@ -1,4 +1,4 @@
-"""`Client.locks`: several locks that are taken together, renewed together and lost together."""
+"""Tests `Client.locks`: several locks that are acquired, renewed and lost together."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import mufakat.sync
 from tests.library.conftest import is_free
 
 
-async def test_who_needs_the_same_locks_has_them_one_after_the_other(mk, other, key):
-    """Whatever order they name them in: taken one by one, these would wait for each other."""
+async def test_callers_that_need_the_same_locks_run_one_at_a_time(mk, other, key):
+    """The callers list the keys in different orders, so acquiring them one by one would deadlock."""
     keys, running = [f"{key}-{number}" for number in range(3)], 0
 
     async def work(client: mufakat.Client, names: list[str]) -> None:
@@ -29,14 +29,14 @@ async def test_who_needs_the_same_locks_has_them_one_after_the_other(mk, other, 
     assert [await is_free(other, name) for name in keys] == [True] * 3
 
 
-async def test_it_says_which_lock_was_not_free(mk, other, key):
+async def test_timeout_names_the_lock_that_was_not_free(mk, other, key):
     async with mk.lock(f"{key}-b"):
         with pytest.raises(mufakat.LockTimeout, match=rf"{re.escape(key)}-b` is held by test-"):
             await other.locks(f"{key}-a", f"{key}-b", wait=0.05).acquire()
         assert await is_free(mk, f"{key}-a")
 
 
-async def test_where_one_is_lost_the_body_is_stopped_and_the_others_are_given_back(mk, other, key):
+async def test_losing_one_lock_cancels_the_block_and_releases_the_others(mk, other, key):
     with pytest.raises(mufakat.LockLost):
         async with mk.locks(f"{key}-a", f"{key}-b", ttl=0.6):
             await other.ask("lock.force_release", {"key": f"{key}-b"})
@@ -45,14 +45,14 @@ async def test_where_one_is_lost_the_body_is_stopped_and_the_others_are_given_ba
     assert await is_free(other, f"{key}-a")
 
 
-async def test_all_are_renewed(mk, other, key):
+async def test_all_locks_are_renewed(mk, other, key):
     async with mk.locks(f"{key}-a", f"{key}-b", ttl=0.6) as held:
         assert not await held.sleep_or_lost(1)
         assert not await is_free(other, f"{key}-a")
         assert not await is_free(other, f"{key}-b")
 
 
-async def test_who_has_one_of_them_hears_it_at_once(mk, key):
+async def test_requesting_an_already_held_lock_raises_deadlock_immediately(mk, key):
     async with mk.lock(f"{key}-b"):
         with pytest.raises(mufakat.Deadlock, match="You hold"):
             await mk.locks(f"{key}-a", f"{key}-b").acquire()
@@ -60,8 +60,8 @@ async def test_who_has_one_of_them_hears_it_at_once(mk, key):
         pass
 
 
-async def test_who_was_told_so_keeps_its_name(mk, key):
-    """By another one, the cluster would not see that somebody waits for what it has."""
+async def test_task_keeps_its_owner_name_after_a_local_deadlock_error(mk, key):
+    """With a new name, the cluster could not detect deadlocks that involve the locks already held."""
     async with mk.lock(f"{key}-b") as held:
         with pytest.raises(mufakat.Deadlock):
             await mk.locks(f"{key}-a", f"{key}-b").acquire()
@@ -69,7 +69,7 @@ async def test_who_was_told_so_keeps_its_name(mk, key):
             assert second.owner == held.owner
 
 
-async def test_threads_say_the_same(node, key):
+async def test_sync_client_acquires_several_locks(node, key):
     def work() -> list[str]:
         with mufakat.sync.connect(node) as client, client.locks(f"{key}-a", f"{key}-b") as held:
             return list(held.tokens)
@@ -77,6 +77,6 @@ async def test_threads_say_the_same(node, key):
     assert await asyncio.to_thread(work) == [f"{key}-a", f"{key}-b"]
 
 
-async def test_no_lock_is_a_mistake(mk):
+async def test_locks_requires_at_least_one_key(mk):
     with pytest.raises(ValueError, match="No lock is named"):
         mk.locks()

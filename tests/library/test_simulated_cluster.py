@@ -1,4 +1,4 @@
-"""`mufakat.testing.simulated_cluster`: hours of an application in a moment."""
+"""Tests `mufakat.testing.simulated_cluster`, which runs hours of an application in virtual time."""
 
 import asyncio
 import subprocess
@@ -28,7 +28,7 @@ def nodes() -> Iterator[SimulatedCluster]:
 
 
 @pytest.mark.parametrize("when", [{"delay": 36_000}, {"at": EVENING + timedelta(hours=10)}], ids=["delay", "at"])
-def test_a_message_for_the_morning_comes_in_the_morning(nodes, when):
+def test_message_delayed_by_ten_hours_arrives_on_time(nodes, when):
     async def story() -> datetime:
         async with mufakat.connect(nodes.addresses) as mk:
             await mk.queue("mail").send("hello", **when)
@@ -43,8 +43,8 @@ def test_a_message_for_the_morning_comes_in_the_morning(nodes, when):
 
 
 @pytest.mark.parametrize("fault", ["none", "kill", "freeze", "cut"])
-def test_a_quiet_day_costs_no_more_than_seconds_of_it(nodes, fault):
-    """Whatever nodes do again and again must be known to `services.testing.skipping`, or it is done all day."""
+def test_idle_day_needs_few_simulation_events(nodes, fault):
+    """`services.testing.skipping` must know each periodic task of a node, or that task is simulated all day."""
 
     async def story() -> None:
         if fault != "none":
@@ -57,7 +57,7 @@ def test_a_quiet_day_costs_no_more_than_seconds_of_it(nodes, fault):
     assert nodes.world.loop.events - before < 30_000
 
 
-def test_a_lock_is_held_all_night_and_ends_with_its_time_when_nobody_renews_it(nodes):
+def test_renewed_lock_lasts_all_night_and_an_unrenewed_lock_expires(nodes):
     async def story() -> None:
         async with mufakat.connect(nodes.addresses) as mk, mk.lock("A", ttl=600) as held:
             await asyncio.sleep(36_000)
@@ -72,7 +72,7 @@ def test_a_lock_is_held_all_night_and_ends_with_its_time_when_nobody_renews_it(n
     nodes.run(story())
 
 
-def test_messages_that_are_moved_slowly_take_their_time(nodes):
+def test_rate_limited_move_follows_virtual_time(nodes):
     async def story() -> None:
         async with mufakat.connect(nodes.addresses) as mk:
             for number in range(3):
@@ -87,8 +87,8 @@ def test_messages_that_are_moved_slowly_take_their_time(nodes):
     nodes.run(story())
 
 
-def test_time_that_was_skipped_is_not_lost_with_the_leader(nodes):
-    """The next one goes on from what the nodes heard."""
+def test_skipped_time_survives_a_leader_change(nodes):
+    """The new leader continues from the last cluster time that the nodes received."""
 
     async def story() -> float:
         async with mufakat.connect(nodes.addresses) as mk:
@@ -102,7 +102,7 @@ def test_time_that_was_skipped_is_not_lost_with_the_leader(nodes):
     assert 90 < nodes.run(story()) < 110
 
 
-def test_nodes_fail_and_come_back(nodes):
+def test_nodes_can_fail_and_recover(nodes):
     async def story() -> None:
         async with mufakat.connect(nodes.addresses) as mk:
             failover = await nodes.kill_leader("cache")
@@ -121,8 +121,8 @@ def test_nodes_fail_and_come_back(nodes):
     nodes.run(story())
 
 
-def test_computers_that_slept_look_at_their_clocks_as_often_as_before(nodes):
-    """Time was skipped meanwhile. Whose timers come too late begins no election."""
+def test_resumed_hosts_keep_their_timer_interval(nodes):
+    """Time was skipped while the hosts were suspended. A node with late timers would not start an election."""
 
     async def story() -> None:
         for node in nodes.nodes:
@@ -137,7 +137,7 @@ def test_computers_that_slept_look_at_their_clocks_as_often_as_before(nodes):
     assert max(replica.now_ms() - replica._last_wake_ms for replica in replicas) < 200
 
 
-def test_the_clocks_of_python_are_those_of_the_cluster_within_it_alone(nodes):
+def test_python_clocks_follow_virtual_time_only_inside_the_simulation(nodes):
     real: Any = nodes.datetime(2026, 3, 2, 8, tzinfo=UTC)
     assert type(real) is datetime and isinstance(real, nodes.datetime)
 
@@ -157,8 +157,8 @@ def test_the_clocks_of_python_are_those_of_the_cluster_within_it_alone(nodes):
     assert 0 <= time.time() - before_s < 3_600
 
 
-def test_a_worker_without_async_works_in_the_time_of_the_cluster(nodes):
-    """A real thread would be waited for while days pass."""
+def test_sync_worker_function_runs_in_virtual_time(nodes):
+    """With a real thread, days of virtual time would pass before the function returns."""
     done = []
 
     async def story() -> None:
@@ -180,7 +180,7 @@ def test_a_worker_without_async_works_in_the_time_of_the_cluster(nodes):
     assert to == "arya@example.org" and timedelta(seconds=20) <= after < timedelta(seconds=21)
 
 
-def test_a_task_of_taskiq_is_done_an_hour_later(nodes):
+def test_delayed_taskiq_task_runs_an_hour_later(nodes):
     async def story() -> timedelta:
         broker = MufakatBroker(nodes.addresses).with_result_backend(MufakatResultBackend(nodes.addresses))
 
@@ -201,7 +201,7 @@ def test_a_task_of_taskiq_is_done_an_hour_later(nodes):
     assert timedelta(hours=1) <= nodes.run(story()) < timedelta(hours=1, seconds=2)
 
 
-def test_what_is_never_done_says_where_it_waits(nodes):
+def test_timeout_error_shows_where_the_test_is_waiting(nodes):
     async def wait_for_nothing() -> None:
         await asyncio.Event().wait()
 
@@ -212,13 +212,13 @@ def test_what_is_never_done_says_where_it_waits(nodes):
         nodes.run(story(), within=3_600)
 
 
-async def test_a_test_with_an_event_loop_of_its_own_is_told_to_have_none():
+async def test_simulation_inside_a_running_event_loop_gives_a_helpful_error():
     with pytest.raises(ClusterFailed, match="Make the test a plain function"), simulated_cluster():
         pass
 
 
-def test_a_fixture_that_returns_its_cluster_is_told_to_yield_it():
-    """The test was told that two days were not enough for it."""
+def test_using_a_closed_simulation_suggests_a_yield_fixture():
+    """Regression: the error misleadingly reported a timeout after two days."""
     with simulated_cluster() as nodes:
         pass
     with pytest.raises(ClusterFailed, match="by `yield`, not by `return`"):
@@ -226,18 +226,18 @@ def test_a_fixture_that_returns_its_cluster_is_told_to_yield_it():
 
 
 @pytest.mark.parametrize("missing", ["greenlet", "services"])
-def test_where_something_is_missing_one_is_told_what_to_install(missing):
+def test_missing_dependency_error_shows_the_install_command(missing):
     program = f"import sys, mufakat.testing\nsys.modules[{missing!r}] = None\nmufakat.testing.simulated_cluster()"
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert run.stderr.splitlines()[-1].endswith("-m pip install 'mufakat-server[world]'`.")
 
 
-def test_code_in_threads_is_told_what_to_use(nodes):
+def test_sync_client_in_a_simulation_suggests_the_asyncio_client(nodes):
     with pytest.raises(ClusterFailed, match=r"mufakat\.connect"):
         mufakat.sync.connect(nodes.addresses)
 
 
-def test_who_names_what_there_is_not_is_told_what_there_is(nodes):
+def test_unknown_group_or_node_error_lists_the_valid_names(nodes):
     with pytest.raises(ValueError, match="there are: lock, queue, cache"):
         nodes.run(nodes.leader("mail"))
     with pytest.raises(ValueError, match="there are: node1, node2, node3"):
@@ -265,7 +265,8 @@ print(run(7), run(7), run(8))
 
 @pytest.mark.long
 def test_the_same_seed_gives_the_same_run():
-    """In a process of its own: Python's `random` belongs to all threads, and tests before this one have left some."""
+    """Runs in a separate process, because all threads share `random` and earlier tests may have left threads
+    running."""
     run = subprocess.run([sys.executable, "-c", TELLS_ITS_RUN], capture_output=True, text=True, check=True)
 
     first, again, other = run.stdout.split()
@@ -280,13 +281,13 @@ async def fail_in_the_background() -> None:
     await asyncio.sleep(1)
 
 
-def test_an_error_that_nobody_was_told_of_fails_the_test():
+def test_unhandled_background_error_fails_the_test():
     with pytest.raises(ClusterFailed, match="in the background") as raised, simulated_cluster() as nodes:
         nodes.run(fail_in_the_background())
     assert isinstance(raised.value.__cause__, ConnectionError)
 
 
-def test_a_test_that_fails_tells_of_it_too():
+def test_background_error_is_attached_to_a_failing_test():
     with pytest.raises(AssertionError) as raised, simulated_cluster() as nodes:
         nodes.run(fail_in_the_background())
         raise AssertionError

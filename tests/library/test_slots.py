@@ -1,4 +1,4 @@
-"""`Client.lock` with slots: so many bodies at one time."""
+"""Tests `Client.lock` with `slots`, which makes the lock a semaphore."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ import mufakat.sync
 MUFAKAT = str(Path(sys.executable).with_name("mufakat"))
 
 
-async def test_so_many_bodies_run_at_one_time(mk, other, key):
-    """Of two processes that have the same to do."""
+async def test_slots_limit_the_number_of_concurrent_holders(mk, other, key):
+    """Two clients compete for the same slots."""
     running, most = 0, 0
 
     async def work(client: mufakat.Client, take: int) -> None:
@@ -32,13 +32,13 @@ async def test_so_many_bodies_run_at_one_time(mk, other, key):
     assert most == 3
 
 
-async def test_who_comes_too_late_hears_who_has_the_slots(mk, other, key):
+async def test_timeout_names_the_holders_of_the_slots(mk, other, key):
     async with mk.lock(key, slots=1):
         with pytest.raises(mufakat.LockTimeout, match="is held by test-"):
             await other.lock(key, slots=1, wait=0).acquire()
 
 
-async def test_threads_say_the_same(node, key):
+async def test_sync_client_acquires_slots(node, key):
     def work() -> list[str]:
         with mufakat.sync.connect(node) as client, client.lock(key, slots=2):
             asked = client.ask("lock.status", {"key": key}, changes=False)
@@ -51,13 +51,13 @@ async def test_threads_say_the_same(node, key):
     "asked",
     [{"take": 2}, {"slots": 0}, {"slots": 2, "take": 3}, {"slots": 2, "take": 0}, {"slots": 2, "shared": True}],
 )
-async def test_slots_that_make_no_sense_are_refused_at_once(mk, key, asked):
+async def test_invalid_slots_are_rejected_immediately(mk, key, asked):
     with pytest.raises(ValueError, match="`slots`"):
         mk.lock(key, **asked)
 
 
 @pytest.mark.cluster
-def test_a_shell_takes_slots_and_shows_them(node, key):
+def test_cli_acquires_and_shows_slots(node, key):
     def call(*words: str) -> subprocess.CompletedProcess[str]:
         environ = {**os.environ, "MUFAKAT_NODES": node}
         return subprocess.run([MUFAKAT, "lock", *words], env=environ, capture_output=True, text=True, check=False)
@@ -72,7 +72,7 @@ def test_a_shell_takes_slots_and_shows_them(node, key):
     assert "must be from 1 to `slots`" in call("run", "--take", "2", key, "--", "echo", "no").stderr
 
 
-async def test_who_says_another_number_is_told_so(mk, other, key):
+async def test_different_slot_count_is_explained_in_the_error(mk, other, key):
     async with mk.lock(key, slots=3):
         for wait in (0, 0.05):
             with pytest.raises(mufakat.LockTimeout, match="held with 3 `slots`, and you asked with 5"):

@@ -1,4 +1,4 @@
-"""taskiq's own workers over a cluster: no task is lost with its worker."""
+"""Tests real taskiq workers on a cluster. A task is not lost if its worker fails."""
 
 import asyncio
 import signal
@@ -18,7 +18,7 @@ from tests.library.scripted import given, scripted
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: A task that says who does it, and ends when it is let.
+#: A task that records its process id, and finishes when the test creates the file `go`.
 HOLD = """
 import os
 from pathlib import Path
@@ -34,7 +34,7 @@ async def hold(folder: str) -> int:
 
 @pytest.fixture
 async def broker(nodes: str, tmp_path: Path) -> AsyncIterator[MufakatBroker]:
-    """A client of the queue of this test alone."""
+    """A broker for this test's own queue."""
     made = MufakatBroker(nodes, queue_name=tmp_path.name).with_result_backend(MufakatResultBackend(nodes))
     yield made
     await made.shutdown()
@@ -53,7 +53,7 @@ def began(folder: Path) -> set[int]:
     return {int(file.stem) for file in folder.glob("*.began")}
 
 
-def test_the_program_of_the_docs_adds(nodes, tmp_path):
+def test_taskiq_example_in_the_docs_works(nodes, tmp_path):
     write_tasks(tmp_path, nodes, 30)
 
     with worker(tmp_path):
@@ -65,14 +65,16 @@ def test_the_program_of_the_docs_adds(nodes, tmp_path):
 @pytest.mark.parametrize(
     ("end", "visibility", "options"),
     [
-        # Nobody says that it is gone: the visibility brings the task back.
+        # A killed worker cannot requeue the task, so the visibility timeout does.
         (signal.SIGKILL, 2, ()),
-        # It says so itself, long before the visibility is over.
+        # The worker requeues the task itself, long before the visibility timeout.
         (signal.SIGTERM, 3_600, ("--wait-tasks-timeout", "0.1")),
     ],
     ids=["killed", "shut down"],
 )
-async def test_a_task_whose_worker_ends_is_done_by_another(nodes, tmp_path, broker, end, visibility, options):
+async def test_task_of_a_stopped_worker_is_completed_by_another_worker(
+    nodes, tmp_path, broker, end, visibility, options
+):
     write_tasks(tmp_path, nodes, visibility)
     with worker(tmp_path, *options) as first:
         task = await AsyncKicker[[str], int]("tasks:hold", broker, {}).kiq(str(tmp_path))
@@ -85,7 +87,7 @@ async def test_a_task_whose_worker_ends_is_done_by_another(nodes, tmp_path, brok
             assert other == (await task.wait_result(timeout=10)).return_value
 
 
-async def test_labels_say_how_a_task_is_sent(broker):
+async def test_labels_set_the_delay_and_priority_of_a_task(broker):
     for name, labels in {"late": {"delay": 0.3}, "low": {}, "high": {"priority": 9}}.items():
         await AsyncKicker[[], None](name, broker, labels).kiq()
 
@@ -99,7 +101,7 @@ async def test_labels_say_how_a_task_is_sent(broker):
     assert ["high", "low", "late"] == names
 
 
-async def test_what_a_worker_has_not_begun_goes_back_when_it_listens_no_more(nodes, tmp_path):
+async def test_prefetched_tasks_are_requeued_when_the_worker_stops_listening(nodes, tmp_path):
     broker = MufakatBroker(nodes, queue_name=tmp_path.name, visibility=3_600, prefetch=10)
     for _ in range(5):
         await AsyncKicker[[], None]("some", broker, {}).kiq()
@@ -112,13 +114,13 @@ async def test_what_a_worker_has_not_begun_goes_back_when_it_listens_no_more(nod
         stats = await client.queue(tmp_path.name).stats()
         assert (4, 1) == (stats["ready"], stats["in_flight"])
         ready = (await client.ask("queue.peek", {"queue": tmp_path.name}, changes=False))["messages"]
-        assert [0, 0, 0, 0] == [each["deliveries"] for each in ready], "nobody had begun them"
+        assert [0, 0, 0, 0] == [each["deliveries"] for each in ready], "the tasks were never started"
         await task.ack()
     await broker.shutdown()
 
 
-async def test_a_worker_that_listens_no_more_withdraws_what_it_asked_for():
-    """A task that comes at that moment goes to another worker, and not to nobody."""
+async def test_worker_that_stops_listening_cancels_its_pending_request():
+    """A task that arrives at that moment is requeued for another worker."""
     async with scripted() as (_, node):
         broker = MufakatBroker(node.address)
         listening = broker.listen()
@@ -135,7 +137,7 @@ async def test_a_worker_that_listens_no_more_withdraws_what_it_asked_for():
         await broker.shutdown()
 
 
-async def test_a_worker_bears_trouble_that_passes_and_no_other(monkeypatch):
+async def test_worker_retries_temporary_errors_and_raises_permanent_errors(monkeypatch):
     monkeypatch.setattr(_adapters, "PAUSE_SECONDS", 0)
     answers: list[tuple[int, dict[str, Any]]] = [
         (400, {"reason": ""}),

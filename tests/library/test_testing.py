@@ -1,4 +1,4 @@
-"""`mufakat.testing`: a real cluster for tests of applications, of which nothing stays behind."""
+"""Tests `mufakat.testing.cluster`, which starts real nodes for application tests and must always clean up."""
 
 import asyncio
 import os
@@ -20,7 +20,7 @@ from tests.helpers import eventually, programs_of
 
 pytestmark = pytest.mark.cluster
 
-#: A run of tests that ends in the middle, without a word.
+#: A test run that is killed while its cluster is running.
 KILLED_RUN = """
 import os, signal, sys, mufakat.testing
 with mufakat.testing.cluster(nodes=1) as nodes:
@@ -36,7 +36,7 @@ def status(address: str) -> Any:
 
 
 def processes_of(folder: Path) -> list[int]:
-    """Those that work in a cluster's folder, or guard it."""
+    """Returns the ids of the nodes and the guard process that use this folder."""
     found = []
     for each in Path("/proc").glob("[0-9]*"):
         try:
@@ -48,8 +48,8 @@ def processes_of(folder: Path) -> list[int]:
     return found
 
 
-async def test_the_event_loop_goes_on_while_a_leader_is_replaced():
-    """What the application does there is what the test is about."""
+async def test_event_loop_keeps_running_during_kill_leader():
+    """Application tests need to observe their own code during the failover."""
     async with mufakat.testing.cluster() as nodes, mufakat.connect(nodes.addresses) as mk:
         replacing = asyncio.create_task(nodes.kill_leader("lock"))
 
@@ -60,8 +60,8 @@ async def test_the_event_loop_goes_on_while_a_leader_is_replaced():
         await nodes.start(failover.old)
 
 
-def test_what_there_is_not_is_not_waited_for():
-    """Neither a node or a group of that name, nor a majority."""
+def test_impossible_requests_fail_without_waiting():
+    """The cases are an unknown node, an unknown group and a missing majority."""
     with mufakat.testing.cluster(nodes=1) as nodes, mufakat.sync.connect(nodes.addresses) as mk:
         mk.queue("mail").send("hello")
         with pytest.raises(ValueError, match="there are: lock, queue, cache"):
@@ -77,8 +77,8 @@ def test_what_there_is_not_is_not_waited_for():
         assert mk.queue("mail").stats()["ready"] == 1
 
 
-def test_no_process_stays_behind_a_run_that_is_killed():
-    """Also not a frozen one, which takes no other signal than SIGKILL."""
+def test_killed_test_run_leaves_no_process():
+    """This includes a frozen node, which only SIGKILL can end."""
     run = subprocess.Popen([sys.executable, "-c", KILLED_RUN], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     folder = Path(status(run.stdout.readline().decode().strip())["data_dir"]).parent
     assert len(processes_of(folder)) == 2
@@ -90,7 +90,7 @@ def test_no_process_stays_behind_a_run_that_is_killed():
     assert not folder.exists()
 
 
-async def test_a_start_that_is_cancelled_leaves_nothing(monkeypatch, tmp_path):
+async def test_cancelled_start_leaves_no_process(monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     starting = asyncio.create_task(mufakat.testing.cluster().__aenter__())
     await eventually(lambda: len(processes_of(tmp_path)) > 1)
@@ -102,21 +102,21 @@ async def test_a_start_that_is_cancelled_leaves_nothing(monkeypatch, tmp_path):
     await eventually(lambda: not processes_of(tmp_path))
 
 
-def test_a_node_that_ends_at_once_says_why(monkeypatch):
+def test_node_that_exits_at_startup_reports_the_reason(monkeypatch):
     monkeypatch.setattr(mufakat.testing, "token_hex", lambda _: "short")
 
     with pytest.raises(ClusterFailed, match="MUFAKAT_CLUSTER_SECRET"), mufakat.testing.cluster(nodes=1):
         pass
 
 
-def test_where_the_server_is_missing_one_is_told_what_to_install(monkeypatch):
+def test_missing_server_package_error_shows_the_install_command(monkeypatch):
     monkeypatch.setattr(mufakat.testing, "SERVER", "mufakat-nowhere")
 
     with pytest.raises(ClusterFailed, match="-m pip install mufakat-nowhere"), mufakat.testing.cluster():
         pass
 
 
-def test_the_examples_of_the_docs_pass(tmp_path):
+def test_testing_examples_in_the_docs_pass(tmp_path):
     for example in programs_of("python-testing.md", "python"):
         name = example.partition("\n")[0].removeprefix("# ") if example.startswith("# ") else "test_cluster.py"
         (tmp_path / name).write_text(example)

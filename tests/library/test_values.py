@@ -1,9 +1,9 @@
-"""Types that programs name are shown to msgspec by one thread at a time."""
+"""Tests that only one thread at a time makes msgspec analyze a new type."""
 
 import subprocess
 import sys
 
-#: Each round has new types, which four threads are the first to convert to.
+#: In each round, four threads use new types for the first time concurrently.
 PROGRAM = """
 import sys
 from dataclasses import make_dataclass
@@ -28,6 +28,6 @@ for _ in range(60):
 """
 
 
-def test_threads_that_are_the_first_to_convert_to_a_type_do_not_crash():
-    """msgspec reads the type then, and is in each other's way."""
+def test_concurrent_first_conversions_to_a_type_do_not_crash():
+    """msgspec analyzes a type on first use, and that step is not thread-safe."""
     assert 0 == subprocess.run([sys.executable, "-c", PROGRAM], check=False).returncode

@@ -1,4 +1,4 @@
-"""A function that is cached answers from its own source where the cache cannot help."""
+"""Tests that a cached function computes its result directly while the cache is unavailable."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from tests.library.scripted import NO_LEADER, Asked, Said, ScriptedNode, scripte
 
 pytestmark = pytest.mark.long
 
-#: Less than a second is promised; the rest is for machines that have much to do. It was 20 s.
+#: The documented limit is one second. The rest is a margin for busy hosts.
 SOON_SECONDS = 3.0
 
-#: What a node says to everything, where the cache cannot help.
+#: The response of a node to every request, for each kind of outage.
 TROUBLES: dict[str, Said] = {
     "frozen": None,
     "no leader": NO_LEADER,
@@ -46,8 +46,8 @@ async def seven(_: object) -> int:
 
 
 @pytest.mark.parametrize("trouble", TROUBLES)
-async def test_a_function_answers_by_itself_while_the_cache_cannot_help(trouble, caplog):
-    """It raised after 20 s and was not called, although its own database was fine."""
+async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trouble, caplog):
+    """Regression: the call raised after 20 s without running the function, although its data source was healthy."""
     serves = False
 
     def get(_: Asked) -> Said:
@@ -63,7 +63,7 @@ async def test_a_function_answers_by_itself_while_the_cache_cannot_help(trouble,
         assert 0 == await load(0)
         assert monotonic() - begun_s < SOON_SECONDS
         assert [*range(1, 100)] == [await load(number) for number in range(1, 100)]
-        assert {"0", LOOK_NAME} >= {*node.told("cache.get", "key")}, "the next calls cost nothing"
+        assert {"0", LOOK_NAME} >= {*node.told("cache.get", "key")}, "later calls skip the cache"
 
         serves = True
         await eventually(lambda: len(told(caplog)) == 2)
@@ -73,8 +73,8 @@ async def test_a_function_answers_by_itself_while_the_cache_cannot_help(trouble,
         assert "The cache helps again" == end
 
 
-async def test_one_node_that_stands_still_is_left_for_the_next(monkeypatch, caplog):
-    # It takes 0.3 s, but not on a machine that has much to do.
+async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypatch, caplog):
+    # The failover normally takes 0.3 s, but longer on a busy host.
     monkeypatch.setattr(_breaker, "ANSWER_SECONDS", 20.0)
     frozen: list[int] = []
 
@@ -91,7 +91,7 @@ async def test_one_node_that_stands_still_is_left_for_the_next(monkeypatch, capl
 
 
 @pytest.mark.parametrize("is_silent", [True, False])
-async def test_a_function_answers_by_itself_where_no_node_can_be_reached(is_silent):
+async def test_cached_function_runs_directly_if_no_node_is_reachable(is_silent):
     with closing(socket.socket()) as taken:
         taken.bind(("127.0.0.1", 0))
         if is_silent:
@@ -103,8 +103,8 @@ async def test_a_function_answers_by_itself_where_no_node_can_be_reached(is_sile
             assert monotonic() - begun_s < SOON_SECONDS
 
 
-async def test_who_wants_an_error_gets_it_in_the_time_of_a_call():
-    """It took 10 s more, although no node let anybody wait."""
+async def test_required_cache_raises_within_the_call_timeout():
+    """Regression: the call took 10 s longer, although it was not waiting for another caller."""
     async with scripted(timeout=0.5, cache_get=NO_LEADER) as (client, _):
         begun_s = monotonic()
         with pytest.raises(mufakat.Unavailable):
@@ -114,8 +114,8 @@ async def test_who_wants_an_error_gets_it_in_the_time_of_a_call():
 
 
 @pytest.mark.parametrize("get", [{"hit": False, "lease": 1}, NO_LEADER])
-async def test_what_a_function_raises_comes_to_its_caller_and_is_not_taken_for_trouble_of_the_cache(get, caplog):
-    """It may ask the cluster itself, and is called once."""
+async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(get, caplog):
+    """The function may use the cluster itself. Its error reaches the caller, and it is called only once."""
     called = []
 
     async def load(_: str) -> int:
@@ -130,7 +130,7 @@ async def test_what_a_function_raises_comes_to_its_caller_and_is_not_taken_for_t
     assert "My own" not in caplog.text
 
 
-async def test_who_waits_for_somebody_else_waits_as_long_as_the_cache_serves():
+async def test_caller_waits_for_another_caller_only_while_the_cache_is_available():
     serves = True
 
     def get(asked: Asked) -> Said:
@@ -141,7 +141,7 @@ async def test_who_waits_for_somebody_else_waits_as_long_as_the_cache_serves():
     async with scripted(cache_get=get) as (client, node):
         waiting = asyncio.create_task(client.cache().get_or_set("a", seven))
         await eventually(lambda: of_key(node, LOOK_NAME)[1:], 10)
-        assert not waiting.done(), "looks are answered"
+        assert not waiting.done(), "the probes succeed"
 
         serves = False
 
@@ -150,8 +150,8 @@ async def test_who_waits_for_somebody_else_waits_as_long_as_the_cache_serves():
 
 
 @pytest.mark.parametrize("gives_up", [False, True])
-async def test_a_lease_whose_number_was_lost_is_given_back(gives_up):
-    """The others would wait for it, and who has asked does not know of it."""
+async def test_lease_is_released_if_its_response_was_lost(gives_up):
+    """Otherwise other callers would wait for a lease that its holder does not know about."""
     serves = False
     async with scripted(
         cache_get=lambda _: {"hit": False, "lease": 5} if serves else None, cache_delete={"deleted": False}
@@ -169,8 +169,9 @@ async def test_a_lease_whose_number_was_lost_is_given_back(gives_up):
         assert 1 == len({asked.options["idempotency_key"] for asked in of_key(node, "a")})
 
 
-async def test_a_value_that_could_not_be_kept_leaves_no_lease_behind(monkeypatch):
-    """Its time stands still while there is no leader: the first callers afterwards waited for a lease of nobody."""
+async def test_failed_put_releases_the_lease(monkeypatch):
+    """Regression: leases do not expire without a leader, so callers waited for an abandoned lease after the outage.
+    """
     monkeypatch.setattr(_calls, "SAID_AGAIN_SECONDS", 0.05)
     async with scripted(
         timeout=0.2, cache_get={"hit": False, "lease": 5}, cache_put=NO_LEADER, cache_delete=NO_LEADER
@@ -179,7 +180,7 @@ async def test_a_value_that_could_not_be_kept_leaves_no_lease_behind(monkeypatch
         assert 7 == await client.cache().get_or_set("a", seven)
         assert monotonic() - begun_s < SOON_SECONDS
 
-        # It goes on until it is heard.
+        # The release is retried until the cluster responds.
         assert {"key": "a", "lease": 5} == (await node.wait_asked("cache.delete", 3)).body
 
 
@@ -192,26 +193,26 @@ def no_json(_: str) -> Any:
 
 
 @pytest.mark.parametrize("load", [too_long, no_json])
-async def test_what_the_cache_does_not_take_is_given_to_the_caller(load, mk, key, caplog):
-    """It was computed, and refused to who had waited for it."""
+async def test_value_that_the_cache_rejects_is_still_returned(load, mk, key, caplog):
+    """Regression: the caller got an error although the value had been computed."""
     expected = await load(key)
 
     assert [expected] * 3 == [await mk.cache().get_or_set(key, load) for _ in range(3)]
 
     assert 1 == len([text for text in told(caplog) if text.startswith(f"{key!r} is not kept, ")])
     assert 7 == await mk.cache().get_or_set(f"{key}-other", seven)
-    assert 7 == await mk.cache().get(f"{key}-other"), "the cache is of use for all else"
+    assert 7 == await mk.cache().get(f"{key}-other"), "other keys are still cached"
     with pytest.raises((mufakat.Refused, TypeError)):
         await mk.cache().get_or_set(key, load, required=True)
 
 
 @pytest.mark.parametrize("name", ["x" * 300, "a\nb", "\ud800"])
-async def test_a_key_that_the_cache_does_not_take_does_no_harm(name, mk):
+async def test_invalid_cache_key_still_returns_the_computed_value(name, mk):
     assert 7 == await mk.cache().get_or_set(name, seven)
 
 
-async def test_nobody_waits_for_a_value_that_is_not_kept(mk, key):
-    """Each of them had computed it, one after the other."""
+async def test_callers_do_not_wait_for_a_value_that_the_cache_rejects(mk, key):
+    """Regression: the callers computed the value one after the other."""
     begun = count()
     together = asyncio.Barrier(9)
 
@@ -224,7 +225,7 @@ async def test_nobody_waits_for_a_value_that_is_not_kept(mk, key):
         await asyncio.gather(*(mk.cache().get_or_set(key, load) for _ in range(10)))
 
 
-async def test_a_value_is_kept_again_once_the_cache_takes_it(monkeypatch, mk, key, caplog):
+async def test_value_is_cached_again_once_the_cache_accepts_it(monkeypatch, mk, key, caplog):
     values = iter([object(), 7, 8])
     monkeypatch.setattr(_breaker, "REFUSED_SECONDS", 0.0)
 
@@ -234,8 +235,8 @@ async def test_a_value_is_kept_again_once_the_cache_takes_it(monkeypatch, mk, ke
     assert [f"{key!r} is kept again"] == told(caplog)[1:]
 
 
-async def test_a_closed_client_is_one_without_a_cache():
-    """In threads, too. And it is closed in a moment."""
+async def test_closed_client_computes_values_directly():
+    """This also applies to the sync client, and closing is not delayed."""
 
     def read() -> list[int]:
         with mufakat.sync.connect(node.address) as threads:
@@ -253,8 +254,8 @@ async def test_a_closed_client_is_one_without_a_cache():
         assert [1, 2, 3] == await asyncio.to_thread(read)
 
 
-async def test_a_value_that_another_version_of_the_program_keeps_again_and_again_does_no_harm():
-    """While a program is replaced, both versions run. The new one raised an error now and then."""
+async def test_value_repeatedly_stored_with_an_old_type_causes_no_error():
+    """Regression: during a deployment both versions of a program run, and the new version occasionally raised."""
     kept = {"hit": True, "val": "text", "version": 1}
     async with scripted(cache_get=kept, cache_delete={"deleted": True}) as (client, _):
         assert 7 == await client.cache().get_or_set("a", seven, type=int)

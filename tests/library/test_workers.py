@@ -1,4 +1,4 @@
-"""Functions that work on messages: in threads or not, and how they end."""
+"""Tests async and threaded worker functions, including their failures and shutdown."""
 
 import asyncio
 import sys
@@ -22,7 +22,7 @@ from tests.library.scripted import ScriptedNode, beside, scripted
 async def working(
     function: Callable[[Any], Any], *, visibility: float = 30, **options: Any
 ) -> AsyncIterator[tuple[asyncio.Task[Any], ScriptedNode]]:
-    """The function, which works on one message."""
+    """Runs the function as a worker and delivers one message to it."""
     async with scripted() as (client, node):
         client.queue("q", visibility=visibility).worker(**options)(function)
         async with beside(client.run()) as running:
@@ -30,8 +30,9 @@ async def working(
             yield running, node
 
 
-async def test_as_many_functions_run_in_threads_as_were_asked_for():
-    """The loop has few of its own, and looks up addresses by them: long work kept a client from reconnecting."""
+async def test_threaded_worker_reaches_the_requested_concurrency():
+    """Regression: long jobs filled the loop's small default executor, which blocked the DNS lookups for reconnects.
+    """
     count = 40
     barrier = Barrier(count + 1)
     async with scripted() as (client, node):
@@ -51,15 +52,15 @@ async def cancel_its_own(_: int) -> None:
 
 
 @pytest.mark.parametrize("fail", [lambda _: next(iter([])), cancel_its_own])
-async def test_a_function_fails_whatever_it_raises(fail):
-    """A future cannot carry a `StopIteration`: the message was extended for ever. What a function has cancelled by
-    itself came again twenty times at once, and was dead."""
+async def test_stop_iteration_and_inner_cancellation_count_as_failures(fail):
+    """Regressions: after `StopIteration`, the message was extended forever. After the function cancelled its own
+    helper task, the message was redelivered twenty times without a delay and became a dead letter."""
     async with working(fail, retry=mufakat.Backoff(first=60, longest=60)) as (_, node):
         assert 25 < (await node.wait_asked("queue.nack")).body["delay"]
 
 
-async def test_a_message_is_not_done_before_what_its_function_returned_is_awaited():
-    """A decorator without `async` hides a function that has it: its messages were acknowledged, and never done."""
+async def test_awaitable_returned_by_a_sync_function_is_awaited_before_the_ack():
+    """Regression: with a sync decorator around an async function, messages were acknowledged but never processed."""
     done = asyncio.Event()
 
     async def do(_: int) -> None:
@@ -73,8 +74,7 @@ async def test_a_message_is_not_done_before_what_its_function_returned_is_awaite
         assert done.is_set()
 
 
-async def test_who_works_for_long_is_told_nothing(monkeypatch, caplog):
-    """Goal: work may take as long as it likes."""
+async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
     monkeypatch.setattr(messages, "FORGOTTEN_SECONDS", 0.1)
 
     async with working(lambda _: asyncio.sleep(0.3), concurrency=1) as (_, node):
@@ -83,10 +83,10 @@ async def test_who_works_for_long_is_told_nothing(monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_a_message_stays_here_until_its_thread_has_finished_also_where_the_workers_are_cancelled(
+async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(
     fails, monkeypatch, caplog
 ):
-    """It went back at once, and another worker did the same at the same time."""
+    """Regression: the message was requeued immediately, so another worker processed it concurrently."""
     monkeypatch.setattr(queues, "END_SECONDS", 0.1)
     began, may_end = Event(), Event()
 
@@ -138,7 +138,7 @@ except KeyboardInterrupt:
 
 @asynccontextmanager
 async def interrupted(kind: str, address: str, queue: str) -> AsyncIterator[Process]:
-    """A program that was interrupted, and waits for its thread. That ends once it is sent something."""
+    """Yields a process that got SIGINT and waits for its worker thread. The thread ends when it reads a byte."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", WORKS, kind, address, queue, stdin=PIPE, stdout=PIPE, stderr=PIPE
     )
@@ -155,8 +155,8 @@ async def interrupted(kind: str, address: str, queue: str) -> AsyncIterator[Proc
 
 
 @pytest.mark.parametrize("kind", ["asyncio", "sync"])
-async def test_an_interrupt_lets_threads_finish_and_a_second_one_ends_the_process(kind, node, other, key):
-    """It gave its messages back, and went on with them: Python waits for the threads of its own pools."""
+async def test_first_interrupt_waits_for_threads_and_the_second_exits(kind, node, other, key):
+    """Regression: the process requeued its messages but kept processing them, because Python joins pool threads."""
     queue = other.queue(key)
     await queue.send(1)
     async with interrupted(kind, node, key) as process:
@@ -173,11 +173,11 @@ async def test_an_interrupt_lets_threads_finish_and_a_second_one_ends_the_proces
     await message.ack()
 
 
-# Workers that cannot go on
+# Fatal errors
 
 
-async def test_workers_that_cannot_go_on_say_why_by_an_error_of_the_library():
-    """It came in a group in a group, which no `except` of a program would find."""
+async def test_run_raises_a_plain_exception_if_workers_cannot_continue():
+    """Regression: the error was nested in two exception groups, so an ordinary `except` missed it."""
     async with scripted(queue_consume=(403, {"reason": "forbidden", "detail": "Not you."})) as (client, _):
         with pytest.raises(RuntimeError, match=r"No worker was made by the queues of this client"):
             await client.run()
@@ -189,8 +189,8 @@ async def test_workers_that_cannot_go_on_say_why_by_an_error_of_the_library():
             await client.run()
 
 
-async def test_a_coroutine_that_asks_by_a_client_without_asyncio_is_told_what_to_do():
-    """It runs in the thread that is to ask: a loading function stood still for ever."""
+async def test_async_worker_that_calls_the_sync_client_gets_a_helpful_error():
+    """Regression: the coroutine runs in the client's own thread, so the call deadlocked."""
     async with scripted() as (_, node):
         client = mufakat.sync.connect(node.address)
         said = []
@@ -213,11 +213,11 @@ async def test_a_coroutine_that_asks_by_a_client_without_asyncio_is_told_what_to
             await running
 
 
-async def test_a_worker_that_exits_ends_its_program():
-    """The thread that turns the client's loop ended, and everybody waited for it for ever."""
+async def test_sys_exit_in_a_worker_ends_the_program():
+    """Regression: the client's event loop thread ended, and all callers waited for it forever."""
 
     def run() -> object:
-        """A future carries no `SystemExit` to a task that could wait for it."""
+        """Returns the exit code, because a future cannot pass `SystemExit` to the waiting task."""
         with mufakat.sync.connect(node.address) as client:
             client.queue("q").worker(lambda _: sys.exit("bad configuration"))
             try:

@@ -1,10 +1,10 @@
-"""A shop that takes no order that it cannot fill, and loses none that it took, whatever dies in between.
+"""Example shop that never oversells and never loses an accepted order, even if processes crash.
 
-    python jobs.py web       takes orders, and says what is in stock
-    python jobs.py worker    packs what was ordered, and books a delivery each night: start four
+    python jobs.py web       accepts orders and shows the stock
+    python jobs.py worker    packs orders and books a delivery each night (start four)
 
-Each order and delivery has a name from the beginning. The database keeps the name together with the effect, so a
-second time does nothing. The queue gives an order to workers until one of them has packed it.
+Each order and delivery has a unique name. The database stores the name in the same transaction as the change, so a
+repeated request has no effect. The queue redelivers an order until a worker has packed it.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from aiohttp import web
 import mufakat
 
 mk = mufakat.connect(os.environ.get("NODES", "http://localhost:8000"))
-orders = mk.queue("shop orders", visibility=5)  # Seconds until the orders of a dead worker come back, at most.
+orders = mk.queue("shop orders", visibility=5)  # A dead worker's orders are redelivered within 5 seconds.
 deliveries = mk.queue("shop deliveries")
 stock = mk.cache(prefix="stock:")
 
@@ -28,8 +28,8 @@ database.execute("CREATE TABLE IF NOT EXISTS booked (name TEXT PRIMARY KEY, item
 
 
 def book(name: str, item: str, count: int) -> bool:
-    """So many come into the shop; below zero: they leave it. False, and nothing is done, if there are not so many."""
-    with database:  # One transaction: nobody else gets the same items.
+    """Adds `count` items to the stock, or removes them if negative. Returns False if the stock is too low."""
+    with database:  # One transaction, so that two orders cannot get the same items.
         if database.execute("INSERT OR IGNORE INTO booked VALUES (?, ?, ?)", (name, item, count > 0)).rowcount:
             database.execute("INSERT OR IGNORE INTO stock VALUES (?, 0)", (item,))
             change = "UPDATE stock SET count = count + ?1 WHERE item = ?2 AND count + ?1 >= 0"
@@ -40,10 +40,10 @@ def book(name: str, item: str, count: int) -> bool:
 
 
 async def send(name: str, item: str) -> None:
-    await orders.send([name, item], dedup_id=name)  # Not while it is there already.
+    await orders.send([name, item], dedup_id=name)  # Skipped if the order is already in the queue.
 
 
-# The web
+# Web server
 
 
 @stock.cached(key="{item}", ttl=3600)
@@ -57,12 +57,12 @@ async def show(request: web.Request) -> web.Response:
 
 
 async def order(request: web.Request) -> web.Response:
-    """The customer's program names the order, and sends it again until it hears whether it is accepted."""
+    """Accepts an order. The customer's program chooses its name, and retries until it gets a response."""
     match await request.json():
         case {"item": str(item), "count": int(count)} if 0 < count <= 1_000:
             name = f"order {request.match_info['name']}"
         case _:
-            raise web.HTTPBadRequest(text='Order as this: {"item": "tea", "count": 1}, and at most 1000.')
+            raise web.HTTPBadRequest(text='Expected an order like {"item": "tea", "count": 1}, with count 1 to 1000.')
     if not book(name, item, -count):
         return web.json_response({"refused": name}, status=409)
     await send(name, item)
@@ -76,7 +76,7 @@ def shop() -> web.Application:
     return app
 
 
-# The workers
+# Workers
 
 
 @orders.worker()
@@ -92,7 +92,7 @@ async def deliver() -> None:
         async with message:
             book(f"delivery {message.id}", message.payload, 100)
             await stock.delete(message.payload)
-            # A web process that dies may leave an order that no worker knows of.
+            # A web process may have crashed between booking an order and enqueueing it.
             for row in database.execute("SELECT name, item FROM booked WHERE NOT is_packed").fetchall():
                 await send(*row)
 
@@ -107,7 +107,7 @@ async def work() -> None:
 
 
 if __name__ == "__main__":
-    with suppress(KeyboardInterrupt):  # Until Ctrl-C.
+    with suppress(KeyboardInterrupt):  # Run until Ctrl-C.
         match sys.argv[1]:
             case "web":
                 web.run_app(shop(), host="localhost", port=int(os.environ.get("PORT", 8080)))

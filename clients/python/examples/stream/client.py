@@ -1,6 +1,6 @@
-"""A client of the stream in its fewest lines, to write one in another language by. (For Python there is `mufakat`.)
+"""A minimal client for the WebSocket API, as a template for other languages. In Python, use `mufakat` instead.
 
-It keeps to the rules of docs/clients.md, except after a 429.
+It follows the rules in docs/clients.md, except that it does not retry after a 429.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ import aiohttp
 
 
 class Mufakat:
-    """Asks many things at once over one socket. What a node leaves unanswered, the next one is asked again."""
+    """Sends concurrent requests over one WebSocket. If a node fails, pending requests are resent to the next node."""
 
     def __init__(self, *nodes: str) -> None:
         self.nodes = nodes
@@ -41,7 +41,7 @@ class Mufakat:
                 await self.socket.send_json(requests)
 
     async def run(self) -> None:
-        """Hold a socket to one node, and to the next where that one fails, until this is cancelled."""
+        """Keeps a connection open until cancelled, and switches to the next node after each failure."""
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(sock_connect=1, sock_read=3)) as session:
             for node in itertools.cycle(self.nodes):
                 with contextlib.suppress(OSError, aiohttp.ClientError):
