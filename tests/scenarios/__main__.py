@@ -1,7 +1,4 @@
-"""Prints the current traces of scenario files, or writes them into the files.
-
-Usage: `python -m tests.scenarios [--rewrite] FILE...`
-"""
+"""`python -m tests.scenarios [--rewrite] FILE...` prints the current traces, or writes them into the files."""
 
 import sys
 from pathlib import Path

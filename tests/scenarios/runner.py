@@ -1,7 +1,4 @@
-"""Runs scenario files, which contain commands and their expected traces.
-
-README.md describes the format and the commands. The command `x` is implemented by `Scenario.do_x`.
-"""
+"""Runs scenario files, which have commands and expected traces (see README.md). Command `x` is `Scenario.do_x`."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -29,8 +26,6 @@ def rewrite(path: Path) -> str:
 
 
 class Scenario:
-    """Implements the scenario commands on a cluster of Raft cores."""
-
     def __init__(self) -> None:
         self.cluster = Cluster(Configuration())
 

@@ -1,5 +1,4 @@
-"""Tests all combinations of one-way cuts between three nodes (known bug 15: partial partitions, endless elections).
-"""
+"""Tests all combinations of one-way cuts between three nodes (known bug 15: endless elections)."""
 
 from itertools import combinations, permutations
 

@@ -11,7 +11,6 @@ FILES = sorted(Path(__file__).parent.glob("*.txt"))
 
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
 def test_scenario_produces_its_recorded_trace(path) -> None:
-    """The comment at the top of each file explains its scenario."""
     assert rewrite(path) == path.read_text("utf-8")
 
 

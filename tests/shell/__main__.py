@@ -1,7 +1,4 @@
-"""Command line of the whole-node simulation: runs seeds, shrinks a failing seed, or searches for the planted bugs.
-
-See docs/testing.md.
-"""
+"""Command line of the whole-node simulation. See docs/testing.md."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ def check_caches(run: Run) -> None:
 
 
 def judge(record: Record, count: Callable[[str], None] = lambda name: None) -> Iterator[str]:
-    """Yields all violations. Calls `count` for each key whose linearizability search reached the step limit."""
+    """Yields all violations. Calls `count` when the linearizability search for a key reaches its step limit."""
     deeds_of: dict[str, list[Deed]] = {}
     leases_of: dict[str, list[Running]] = {}
     for deed in record.deeds:
@@ -146,11 +146,8 @@ def check_stale(key: str, deeds: list[Deed]) -> Iterator[str]:
 
 
 def check_counter(key: str, deeds: list[Deed]) -> Iterator[str]:
-    """Checks a counter that is only incremented by one.
-
-    No two increments return the same value. Each result is at least the number of increments that completed before
-    the request, and at most the number that started before the response.
-    """
+    """Checks a counter that is only incremented by one. No two increments return the same value, and each result
+    lies between the number of increments completed before the request and the number started before the response."""
     increments = [deed for deed in deeds if deed.kind == "incr"]
     by: dict[int, Deed] = {}
     for deed in increments:
@@ -181,10 +178,8 @@ class Running(NamedTuple):
 
 
 def runs_from_us(record: Record) -> Callable[[int], int]:
-    """Returns a function that maps a log index to the earliest time at which its entry can have been created.
-
-    An entry is created after the requests of all acknowledged writes with a smaller index were sent.
-    """
+    """Returns a function that maps a log index to the earliest time at which its entry can have been created. That
+    is the latest request time of the acknowledged writes with a smaller index."""
     written = [deed for deed in record.deeds if deed.fate == "done" and deed.writes and deed.version]
     asked = sorted((deed.version, deed.asked_us) for deed in written)
     versions = [version for version, _ in asked]
@@ -289,10 +284,8 @@ def check_nothing_missed(watch: Watch, deeds: list[Deed]) -> Iterator[str]:
 
 def _spans(watch: Watch) -> tuple[list[tuple[int, int]], set[tuple[str, int]]]:
     """Returns the index ranges for which the watcher must have received all changes, and the writes that it
-    received.
-
-    A range excludes its last entry, because the watcher may have received only some changes of that entry.
-    """
+    received. A range excludes its last entry, because the watcher may have received only some changes of that
+    entry."""
     spans: list[tuple[int, int]] = []
     written = set()
     after: int | None = None

@@ -80,8 +80,7 @@ class Lease:
     told_us: int
     #: The lease lasts at least this long after it was granted.
     length_s: float
-    #: True if this request created the lease, which then began after `asked_us`. Otherwise any request at the same
-    #: node may have created it.
+    #: True if this request created the lease. Otherwise an earlier request at the same node may have created it.
     is_own: bool = True
 
 
@@ -114,8 +113,6 @@ class Watch:
 
 
 class Record:
-    """The cache history of one run."""
-
     def __init__(self) -> None:
         self.deeds: list[Deed] = []
         self.leases: list[Lease] = []

@@ -43,8 +43,7 @@ ON, ON_PAUSE_S = (2, 8), 0.03
 LOOKS_MAX, LOOK_S = 20, 0.2
 #: Longest extra pause before an action. One action can send many requests.
 PAUSE_S = 0.3
-#: Probability that a client uses its home node. That node then caches lines, and may be partitioned while it has
-#: them.
+#: Probability that a client uses its home node, which then caches lines and may be partitioned with them.
 AT_HOME = 0.6
 
 
@@ -90,10 +89,7 @@ class CacheClient(Client):
         return deed
 
     async def change(self, path: str, body: dict[str, Any], *deeds: Deed, claim: str = "") -> dict[str, Any]:
-        """Sends a write request and records its outcome in `deeds`. `claim` is an explicit idempotency key.
-
-        Raises `NotDone` or `Unknown` if the request has no result.
-        """
+        """Sends a write and records it in `deeds`. `claim` is an idempotency key. Raises `NotDone` or `Unknown`."""
         key = claim or (self.new_key() if self.random.random() < KEYED else None)
         try:
             told = await self.settle(path, body, key=key)
@@ -184,10 +180,7 @@ class CacheClient(Client):
     # Writing
 
     async def change_line(self, kind: str, key: str, ttl_s: float | None = None) -> None:
-        """Changes the key. `kind` is "write", "swap", "remove" or "invalidate".
-
-        Raises `NotDone` or `Unknown` if the request has no result.
-        """
+        """Changes the key. `kind` is "write", "swap", "remove" or "invalidate". Raises `NotDone` or `Unknown`."""
         if ttl_s is None:
             await getattr(self, f"_{kind}")(key)
         else:
@@ -199,7 +192,6 @@ class CacheClient(Client):
         await self.change(self.random.choice(("/cache/put", "/cache/write")), body, self._begin("write", key, value))
 
     async def _write_for(self, key: str, ttl_s: float) -> None:
-        """Writes a value with a TTL."""
         value = self.new_value()
         deed = self._begin("write", key, value, ttl_s=ttl_s)
         await self.change("/cache/put", {"key": key, "val": value, "ttl": ttl_s}, deed)
@@ -277,8 +269,7 @@ class CacheClient(Client):
         self.world.count(f"cache: commit {'done' if told['ok'] else 'refused'}")
         for deed in deeds:
             if not told["ok"]:
-                # The response reports the current version of only one key. Record a failed comparison as a failed
-                # swap.
+                # The response has the current version of only one key. Record a failed comparison as a failed swap.
                 deed.fate = "refused" if deed.key == told["key"] else "not done"
                 deed.kind = "swap"
             elif deed.value is None or deed.kind == "read":
@@ -344,10 +335,8 @@ class CacheClient(Client):
             super().check_repeated(path, body, key, answer)
 
     async def _guard_again(self, body: dict[str, Any], claim: str, answer: dict[str, Any]) -> None:
-        """Repeats a lease request, which returns the same lease while that lease is valid.
-
-        If this response is lost, the client must keep the lease that it received earlier.
-        """
+        """Repeats a lease request, which returns the same lease while that lease is valid. If this response is
+        lost, the client must keep the lease that it received earlier."""
         asked_us = self.now_us
         try:
             told = await self.ask("/cache/get", body, wait_s=body.get("wait", 0.0), key=claim)
@@ -384,8 +373,7 @@ class CacheProbe(CacheClient):
         self._left = list(self.world.nodes)
 
     async def is_clear(self) -> bool:
-        """Returns True if every node serves every key, all keys with a TTL have expired, and all watchers are up to
-        date."""
+        """Returns True if every node serves every key, all TTLs have expired, and all watchers are up to date."""
         try:
             while self._left:
                 self.node = self._left[-1]

@@ -77,7 +77,7 @@ class Client:
         self.random = Random(f"{run.plan.seed} {name}")
         self.process = run.world.new_client(name)
         self.is_done = False
-        #: The node that receives all requests. If empty, each request goes to a random node.
+        #: The node that receives all requests. If empty, each request uses a random node.
         self.node = ""
         self._idle: dict[str, Wire] = {}
         self._streams: dict[str, StreamWire] = {}
@@ -136,11 +136,8 @@ class Client:
     async def settle(
         self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, key: str | None = None
     ) -> dict[str, Any]:
-        """Sends a POST, retries it at random nodes, and returns the response body.
-
-        A request without an idempotency key is not retried if it may have been executed. Raises `NotDone` or
-        `Unknown` when the client gives up.
-        """
+        """Sends a POST with retries at random nodes, and returns the response body. Raises `NotDone` or `Unknown`
+        when it gives up. A request without an idempotency key is not retried if it may have been executed."""
         until_us = self.now_us + round((wait_s + 2 * PATIENCE_S) * 1_000_000)
         is_unknown = False
         self.tries = []
@@ -180,10 +177,7 @@ class Client:
         self, path: str, body: dict[str, Any], *, wait_s: float = 0.0, key: str | None = None,
         leaves_s: float | None = None,
     ) -> dict[str, Any]:  # fmt: skip
-        """Sends one attempt of a POST. If `leaves_s` is given, the client disconnects after that time.
-
-        Raises `NotDone` or `Unknown` if the request has no result.
-        """
+        """Sends one attempt of a POST. Disconnects after `leaves_s`, if given. Raises `NotDone` or `Unknown`."""
         headers = {} if key is None else {"Idempotency-Key": key}
         if leaves_s is None and (self.has("vanishes") or (key is not None and self.has("impatient"))):
             leaves_s = self.random.choice((0.0, 0.001, 0.01, 0.1, 0.5)) * self.random.random()
@@ -216,10 +210,7 @@ class Client:
 
     async def post_within(self, seconds: float, path: str, body: dict[str, Any], key: str = "") -> None:
         """Sends one request over HTTP or a stream, ignores the response, and disconnects after `seconds` at the
-        latest.
-
-        Raises `NotDone`, `Unknown` or `TimeoutError` if no response arrives.
-        """
+        latest. Raises `NotDone`, `Unknown` or `TimeoutError` if no response arrives."""
         head, data = message("POST", path, json.dumps(body).encode(), {"Idempotency-Key": key} if key else {})
         node = self.any_node()
         wire = await self.stream_to(node) if self.random.random() < 0.5 else None

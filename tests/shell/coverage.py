@@ -1,7 +1,4 @@
-"""Names of the coverage counters for faults, client behaviours and rare situations.
-
-A sufficiently long campaign fails if one of these counters stays at zero.
-"""
+"""Coverage counters for faults, client behaviours and rare situations. A long campaign fails if one stays at zero."""
 
 from tests.shell.plan import FAULT_WEIGHTS, MANNERS, SPEED_FAULTS
 

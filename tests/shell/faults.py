@@ -177,7 +177,6 @@ class Faults:
         return undo
 
     def _others(self, node: Node) -> list[Host]:
-        """Returns the hosts of all other nodes."""
         return [each.host for each in self._world.nodes.values() if each is not node]
 
     def _cut_node(self, node: Node | None = None) -> Undo:
@@ -304,8 +303,7 @@ class Faults:
         if node is leader or self._random.random() < 0.3:
             self._lose_disk(node)
             return _nothing
-        # Worst case: first make sure that only this disk and the leader's disk have the latest acknowledged
-        # entries.
+        # Worst case: first ensure that only this disk and the leader's disk have the latest acknowledged entries.
         behind = [self._cut_node(other) for other in others]
 
         def strike() -> None:

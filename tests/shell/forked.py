@@ -15,8 +15,7 @@ SECONDS_MAX = 600
 
 
 def forked(call: Callable[[], Result]) -> Result:
-    """Returns the result of `call`, which must be picklable. Raises RuntimeError if the child exits without a
-    result."""
+    """Returns the (picklable) result of `call`. Raises RuntimeError if the child exits without a result."""
     reading, writing = os.pipe()
     child = os.fork()
     if not child:

@@ -1,7 +1,5 @@
-"""Checks that a stopping node responds to all waiting requests.
-
-Any response is acceptable. A broken connection is not, because it leaves the client with an unknown outcome.
-"""
+"""Checks that a stopping node responds to all waiting requests. Any response is acceptable. A broken connection is
+not, because it leaves the client with an unknown outcome."""
 
 from __future__ import annotations
 
@@ -25,8 +23,6 @@ WAITS: dict[str, tuple[str, dict[str, Any]]] = {
 
 
 class LastWait(Client):
-    """One waiting request at one node."""
-
     def __init__(self, run: Run, group: str, node: str) -> None:
         super().__init__(run, f"{group} waits at {node}")
         self.group, self.node = group, node

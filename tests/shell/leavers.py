@@ -23,8 +23,6 @@ STILL_S = (0.005, 0.03)
 
 
 class Leaver(Client):
-    """A client that sends its requests to one fixed node."""
-
     def __init__(self, run: Run, name: str, node: str) -> None:
         super().__init__(run, name)
         self.node = node

@@ -38,9 +38,7 @@ class Operation:
 
 def contradiction_in(operations: Sequence[Operation], steps_max: int) -> list[Operation]:
     """Returns a small set of known operations that contradict each other, or [] if the history is linearizable.
-
-    Raises `Undecided` if the search needs more than `steps_max` steps.
-    """
+    Raises `Undecided` if the search needs more than `steps_max` steps."""
     if has_order(Register(operations), Effort(steps_max)):
         return []
     return [operations[position] for position in _thinned(operations)]

@@ -7,11 +7,8 @@ from tests.shell.linearizable import Operation
 
 
 def has_order(left: Sequence[Operation], optional: Collection[Operation] = (), value: Any = None) -> bool:
-    """Returns True if the operations in `left` are linearizable. The running time is exponential.
-
-    Args:
-        optional: operations (compared by identity) that either happened as recorded or did not happen.
-    """
+    """Returns True if the operations in `left` are linearizable. The running time is exponential. The `optional`
+    operations (compared by identity) either happened as recorded or did not happen."""
     certain = [each for each in left if each.known and not any(each is other for other in optional)]
     if not certain:
         return True

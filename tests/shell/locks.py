@@ -28,7 +28,7 @@ WAITS_S = (0.0, 0.3, 1.0, 3.0)
 ONCE_US = 1_000_000
 #: Number of slots of each semaphore.
 SLOTS = 3
-#: Wait times for requests whose client may disconnect during the wait.
+#: Wait times for the requests that a client abandons.
 LONG_WAITS_S = (1.0, 3.0, 8.0)
 
 
@@ -150,7 +150,6 @@ class LockClient(Client):
             self.run.locks.done.setdefault(key, set()).add(token)
 
     async def _share(self) -> None:
-        """Holds some slots of a semaphore for a short time."""
         random, owner = self.random, self.new_key()
         key, take, ttl_s = f"shared{random.randrange(2)}", random.randint(1, SLOTS), random.choice((0.3, 0.8, 2.0))
         wait_s, asked_us = random.choice(WAITS_S), self.now_us
@@ -395,8 +394,6 @@ def _check_pair(run: Run, hold: Hold, later: Hold) -> None:
 
 
 class LockProbe(Client):
-    """Checks each node in turn after all faults are healed."""
-
     def __init__(self, run: Run) -> None:
         super().__init__(run, "locks")
 
@@ -432,11 +429,8 @@ async def locks_are_free(run: Run, client: Client) -> bool:
 
 
 def may_be_lost(run: Run, key: str, owner: str) -> bool:
-    """Returns True if it is legitimate that a hold of this owner is never released.
-
-    That is the case if the client abandoned the hold, if a node wrote the grant to a client that had disconnected,
-    or if a node died after it received the request.
-    """
+    """Returns True if a hold of this owner is allowed to stay forever: the client abandoned the hold, a node wrote
+    the grant to a client that had disconnected, or a node died after it received the request."""
     if (key, owner) in run.locks.never:
         return False
     lost = run.locks.lost.get((key, owner), [])

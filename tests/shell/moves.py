@@ -47,8 +47,7 @@ class MoveClient(Client):
             self._begun[told["move_id"]] = queue
 
     async def are_over(self) -> bool:
-        """Returns True if all moves have finished. In that case, also checks that no message is lost or duplicated.
-        """
+        """Returns True if all moves have finished, and then checks that no message is lost or duplicated."""
         try:
             moves = await self._moves()
             found = [payload for queue in QUEUES for payload in await self._payloads(queue)]

@@ -1,7 +1,4 @@
-"""Schedules the faults of a seed, and checks that nodes stop in time.
-
-The faults themselves are in `tests.shell.faults`.
-"""
+"""Schedules the faults of a seed (see `tests.shell.faults`), and checks that nodes stop in time."""
 
 from __future__ import annotations
 
@@ -18,8 +15,7 @@ if TYPE_CHECKING:
 
 #: Range of the delay after which the simulated supervisor restarts a node that has exited.
 RESTART_S = (0.1, 0.8)
-#: Faults that excuse a late response. The excuse lasts until `AFTER_US` after the fault, to allow for
-#: retransmission.
+#: Faults that excuse a late response. The excuse lasts `AFTER_US` longer, to allow for retransmission.
 HINDERING = frozenset({
     "kill", "kill_leader", "stop", "stop_leader", "power_off", "power_off_all", "freeze", "freeze_leader", "suspend",
     "cut_clients", "reset_connections", "lossy", "clock_drifts", "clock_stops", "clock_jumps", "busy",
@@ -41,10 +37,9 @@ PARTING_US = 900_000
 class Nemesis(Faults):
     def __init__(self, run: Run, plan: Plan) -> None:
         super().__init__(run, plan)
-        #: Number of faults drawn so far, including the skipped ones.
+        #: Number of faults drawn, including the skipped ones.
         self.count = 0
-        #: For each node, the [start, end] intervals in microseconds in which it may respond late. An end of None is
-        #: open.
+        #: By node: the [start, end or None] intervals, in microseconds, in which it may respond late.
         self._met: defaultdict[str, list[list[int | None]]] = defaultdict(list)
         #: The node that stays partitioned until all faults are healed.
         self.silent = ""
@@ -69,8 +64,7 @@ class Nemesis(Faults):
             node.stop()
 
     def cut_for_good(self) -> None:
-        """Partitions a leader until all faults are healed, so the messages on its peer streams are effectively
-        lost."""
+        """Partitions a leader until all faults are healed, so that its messages are effectively lost."""
         random = self._random = Random(f"nemesis {self._plan.seed} silence")
         self._chosen = []
         self._cut_leader()

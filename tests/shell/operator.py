@@ -56,7 +56,6 @@ class Operator(Client):
         await self.add(node)
 
     async def join(self, node: Node) -> None:
-        """Adds a node that has never been a member."""
         await self.add(node)
 
     async def remove(self, node: Node) -> None:

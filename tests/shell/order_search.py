@@ -33,7 +33,6 @@ class Effort:
     left: int
 
     def spend(self, steps: int) -> None:
-        """Uses up steps. Raises `Undecided` if the budget is exhausted."""
         self.left -= steps
         if self.left < 0:
             raise Undecided("the search grew too large")

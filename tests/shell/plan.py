@@ -1,7 +1,5 @@
-"""Derives the plan of a run from its seed.
-
-This is swarm testing: each seed enables a random subset of the faults and client behaviours, at random intensity.
-"""
+"""Derives the plan of a run from its seed. This is swarm testing: each seed enables a random subset of the faults
+and client behaviours, at random intensity."""
 
 from __future__ import annotations
 
@@ -86,8 +84,7 @@ GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVIC
 OUTSIDE_OF_LEASES = ("clock_stops", "clock_jumps")
 
 
-#: Clients rely only on this fraction of a TTL or delay, because cluster time may run fast and a leader may have
-#: stalled.
+#: Clients rely only on this fraction of a TTL or delay: cluster time may run fast, and a leader may stall.
 CERTAIN = 0.97
 
 
@@ -111,8 +108,7 @@ class Plan:
     duration_s: float
     client_count: int
     key_count: int
-    #: After the fault phase, a leader is partitioned for this long. The only other event then is that it may be
-    #: stopped.
+    #: After the fault phase, a leader is partitioned for this long. It may also be stopped in that time.
     silence_s: float
     #: Mean pause of a client between two requests.
     think_s: float

@@ -133,8 +133,6 @@ class Peeked:
 
 @dataclass(slots=True)
 class Record:
-    """The queue history of one run."""
-
     #: By message name.
     sent: dict[str, Sent] = field(default_factory=dict)
     deliveries: list[Delivery] = field(default_factory=list)

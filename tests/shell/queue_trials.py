@@ -27,8 +27,7 @@ PAUSED = 0.3
 #: `LEAVERS` consumers disconnect, or `FIRST_IN_LINE` consumers wait ahead of a consumer that stays. Their
 #: undelivered messages must be requeued within `GIVEN_BACK_S`, well before the visibility timeout.
 LEAVERS, FIRST_IN_LINE, GIVEN_BACK_S, LEFT_VISIBILITY_S = 6, 3, 1.5, 2.5
-#: Deadline for waking the next consumer after those ahead of it disconnect. It is shorter than the polling
-#: interval.
+#: Deadline for waking the next consumer after others disconnect. It is shorter than the polling interval.
 NEXT_WOKEN_S = 0.75
 LOOK_AGAIN_S = 0.05
 #: Wait time of that consumer's request.
@@ -97,8 +96,7 @@ async def _pause(producer: QueueClient, is_paused: bool) -> bool:
 
 
 async def nobody_keeps_messages(run: Run, producer: QueueClient) -> bool:
-    """Consumers disconnect during a deq. Undelivered messages must be requeued promptly and not count as delivered.
-    """
+    """Consumers disconnect during a deq. Undelivered messages must be requeued promptly, without being counted."""
     random, record = producer.random, producer.record
     before, sent = leadership(run, "queue"), len(record.sent)
     record.untold.append(Untold("deq", LEFT, producer.now_us))

@@ -42,8 +42,7 @@ PAUSE_S = 0.1
 HELD_MAX = 6
 #: A cancellation picks one of this many most recent messages.
 CANCELLED_OF = 20
-#: Some messages have a message group. With probability `ONCE`, a message has a `dedup_id` whose window outlasts the
-#: run.
+#: Choices for the message group, and probability of a `dedup_id` with a window longer than the run.
 GROUPS = (None,) * 8 + ("a", "b")
 ONCE = 0.2
 #: Sizes of the occasional large message and large batch.
@@ -76,8 +75,6 @@ class Asked:
 
 
 class QueueClient(Client):
-    """A client that is both producer and consumer."""
-
     def __init__(self, run: Run, name: str, node: str = "") -> None:
         super().__init__(run, name)
         self.record = run.queues
@@ -86,8 +83,8 @@ class QueueClient(Client):
         self.node = node
         #: Idempotency keys of requests that had an attempt with an unknown outcome.
         self._unclear: set[str] = set()
-        #: Time of the first attempt that may have been executed, by idempotency key. None is the latest request
-        #: without a key.
+        #: Time of the first attempt that may have been executed, by idempotency key (None: the latest keyless
+        #: request).
         self._asked_us: dict[str | None, int] = {}
         #: Enqueued messages that use their name as `dedup_id`.
         self._once: list[Sent] = []
@@ -173,8 +170,7 @@ class QueueClient(Client):
             super().check_repeated(path, body, key, answer)
 
     async def _take_again(self, path: str, body: dict[str, Any], key: str, answer: dict[str, Any]) -> None:
-        """Repeats a deq, possibly after a delay. The response must contain only the deliveries that are still
-        active."""
+        """Repeats a deq, possibly after a delay. The response must contain only active deliveries."""
         if self.random.random() < AGAIN_LATER:
             await asyncio.sleep(self.random.random() * VISIBILITIES_S[-1])
         asked_us = self.now_us
@@ -288,7 +284,6 @@ class QueueClient(Client):
     async def take(
         self, queue: str, maximum: int, wait_s: float, visibility_s: float, keyed: bool | None = None
     ) -> list[Delivery]:
-        """Receives up to `maximum` messages."""
         body: dict[str, Any] = {"queue": queue, "visibility": visibility_s}
         if maximum > 1:
             body["max"] = maximum
@@ -351,8 +346,7 @@ class QueueClient(Client):
             self.record.untold.append(Untold(kind, queue, asked.asked_us))
 
     def _name_of(self, queue: str, msg_id: str, payload: Any) -> str:
-        """Returns the name of a received message. If no producer sent it, fails the run and returns an empty
-        string."""
+        """Returns the name of a received message. If no producer sent it, fails the run and returns ""."""
         value = payload.get("value", payload) if isinstance(payload, dict) else {}
         sent = self.record.sent.get(value.get("n", ""))
         if sent is None or sent.queue != queue or sent.payload != payload:
@@ -449,7 +443,7 @@ class QueueClient(Client):
             cancel.told_us, cancel.state = asked.told_us, result["state"]
             self.world.count(f"queue: cancel {cancel.state}")
 
-    # Administration
+    # Queue administration
 
     async def _configure_all(self) -> None:
         """Sets `max_deliveries` on some queues, so that they produce dead letters."""

@@ -212,11 +212,9 @@ class _Judge:
                     yield f"{seen} was asked for after the message was gone: {ended}"
 
     def _check_cancelled(self, life: Life) -> Iterator[str]:
-        """Checks that a cancelled message is not delivered again.
-
-        Its current consumer may still end the delivery, but cannot extend it. A message reported as `not_found` may
-        be a dead letter, so it can reappear after a redrive.
-        """
+        """Checks that a cancelled message is not delivered again. Its current consumer may end the delivery, but
+        cannot extend it. A message reported as `not_found` may be a dead letter, which can reappear after a
+        redrive."""
         taken = [*life.deliveries, *life.pops]
         for cancel in life.cancels:
             later: list[Delivery | Popped | Peeked | Ending | ToldAgain] = [*taken]
@@ -231,8 +229,7 @@ class _Judge:
                     yield f"{each} came after {cancel}"
 
     def _check_numbers(self, life: Life) -> Iterator[str]:
-        """Checks that delivery counts increase up to `max_deliveries`, and that a rejected message needs a redrive.
-        """
+        """Checks that delivery counts increase up to `max_deliveries`, and that a rejected message stays dead."""
         taken = [*life.deliveries, *life.pops]
         for one, other in pairwise(taken):
             if other.number <= one.number and not self._redriven(life.queue, one.asked_us, other.told_us):
@@ -397,9 +394,7 @@ class _Judge:
 
     def _times_new(self, life: Life) -> Iterator[tuple[int, int, int]]:
         """Yields (start, end, priority) for the interval in which the message was ready before its first delivery.
-
-        The interval is certain only if no deq had an unknown outcome.
-        """
+        The interval is certain only if no deq had an unknown outcome."""
         sent = self._record.sent.get(next(iter(life.names)))
         taken = [*life.deliveries, *life.pops]
         if sent is None or sent.told_us is None or sent.delay_s or not taken or taken[0].number != 1 or sent.group:
@@ -462,11 +457,8 @@ def _gone_us(sent: Sent) -> int:
 
 
 def _out_until(delivery: Delivery, endings: list[Ending]) -> tuple[int, str]:
-    """Returns the time until which a delivery was certainly in flight, and a violation or an empty string.
-
-    It is a violation if a request was rejected while the delivery was in flight, or accepted after the delivery
-    ended.
-    """
+    """Returns the time until which a delivery was certainly in flight, and a violation or "". A violation is a
+    request that was rejected while the delivery was in flight, or accepted after the delivery ended."""
     until_us = delivery.asked_us + certain_us(delivery.visibility_s)
     #: A request with an unknown outcome may take effect at any time.
     at_most_us = NEVER_US

@@ -105,7 +105,6 @@ class RedisCacheClient(CacheClient):
         self._check(told)
 
     async def _lock(self) -> None:
-        """Holds a lock for a while, and releases it through a random node."""
         key, token, ttl_s = self._key("mutex"), self.new_value(), self.random.choice(TTLS_S)
         (told,) = await self._ask(lambda: [self._swap_for(key, None, token, ttl_s=ttl_s)])
         self.world.count(f"redis: lock {'refused' if told is None else 'taken'}")
@@ -209,10 +208,7 @@ class RedisCacheClient(CacheClient):
         self, node: str, wire: RedisWire, commands: list[tuple[Any, ...]],
         on_reply: Callable[[int, Any], None] = lambda position, reply: None,
     ) -> list[Any]:  # fmt: skip
-        """Sends a pipeline and returns its replies. The client may disconnect before all replies arrive.
-
-        Raises `Unknown` if the connection closes.
-        """
+        """Sends a pipeline and returns its replies. Raises `Unknown` if the connection closes too early."""
         told: list[Any] = []
         asked_us, loop = self.now_us, asyncio.get_running_loop()
         leaves_s = self.random.choice(LEAVES_S) * self.random.random() if self.has("vanishes") else None
@@ -277,7 +273,7 @@ class RedisCacheClient(CacheClient):
 
 
 async def every_node_serves_redis(run: Run, probe: CacheClient) -> bool:
-    """Once all is healed."""
+    """Returns True if every node serves the Redis protocol. Runs after all faults are healed."""
     client = RedisCacheClient(run, f"redis {probe.new_key()}")
     try:
         return all([await client.serves(node) for node in run.world.nodes])

@@ -102,8 +102,7 @@ class Register:
         self._sources = [0] * values
         #: For each value, the operations that certainly happened and require it.
         self._askers = [0] * values
-        #: For each value: rank of the last call in `_askers`, and of the last return of any operation that requires
-        #: it.
+        #: By value: rank of the last call in `_askers`, and of the last return of any operation that requires it.
         self._last_asked = [-1] * values
         self._asked_until = [-1] * values
         self._others_until = -1
@@ -156,10 +155,8 @@ class Register:
         return Configuration((value, swapped), spent, owed | bit)
 
     def on_return(self, at: int, number: int, configuration: Configuration) -> Configuration | None:
-        """Handles a return that needs no decision: the operation has happened, or it is optional and not useful.
-
-        Returns None if the search must branch with `options`.
-        """
+        """Handles a return that needs no decision, because the operation has happened or is optional and not
+        useful. Otherwise returns None, and the search must branch with `options`."""
         (value, swapped), spent, owed = configuration
         bit = 1 << number
         if owed & bit or bit & self._swaps & self._must & ~swapped:
@@ -289,10 +286,8 @@ def _make_steps(operation: Operation, is_optional: bool) -> list[Step]:
 
 
 def _drop_idle(steps: list[Step]) -> list[Step]:
-    """Drops the optional writes and swaps whose value no operation requires.
-
-    A failed swap accepts any other value, so nothing can be dropped if the history has a failed swap.
-    """
+    """Drops the optional writes and swaps that produce a value which no operation requires. A failed swap accepts
+    any other value, so nothing can be dropped if the history has a failed swap."""
     if any(step.kind is Kind.OTHER for step in steps):
         return steps
     while True:
@@ -304,10 +299,8 @@ def _drop_idle(steps: list[Step]) -> list[Step]:
 
 
 def _number_values(steps: list[Step]) -> int:
-    """Replaces the values in the steps with numbers, and returns the number of None.
-
-    Values that no step expects become `UNNAMED`.
-    """
+    """Replaces the values in the steps with numbers (`UNNAMED` if no step expects them). Returns the number of
+    None."""
     numbers: dict[object, int] = {}
     for step in steps:
         if step.kind is not Kind.WRITE:

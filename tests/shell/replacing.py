@@ -42,16 +42,11 @@ LOOK_AGAIN_S = 0.005
 
 
 class Writer(CacheClient):
-    """A cache client that sometimes disconnects and retries."""
-
     def has(self, manner: str) -> bool:
         return manner == "impatient" and self.random.random() < LEAVES
 
     async def write_twice(self, key: str, nodes: list[str], leaves_s: float) -> None:
-        """Sends a write to one of the nodes, disconnects, and repeats the write with the same idempotency key.
-
-        Raises `NotDone` or `Unknown` if the second request has no result.
-        """
+        """Sends a write, disconnects, and repeats it with the same idempotency key. Raises `NotDone` or `Unknown`."""
         value, claim = self.new_value(), self.new_key()
         body, deed = {"key": key, "val": value, "tags": tags_of(key)}, self._begin("write", key, value)
         self.node = self.random.choice(nodes)
@@ -62,8 +57,6 @@ class Writer(CacheClient):
 
 
 class Replacing:
-    """Changes a cache line while a node is isolated."""
-
     NODES_MIN = 2
     _kinds = tuple(CHANGES)
 
@@ -144,10 +137,8 @@ class Replacing:
             await client.read_key(self._key)
 
     async def _change_on(self, node: str) -> None:
-        """Changes the line repeatedly through the connected nodes, unless the line is meant to expire.
-
-        If `node` is given, the first change is a write through that node.
-        """
+        """Changes the line repeatedly through the connected nodes, unless the line is meant to expire. If `node` is
+        given, the first change is a write through that node."""
         while self._changes and not self._is_over:
             change = "write" if node else self._random.choice(self._changes)
             self._writer.node, node = node or self._random.choice(self._others), ""
@@ -158,9 +149,6 @@ class Replacing:
 
 
 class Outliving(Replacing):
-    """Changes a cache line during a retry or a leader change, while a partitioned node serves it under a read
-    lease."""
-
     NODES_MIN = 3
     _kinds = ("key", "tagged")
 

@@ -73,8 +73,6 @@ class LeftOut:
 
 @dataclass(slots=True)
 class Outcome(campaign.Outcome):
-    """The result of running one seed."""
-
     left_out: LeftOut = field(default_factory=LeftOut)
     story: list[str] = field(default_factory=list)
     #: Simulated time that the run took.
@@ -86,8 +84,6 @@ class Outcome(campaign.Outcome):
 
 
 class Run:
-    """The simulated world, the clients and the checks of one seed."""
-
     def __init__(self, plan: Plan, left_out: LeftOut) -> None:
         self.plan = plan
         self.left_out = left_out

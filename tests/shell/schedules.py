@@ -38,8 +38,7 @@ class ScheduleClient(Client):
             self.first_due = datetime.fromisoformat(told["next_due"])
 
     async def is_kept(self) -> bool:
-        """Returns True and removes the schedule once it has caught up. Fails the run if the message count is wrong.
-        """
+        """Returns True and removes the schedule once it has caught up. Fails the run on a wrong message count."""
         if self.first_due is None:
             await self.act()
             return False
@@ -53,7 +52,7 @@ class ScheduleClient(Client):
             return False
         last_due = datetime.fromisoformat(before["last_due"])
         expected = (last_due - self.first_due).total_seconds() / EVERY_S + 1
-        # After a leader whose clock was a minute ahead, the next leader resumes the schedule at an earlier time.
+        # If a leader's clock was a minute ahead, the next leader resumes the schedule at an earlier time.
         if stats["enqueued_total"] != expected and "clock_jumps" not in self.run.plan.faults:
             shown = f"{expected:.0f} due times from {self.first_due} to {last_due}"
             self.run.fail(f"{stats['enqueued_total']} messages for {shown}: {before}")

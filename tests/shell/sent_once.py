@@ -1,7 +1,5 @@
-"""Checks that a leader does not send the same entry to a follower too often on one connection.
-
-A leader that loses track of its in-flight entries resends them repeatedly, until they fill its memory.
-"""
+"""Checks that a leader does not send the same entry to a follower too often on one connection. A leader that loses
+track of its in-flight entries resends them repeatedly, until they fill its memory."""
 
 from __future__ import annotations
 

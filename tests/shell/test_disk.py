@@ -337,8 +337,7 @@ class Script:
             step(files, DIRECTORY)
 
     def allowed(self, at_most: int) -> set[frozenset[tuple[str, bytes]]] | None:
-        """Returns all states that `PowerLossFiles` allows after the script, or None if there are more than
-        `at_most`."""
+        """Returns all states that `PowerLossFiles` allows after the script, or None beyond `at_most` states."""
         files = PowerLossFiles()
         self._run(files)
         found = set()
@@ -372,8 +371,7 @@ def test_power_loss_produces_the_states_that_the_enumeration_allows(monkeypatch:
 
 
 def test_renamed_directory_has_the_same_content_under_each_surviving_name() -> None:
-    """A directory is reachable only through its parent. A power loss can keep the second rename and lose the first.
-    """
+    """A power loss can keep the second rename and lose the first, which leaves the directory with two names."""
     outcomes = set()
     for seed in range(100):
         disk = new_disk(seed)
@@ -401,10 +399,7 @@ class PowerCut(BaseException):
 @pytest.mark.parametrize("seed", range(30))
 def test_storage_recovers_from_random_power_losses(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Acknowledged writes survive five crashes of one data directory at random syncs, including syncs during
-    recovery.
-
-    Some crashes follow a failed sync, and some kill only the process.
-    """
+    recovery. Some crashes follow a failed sync, and some kill only the process."""
     monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 1024)
     monkeypatch.setattr(snapshot_file, "SYNC_BYTES", 1500)
     random = Random(seed)

@@ -40,7 +40,7 @@ LEGAL = {
     "an unknown swap makes a later one fail": [write(1, 0, 1), swap(1, 2, None, 2, None), swap(1, 3, False, 4, 5)],
     "a swap may come between two writes": [write(1, 0, 9), write(2, 0, 9), swap(1, 7, True, 0, 9), read(2, 10, 11)],
 }
-#: Each history comes with the size of its smallest counterexample.
+#: Each value is the size of the smallest counterexample and the history.
 ILLEGAL = {
     "a value that nobody wrote": (1, [write(1, 0, 1), read(2, 2, 3)]),
     "a value before its write was asked for": (1, [read(1, 0, 1), write(1, 2, 3)]),

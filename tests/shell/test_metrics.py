@@ -1,7 +1,4 @@
-"""Tests of the Prometheus metrics: format, cardinality, and the reporting of failed nodes.
-
-The tests run whole nodes in a simulated world, so they never wait in real time.
-"""
+"""Tests of the Prometheus metrics of simulated nodes: format, cardinality, and the reporting of failed nodes."""
 
 import shutil
 import subprocess

@@ -146,7 +146,7 @@ def test_windows_quickstart_gets_the_same_responses_as_the_quickstart(edition: E
     assert len(shown) == len(answers)
     assert [told for expected, told in zip(shown, answers, strict=True) if not is_like(expected, told)] == []
     assert {(request.target, request.body) for request, _ in nine.asked} == set(of_quickstart)
-    # The one error comes from the request to the killed node.
+    # The request to the killed node causes the only error.
     assert len(nine.session.errors) == 1
 
 
@@ -182,7 +182,7 @@ def test_ask_function_of_the_quickstart_returns_the_body_of_an_error(edition: Ed
 
 @pytest.mark.skipif(not which("node"), reason="Node.js is not here")
 def test_web_page_generates_valid_powershell_commands() -> None:
-    """Covers all kinds of quotes, non-ASCII letters, and a token that comes from the environment."""
+    """Covers all kinds of quotes, non-ASCII letters, and a token in an environment variable."""
     token, key, value = "a-token-of-a-script", "it's ‘A’ \"$x\" `n", {"Zoë": "ł\n", "n": 1}
     calls = [
         {"method": method, "path": path, "body": body, "address": "http://127.0.0.1:8200", "hasToken": True}

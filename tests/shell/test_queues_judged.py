@@ -101,7 +101,7 @@ SECOND = {"number": 2}
 ONCE = {"enqueued": 1, "delivered": 1, "acknowledged": 1}
 
 BREAKS = [
-    # A redriven message goes to the end of its message group
+    # A redriven message is requeued at the end of its message group
     (
         "another one of its group was under way",
         ("put", "a", 1, 2, {"group": "g"}), ("put", "b", 3, 4, {"group": "g"}), ("redriven", 5, 6),

@@ -1,5 +1,4 @@
-"""Checks after each event loop iteration that a node is within its work and memory bounds and has no unhandled
-error."""
+"""Checks each node's work and memory limits, and looks for unhandled errors, after each event loop iteration."""
 
 from __future__ import annotations
 
@@ -22,8 +21,6 @@ TASKS_MAX = 400
 
 
 class Turns:
-    """Checks the nodes of a run after each event loop iteration."""
-
     def __init__(self, run: Run) -> None:
         self._run = run
         self._world = run.world

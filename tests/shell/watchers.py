@@ -19,8 +19,7 @@ if TYPE_CHECKING:
     from tests.shell.run import Run
 
 PREFIXES = ("", "", "key", "tagged", "key0.")
-#: Choices for how long a watcher stays connected, and how long it tolerates silence. Nodes send a heartbeat after
-#: 10 s.
+#: Choices for how long a watcher stays connected and tolerates silence. Nodes send a heartbeat after 10 s.
 STAYS_S = (0.5, 5.0, 30.0)
 SILENCE_S, SILENCE_HEALED_S = (1.0, 12.0, 12.0), 3.0
 #: Probability that a watcher stops reading after an event, and the longest such pause.

@@ -180,7 +180,6 @@ class Wire(asyncio.Protocol):
 
 
 def message(method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None) -> tuple[bytes, bytes]:
-    """Returns the head and the body of a request."""
     lines = [f"{method} {path} HTTP/1.1", "Host: localhost"]
     lines += [f"{name}: {value}" for name, value in (headers or {}).items()]
     if body or method == "POST":

@@ -1,7 +1,4 @@
-"""Command line of the Raft core simulation: runs seeds, traces one seed, or searches for the planted bugs.
-
-See docs/testing.md.
-"""
+"""Command line of the Raft core simulation. See docs/testing.md."""
 
 from __future__ import annotations
 

@@ -34,8 +34,6 @@ class Outcome:
 
 @dataclass(slots=True)
 class Summary:
-    """The totals of a campaign."""
-
     seeds: int = 0
     events: int = 0
     #: CPU time of all runs.
@@ -77,7 +75,6 @@ def _timed(run_seed: Callable[[int], Outcome], seed: int) -> tuple[Outcome, floa
 
 
 def new_parser(prog: str, *, seeds: int) -> argparse.ArgumentParser:
-    """Returns a parser with the options that both simulations share."""
     parser = argparse.ArgumentParser(prog=prog)
     parser.add_argument("--seeds", type=int, default=seeds, help="how many seeds to run")
     parser.add_argument("--seed", type=int, default=1, help="the first one")
@@ -93,10 +90,8 @@ def report_campaign(
     run_seed: Callable[[int], Outcome], arguments: argparse.Namespace, wanted: Iterable[str], *,
     seeds_per_process: int | None = None, on_failure: Callable[[Any], None],
 ) -> int:  # fmt: skip
-    """Runs the requested seeds, prints a summary, and returns the exit code.
-
-    `wanted` has the coverage counters that must not stay at zero in a long campaign.
-    """
+    """Runs the requested seeds, prints a summary, and returns the exit code. In a long campaign, the coverage
+    counters in `wanted` must not stay at zero."""
     began, first = time.monotonic(), arguments.seed
     summary = run_campaign(
         run_seed, range(first, first + arguments.seeds), workers=arguments.workers,

@@ -179,8 +179,7 @@ class Clients:
         leader.finish_step()
 
     def _catch_up(self, node: SimNode, life: int, index: Index) -> None:
-        """Called when a follower learns the index of its command. The follower may have applied that index already.
-        """
+        """Called when a follower learns the index of its command, which it may have applied already."""
         if node.life == life and node.core is not None and index in node.applied:
             self._answer_at(node, index)
 

@@ -113,11 +113,7 @@ class SimDisk:
         self.full = self.hung = self.fail_next_sync = False
 
     def recover(self) -> tuple[HardState, SnapshotMeta | None, tuple[bytes, ...], list[Entry]]:
-        """Returns the state that a starting node reads. The entries begin after the snapshot.
-
-        Raises:
-            DamagedDisk: a checksum does not match.
-        """
+        """Returns the state that a starting node reads, with the entries after the snapshot. Raises `DamagedDisk`."""
         if self.damaged:
             raise DamagedDisk
         first = self.snapshot.index if self.snapshot is not None else 0

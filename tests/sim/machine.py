@@ -1,8 +1,5 @@
-"""The small state machine that the simulated nodes replicate.
-
-It has registers with optional TTLs. It also stores the results of commands, so that a retried command is applied
-only once.
-"""
+"""The small state machine that the simulated nodes replicate. It has registers with optional TTLs, and stores the
+results of commands, so that a retried command is applied only once."""
 
 from collections.abc import Iterable
 from typing import Any

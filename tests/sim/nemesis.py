@@ -16,8 +16,6 @@ WORN_WAVES = 30
 
 
 class Nemesis:
-    """Injects all faults of one run."""
-
     def __init__(self, world: World) -> None:
         self.world = world
         self.stopped = False
@@ -184,10 +182,8 @@ class Nemesis:
             world.after(delay_us, self._unless_stopped, self._cut, (links,))
 
     def _rivals(self) -> None:
-        """Isolates successive leaders, each together with the same follower, whose disk may hang.
-
-        That follower collects conflicting uncommitted entries from several terms.
-        """
+        """Isolates successive leaders, each together with the same follower. That follower may have a hung disk,
+        and collects conflicting uncommitted entries from several terms."""
         victim = self._some()
         if victim is not None and len(self.world.nodes) > 4:
             self.world.cover["fault: rival leaders"] += 1
@@ -258,10 +254,8 @@ class Nemesis:
         self._wave()
 
     def _old_stream(self) -> None:
-        """Holds back a leader's messages to a follower, and restarts the leader.
-
-        The follower later receives the old messages, mixed with those of the new connection.
-        """
+        """Holds back a leader's messages to a follower, and restarts the leader. The follower later receives the
+        old messages, mixed with those of the new connection."""
         leader = self._leader()
         others = [node.id for node in self.world.nodes.values() if node.up and node is not leader]
         if leader is None or not others:
@@ -348,10 +342,8 @@ class Nemesis:
         self.replacements.random_change()
 
     def _lonely_change(self) -> None:
-        """A leader whose messages are all lost changes the configuration, usually removing itself, and crashes.
-
-        The change then exists only in the log of that leader (known bug 82).
-        """
+        """Drops all messages of a leader, which then changes the configuration (usually removing itself) and
+        crashes. The change exists only in the log of that leader (known bug 82)."""
         leader = self._leader()
         if leader is None or len(self.world.nodes) < 2:
             return

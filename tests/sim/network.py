@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
 
 class SimNetwork:
-    """Delivers the messages of the nodes, subject to the active faults."""
-
     def __init__(self, world: World) -> None:
         self._world = world
         self._random = world.random
@@ -88,10 +86,8 @@ class SimNetwork:
         world.at(at_us, world.deliver, message)
 
     def _take_line(self, link: tuple[str, str], size: int) -> int:
-        """Returns the queueing and transmission time of a message on a bandwidth-limited link.
-
-        A message that would wait too long is dropped and uses no bandwidth.
-        """
+        """Returns the queueing and transmission time of a message on a bandwidth-limited link. A message that would
+        wait too long is dropped and uses no bandwidth."""
         now_us = self._world.now_us
         done_us = max(now_us, self._busy_until_us.get(link, 0)) + size * 1000 // self.widths[link]
         if done_us - now_us <= self._world.plan.slow_max_us:
@@ -102,10 +98,8 @@ class SimNetwork:
     # Snapshots
 
     def _stream(self, message: InstallSnapshot) -> None:
-        """Simulates the driver's transfer of the snapshot data for an `InstallSnapshot`.
-
-        The transfer takes time and may fail. In both cases, the sender's core is notified of the result.
-        """
+        """Simulates the driver's transfer of the snapshot data for an `InstallSnapshot`. The transfer takes time
+        and may fail. In both cases, the sender's core is notified of the result."""
         world, random = self._world, self._random
         sender = world.nodes[message.sender]
         held = sender.disk.snapshots.get(message.snapshot.index)

@@ -375,8 +375,7 @@ class SimNode(Replica):
             self._finish_step(self.core)
 
     def propose(self, commands: list[bytes]) -> Index:
-        """Appends commands at the leader and returns the first index. Raises the same errors as `RaftCore.propose`.
-        """
+        """Appends commands at the leader and returns the first index. Raises the errors of `RaftCore.propose`."""
         core = self.core
         before, size = core.uncommitted_bytes, sum(map(len, commands))
         try:
@@ -398,6 +397,5 @@ class SimNode(Replica):
         return started
 
     def finish_step(self) -> None:
-        """Handles the core's output after a direct call into the core."""
         if self.core is not None:
             self._finish_step(self.core)

@@ -72,7 +72,7 @@ class Observer:
     def on_snapshot(
         self, node: SimNode, meta: SnapshotMeta, data: tuple[bytes, ...], installed: bool
     ) -> None:
-        """Called when a snapshot has become durable. `installed` is True if it came from a leader."""
+        """Called when a snapshot has become durable. `installed` is True for a snapshot sent by a leader."""
 
 
 def watchers_in(*modules: ModuleType) -> list[type[Observer]]:

@@ -32,8 +32,7 @@ FAULT_WEIGHTS = {
     "left_behind": 5,
     "rivals": 6,
 }
-#: Bandwidth and connection faults. They use a separate random number generator, so they do not change the rest of a
-#: plan.
+#: Bandwidth and connection faults. They are drawn separately, so they do not change the rest of a plan.
 SPEED_FAULT_WEIGHTS = {
     "thin_line": 4,
     "worn_disk": 4,
@@ -133,7 +132,6 @@ class Plan:
 
 
 def draw_plan(seed: int, events: int) -> Plan:
-    """Returns the plan for `seed`, deterministically."""
     random = Random(f"plan {seed}")
     heartbeat_ms = random.choice((10, 20, 50))
     timeout_min_ms = heartbeat_ms * random.choice((3, 3, 4))

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
 
 class Replica:
-    """A state machine with its applied index and its snapshot in progress."""
-
     id: str
     frozen: bool
 
@@ -37,7 +35,6 @@ class Replica:
         raise NotImplementedError
 
     def begin_life(self, snapshot: SnapshotMeta | None, data: tuple[bytes, ...]) -> None:
-        """Resets the state machine to the latest snapshot on disk."""
         self.snapshot_job = None
         self.machine = SimMachine()
         self.applied = {}
@@ -111,7 +108,6 @@ class Replica:
         self.finish_step()
 
     def install(self, meta: SnapshotMeta, data: tuple[bytes, ...]) -> None:
-        """Replaces the state machine with a snapshot from the leader."""
         self.world.log("install", self.id, meta.index)
         self._restore(meta, data)
         self.core.applied(meta.index)

@@ -29,8 +29,6 @@ CONVERGE_TIMEOUTS_MAX = 150
 
 
 class Run:
-    """The simulated world of one seed, and the phases of its run."""
-
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         self.plan = plan
         self.phase = "start"
@@ -48,7 +46,7 @@ class Run:
         self._heal_all()
         self._check_after()
 
-    # Majority
+    # Phase "majority"
 
     def _heal_majority(self) -> None:
         self.phase = "majority"
@@ -120,8 +118,7 @@ class Run:
             self._probes = self.clients.probe()
         return False
 
-    # All
-
+    # Phase "all"
     def _heal_all(self) -> None:
         self.phase = "all"
         world = self.world
@@ -160,7 +157,7 @@ class Run:
             for node in self.world.nodes.values()
         ]
 
-    # After
+    # Phase "after"
 
     def _check_after(self) -> None:
         self.phase = "after"

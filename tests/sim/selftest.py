@@ -19,10 +19,8 @@ FailureOf = Callable[[str, int, bool], str]
 
 
 def hunt(failure_of: FailureOf, name: str, series: int, seeds_max: int = SEEDS_MAX) -> tuple[int, str]:
-    """Searches for a seed that fails only with the bug, and returns the number of seeds tried and the failure.
-
-    Returns `(seeds_max + 1, "")` if no seed catches the bug. Each series uses different seeds.
-    """
+    """Searches for a seed that fails only with the bug. Returns the number of seeds tried and the failure, or
+    `(seeds_max + 1, "")` if no seed catches the bug. Each series uses different seeds."""
     first = 1_000_000 * (series + 1) + 1
     for count in range(1, seeds_max + 1):
         failure = failure_of(name, first + count - 1, True)

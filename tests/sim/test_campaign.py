@@ -56,7 +56,6 @@ def test_every_planted_bug_matches_the_source() -> None:
 
 @pytest.mark.long
 def test_run_does_not_depend_on_the_python_hash_seed(tmp_path: Path) -> None:
-    """A failure must be reproducible from its seed alone."""
     traces = []
     for hash_seed in ("1", "4242"):
         words = ["-m", "tests.sim", "--seed", "7", "--events", "1200", "--trace"]

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
 
 class Truth(Observer):
-    """Records the committed log and its results, and checks State Machine Safety."""
-
     section = "paper 5.4.3"
 
     def __init__(self, world: World) -> None:

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
 
 class Watch:
-    """The state of one node at the last check."""
-
     __slots__ = ("_base", "_node", "_shadow", "_world", "commit_index", "role", "term")
 
     def __init__(self, world: World, node: SimNode) -> None:
@@ -42,7 +40,6 @@ class Watch:
                 hook(node, self._base + 1, self._shadow, 0)
 
     def on_state(self, core: RaftCore) -> None:
-        """Reports the changes after the node has finished a step."""
         node, observers, log = self._node, self._world.observers, core.log
         entries = log._entries
         shadow = self._shadow

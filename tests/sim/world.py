@@ -33,13 +33,11 @@ HEALED_EVENTS_MAX = 40_000
 
 
 class World:
-    """The nodes, network, event queue and observers of one run."""
-
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         self.plan = plan
         self.random = Random(f"world {plan.seed}")
         self.now_us = 0
-        #: Events handled so far.
+        #: Number of events handled.
         self.events = 0
         self.cover: Counter[str] = Counter()
         self.disk_min_us = plan.disk_min_us
@@ -71,7 +69,6 @@ class World:
         self.at(self.now_us + delay_us, call, *args)
 
     def run_event(self) -> None:
-        """Advances the time to the next event and runs it."""
         at_us, _, call, args = heapq.heappop(self._queue)
         if at_us > self.now_us:
             self.now_us = at_us
@@ -94,7 +91,6 @@ class World:
     # Tracing
 
     def log(self, *words: Any) -> None:
-        """Adds a line to the trace."""
         if self._trace is not None:
             self._trace(f"{self.now_us} {self.events} " + " ".join(map(str, words)))
         else:

@@ -1,7 +1,5 @@
-"""Planted bugs (mutations) in the code around the Raft core. They prove that the simulation finds bugs.
-
-Most of them are bugs that this project once had. `tests.sim.planted` implements the patching.
-"""
+"""Planted bugs (mutations) in the code around the Raft core. They prove that the simulation finds bugs. Most of
+them are bugs that this project once had. `tests.sim.planted` implements the patching."""
 
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -43,8 +41,7 @@ def _out_of_class(text: str) -> str:
 
 
 def failure_of(name: str, seed: int, is_planted: bool) -> str:
-    """Runs a seed with or without the bug, and returns the kind of failure, or an empty string if the run is clean.
-    """
+    """Runs a seed with or without the bug, and returns the kind of failure, or "" if the run is clean."""
     bug = load_planted()[name]
 
     def run() -> str:
@@ -65,5 +62,4 @@ def check_planted() -> None:
 
 
 def load_planted() -> dict[str, Planted]:
-    """Returns all planted bugs by name, in the order of their definition."""
     return load_tables(__name__, __path__, "PLANTED")

@@ -166,11 +166,8 @@ class TermsNeverFall(Observer):
 
 
 class TermDurableBeforeMessage(Observer):
-    """A node sends a message only after its term and vote are durable. Pre-votes are exempt, as they are not
-    binding.
-
-    Figure 2: "updated on stable storage before responding to RPCs".
-    """
+    """A node sends a message only after its term and vote are durable (Figure 2: "updated on stable storage before
+    responding to RPCs"). Pre-votes are exempt, because they are not binding."""
 
     section = "paper Figure 2, known bugs 1 and 3"
 

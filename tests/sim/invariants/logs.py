@@ -220,10 +220,8 @@ class ReadIndexFresh(Observer):
 
 
 class UncommittedTailBounded(Observer):
-    """A leader counts its uncommitted bytes correctly, which it needs to limit them (known bug 35).
-
-    The simulated driver checks the limit itself when it proposes.
-    """
+    """A leader counts its uncommitted bytes correctly, which it needs to limit them (known bug 35). The simulated
+    driver checks the limit itself when it proposes."""
 
     section = "known bug 35"
 

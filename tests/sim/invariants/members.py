@@ -7,10 +7,8 @@ from tests.sim.observer import Observer
 
 
 class ConfigurationAfterNoop(Observer):
-    """A leader appends a configuration only after it has committed an entry of its own term.
-
-    This rule fixes the bug in single-server membership changes that was found in 2015.
-    """
+    """A leader appends a configuration only after it has committed an entry of its own term. This rule fixes the
+    bug in single-server membership changes that was found in 2015."""
 
     section = "thesis 4.1, known bug 82"
 
@@ -88,10 +86,8 @@ class VotersChangeByOne(Observer):
 
 
 class OnlyVotersCampaign(Observer):
-    """Only voters campaign. A removed server may campaign until it knows that its removal is committed.
-
-    See thesis 4.2.1 and 4.2.2.
-    """
+    """Only voters campaign. A removed server may also campaign until it knows that its removal is committed (thesis
+    4.2.1, 4.2.2)."""
 
     section = "thesis 4.2, known bug 14"
 

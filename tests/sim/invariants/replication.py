@@ -28,8 +28,7 @@ class AckIsDurable(Observer):
             return
         disk = node.disk
         if disk.hard_state.term != message.term:
-            # The node has durably moved to a later term. Its vote in that term already took these entries into
-            # account.
+            # The node has durably moved to a later term. Its vote in that term took these entries into account.
             return
         if disk.last_index < message.match_index and not disk.holds(message.match_index, -1):
             self.fail(f"{node.id} vouches for {message.match_index} with {disk.last_index} on disk")
@@ -166,8 +165,7 @@ class InflightBounded(Observer):
 
 
 class SequencesRise(Observer):
-    """The sequence numbers of a node's requests strictly increase within one boot, so a reply identifies its
-    request."""
+    """The sequence numbers of a node's requests increase within one boot, so a reply identifies its request."""
 
     section = "thesis 6.4"
 
@@ -187,10 +185,8 @@ class SequencesRise(Observer):
 
 
 class WritersSlowedBriefly(Observer):
-    """A leader throttles writes for a lagging follower only for a bounded time.
-
-    A group must make progress with its majority, even if one follower never catches up.
-    """
+    """A leader throttles writes for a lagging follower only for a bounded time. A group must make progress with its
+    majority, even if one follower never catches up."""
 
     section = "docs/design.md, Coming back"
 

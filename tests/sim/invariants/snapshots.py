@@ -29,14 +29,13 @@ class SnapshotNeverOlder(Observer):
 
 
 class SnapshotTruthful(Observer):
-    """A snapshot's metadata has the index, term and time of a committed entry, and the configuration at that entry.
-    """
+    """Snapshot metadata has the index, term and time of a committed entry, and the configuration at that entry."""
 
     section = "paper 7, thesis 5; known bug 46"
 
     def __init__(self, world) -> None:
         super().__init__(world)
-        #: (index, configuration) of the committed changes. `_looked` is the number of entries scanned so far.
+        #: (index, configuration) of the committed changes. `_looked` is the number of scanned entries.
         self._changes: list[tuple[int, Configuration]] = []
         self._looked = 0
 

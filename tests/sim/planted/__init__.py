@@ -24,8 +24,6 @@ from tests.sim.run import run_seed
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """One planted bug."""
-
     name: str
     #: Numbers in the list of known bugs of other systems. Empty for a bug that was found in this project.
     known: tuple[int, ...]
@@ -36,13 +34,11 @@ class Bug:
 
 
 def load_bugs() -> dict[str, Bug]:
-    """Returns all planted bugs by name, in the order of their definition."""
     return load_tables(__name__, __path__, "BUGS")
 
 
 def failure_of(name: str, seed: int, is_planted: bool) -> str:
-    """Runs a seed with or without the bug, and returns the kind of failure, or an empty string if the run is clean.
-    """
+    """Runs a seed with or without the bug, and returns the kind of failure, or "" if the run is clean."""
     with planted(load_bugs()[name]) if is_planted else nullcontext():
         return run_seed(seed).failure.split(":")[0].split(" (")[0]
 
@@ -64,7 +60,6 @@ _COMPILED: dict[str, CodeType] = {}
 
 
 def compile_bug(bug: Bug) -> CodeType:
-    """Returns the code object of the function with the bug applied."""
     if bug.name not in _COMPILED:
         _COMPILED[bug.name] = _changed_code(bug, _function(bug))
     return _COMPILED[bug.name]
@@ -72,7 +67,6 @@ def compile_bug(bug: Bug) -> CodeType:
 
 @contextmanager
 def planted(bug: Bug) -> Iterator[None]:
-    """Activates the bug for the duration of the context."""
     code = compile_bug(bug)
     function = _function(bug)
     sound = function.__code__
