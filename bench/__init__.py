@@ -1,6 +1,6 @@
-"""Benchmarks. Each compares with a floor or a peer in the same run: shared machines give no other figures.
+"""Benchmarks. Shared hosts are noisy, so each benchmark compares with a baseline or another system in the same run.
 
-`scenarios` is the table of what is measured. `users` makes the load, `systems/` has what is loaded, `measure` makes a
-point of both, and `results` keeps the points. `python -m bench`, `compare` and `peers` are the programs that do so,
-and `report/` makes docs/performance.md of what they leave.
+`scenarios` defines the cases, `users` generates the load, and `systems/` has an adapter for each system under test.
+`measure` runs one case and `results` stores the measurements. The entry points are `python -m bench`, `compare` and
+`peers`. `report/` generates docs/performance.md from their result files.
 """

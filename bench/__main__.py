@@ -1,8 +1,8 @@
-"""All scenarios, in under ten minutes: a table as it goes, and a file for the report.
+"""Runs all benchmark scenarios in under ten minutes, prints a table and writes a result file for the report.
 
     python -m bench [--only "value size"] [--seconds 2]     (`make bench`)
 
-The nodes and the users share this machine. Its figures cannot be compared with those of another one.
+The nodes and the load generator run on the same host. Results from different hosts are not comparable.
 """
 
 import argparse
@@ -26,7 +26,7 @@ _NUMBERS = ("per second", "p50 ms", "p99 ms", "processor us", "failed")
 
 
 async def bench(scenarios: Sequence[Scenario], seconds: float) -> int:
-    """Exit status: 1 if a system did not do its work."""
+    """Runs the scenarios. Returns the exit status, which is 1 if a system failed to run a case."""
     results = begin_run(seconds=seconds)
     stolen = StolenTime()
     try:
@@ -48,7 +48,8 @@ async def bench(scenarios: Sequence[Scenario], seconds: float) -> int:
 
 
 def _cluster_of(case: Case) -> tuple[int, str]:
-    """Cases of which this is the same share a cluster: what one holds is not to slow another's work down."""
+    """Returns a key that is equal for cases that can share a cluster. Preloaded data must not slow other workloads.
+    """
     return case.nodes, case.work if case.state else ""
 
 
@@ -61,7 +62,7 @@ async def _points(
             if case.system != Mufakat.name:
                 yield case, await measure(Floor(), floors, case, seconds=seconds)
                 continue
-            # It may have changed.
+            # The leader may have changed since the last case.
             addresses = led_by_the_first(addresses, GROUPS[case.work])
             if case.state:
                 held = await fill(addresses, case.work, case.value_bytes, held=held, wanted=case.state)
@@ -87,8 +88,8 @@ def _line(cells: Iterable[object]) -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__.splitlines()[0])
-    parser.add_argument("--only", choices=[scenario.name for scenario in SCENARIOS], help="one scenario")
-    parser.add_argument("--seconds", type=float, default=SECONDS, help="of each measurement; as it is: %(default)s")
+    parser.add_argument("--only", choices=[scenario.name for scenario in SCENARIOS], help="run only this scenario")
+    parser.add_argument("--seconds", type=float, default=SECONDS, help="duration of a measurement [%(default)s]")
     options = parser.parse_args()
     chosen = [scenario for scenario in SCENARIOS if options.only in (None, scenario.name)]
     return run(bench(chosen, options.seconds))

@@ -1,7 +1,7 @@
-"""When work falls due in an open loop: at random, as of many clients who know nothing of each other (Poisson).
+"""Generates Poisson arrival times for an open-loop load, as many independent clients would.
 
-The timers of an event loop wake up to a millisecond late, which is as long as some work takes. So an alarm here is a
-timer of Linux with a file descriptor, timerfd_create(2), which Python itself has from 3.13 on.
+Event loop timers fire up to a millisecond late, and some operations take no longer than that. This module therefore
+uses timerfd_create(2) through ctypes. Python has its own binding only from 3.13 on.
 """
 
 import asyncio
@@ -14,17 +14,17 @@ from collections.abc import Callable, Sequence
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _ABSOLUTE = 1
-#: Seconds and nanoseconds of an interval, of which there is none, and of the alarm.
+#: `struct itimerspec`: seconds and nanoseconds of the interval (always 0), then of the expiry time.
 _ITIMERSPEC = struct.Struct("@qqqq")
 
 
 class Arrivals:
-    """Tells work as it falls due, from now on.
+    """Calls `on_due` whenever operations become due, starting now.
 
     Args:
-        rate: pieces in a second.
-        until: when the last one may fall due, by `time.perf_counter`.
-        on_due: told when each was due, and whether that was all.
+        rate: Operations per second.
+        until: The latest due time, by `time.perf_counter`.
+        on_due: Receives the due times, and a flag that is true in the last call.
     """
 
     def __init__(self, rate: float, until: float, on_due: Callable[[Sequence[float], bool], None]) -> None:
@@ -35,7 +35,7 @@ class Arrivals:
         self._next = time.perf_counter()
         self._timer = _libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
         if self._timer < 0:
-            raise OSError(ctypes.get_errno(), "no timer could be made")
+            raise OSError(ctypes.get_errno(), "timerfd_create failed")
         asyncio.get_running_loop().add_reader(self._timer, self._on_alarm)
         self._set_alarm()
 

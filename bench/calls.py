@@ -1,11 +1,11 @@
-"""Calls of Python functions that requests cost the nodes: what a change costs where time is too noisy to say.
+"""Counts the Python function calls that each request causes on the nodes. Unlike timings, the counts have no noise.
 
     python -m bench.calls [COMMIT]                     (`make bench-calls BASE=commit`)
 
-Three nodes run in the simulated world (`services.testing`), so the figures are the same in each run, on each machine.
-Functions of ours and of packages count, such as aiohttp's, where a node's process runs them. Those of Python's own
-library do not, as the simulation calls them, too. With another commit, such as the one before, its nodes are counted
-as well. tests/test_calls.py holds the figures against `CEILINGS`.
+Three nodes run in the simulation (`services.testing`), so the counts are the same in every run and on every host.
+Functions of this project and of packages such as aiohttp count when a node runs them. The standard library is
+excluded because the simulation also calls it. If a commit is given, its counts are printed for comparison.
+tests/test_calls.py checks the counts against `CEILINGS`.
 """
 
 import asyncio
@@ -28,24 +28,24 @@ from services.replicated.proposing import propose
 from services.testing.loop import Process
 from services.testing.world import CLIENT_PORT, World, mufakat_world
 
-#: How often each is counted: heartbeats and timers fall into some of the samples, and the median leaves them out.
+#: Samples per request type. Some samples include heartbeats or timers; the median ignores them.
 SAMPLES = 25
-#: Writes that share a turn of the leader.
+#: Additional writes that the leader handles in the same batch.
 BATCH = 16
-#: Keys of the cache that are written again and again.
+#: Number of cache keys that the writes cycle through.
 CACHE_KEYS = 100
-#: So long after the answer everything that the request has set off has ended, microseconds of the world.
+#: Simulated microseconds after a response by which all follow-up work of the request has finished.
 REST_US = 8_000
-#: Between two samples, seconds of the world: no multiple of any period of the nodes.
+#: Simulated seconds between samples. The value is not a multiple of any timer period of the nodes.
 PAUSE_SECONDS = 0.0137
-#: Until the nodes have told each other all that they say only once.
+#: Time for the nodes to finish their one-time startup messages.
 SETTLED_SECONDS = 10.0
 
 ONE_WRITE = "one write"
 FURTHER_WRITE = "each further write at once"
 FURTHER_CACHE_WRITE = "the same of the cache"
 
-#: Path and body of each kind of request over HTTP; `%d` is a number that no other request has.
+#: Path and body of each HTTP request type. `%d` is replaced by a unique number.
 REQUESTS = {
     "lock acquire": ("/lock/acquire", '{"key":"lock-%d","client_id":"bench"}'),
     "message put in": ("/queue/enq", '{"queue":"bench","key":"k","value":%d}'),
@@ -56,8 +56,8 @@ REQUESTS = {
 
 _NOT_COUNTED = sys.stdlib_module_names | {"bench", "__main__"}
 
-#: By kind the most that it may cost: what it did by Python 3.11 when it was last looked at, and 1 % besides. Who
-#: makes something cheaper lowers its ceiling.
+#: Maximum calls per request type: the last measurement on Python 3.11, plus 1 %. Lower the ceiling when you make a
+#: request cheaper.
 CEILINGS = {
     ONE_WRITE: 452,
     FURTHER_WRITE: 36,
@@ -71,7 +71,7 @@ CEILINGS = {
 
 
 class Calls:
-    """Counts the calls of Python functions within the processes of a world's nodes."""
+    """Counts the Python function calls in the processes of the simulated nodes."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -79,7 +79,6 @@ class Calls:
 
     @contextmanager
     def counting(self) -> Iterator[None]:
-        """Count while the world goes on."""
         sys.setprofile(self._on_event)
         try:
             yield
@@ -95,7 +94,7 @@ class Calls:
 
 
 def count(world: World, process: Process, make_work: Callable[[], Coroutine[Any, Any, None]]) -> float:
-    """What this costs the nodes each time that `process` does it."""
+    """Returns the median number of calls on the nodes when `process` runs `make_work()` once."""
     costs = []
     for _ in range(SAMPLES):
         world.sleep(PAUSE_SECONDS)
@@ -114,14 +113,18 @@ def _goes_on(task: asyncio.Task[None]) -> bool:
 
 
 def count_writes() -> dict[str, float]:
-    """What a write costs all three nodes together, without HTTP: one alone, and each that comes with it."""
+    """Returns the calls on all three nodes, without HTTP, for a single write and for each further write in a batch.
+    """
     one, further = _count_batches("lock", lambda number, _: Acquire(f"key-{number}", "bench"))
     _, of_cache = _count_batches("cache", lambda number, node: Put(f"key-{number % CACHE_KEYS}", b"1", node))
     return {ONE_WRITE: one, FURTHER_WRITE: further, FURTHER_CACHE_WRITE: of_cache}
 
 
 def _count_batches(group: str, command: Callable[[int, str], Command]) -> tuple[float, float]:
-    """What one of these commands costs, and what each further one; they are made of a number and the node's id."""
+    """Returns the calls for a single command and for each further command in a batch.
+
+    `command` builds a command from a sequence number and the node id.
+    """
     with mufakat_world(seed=1, groups=(group,)) as world:
         world.sleep(SETTLED_SECONDS)
         node = world.leader(group)
@@ -139,7 +142,7 @@ def _count_batches(group: str, command: Callable[[int, str], Command]) -> tuple[
 
 
 def count_requests() -> dict[str, float]:
-    """What each kind of request over HTTP costs them, one at a time on one connection to the leader."""
+    """Returns the calls for each HTTP request type. Requests go to the leader one at a time, on one connection."""
     found = {}
     for group in ("lock", "queue", "cache"):
         with mufakat_world(seed=1, groups=(group,)) as world:
@@ -154,7 +157,7 @@ def count_requests() -> dict[str, float]:
 
 
 class Client:
-    """One connection to one node."""
+    """An HTTP connection to one node."""
 
     def __init__(self, world: World, host: str) -> None:
         self.process = world.new_client()
@@ -178,11 +181,11 @@ def count_all() -> dict[str, float]:
 
 
 def count_in(checkout: Path) -> dict[str, float]:
-    """The same, of that checkout and in a process of its own."""
+    """Runs `count_all` in a subprocess, on the code of `checkout`."""
     from bench.checkout import code_path, programs
 
     done = subprocess.run(
-        # Without this file's own folder on the path, where `http.py` would stand for Python's.
+        # -P keeps this folder off `sys.path`. Otherwise `bench/http.py` would shadow the standard `http`.
         [str(programs(checkout) / "python"), "-P", str(Path(__file__).resolve()), "--inside"],
         cwd=checkout, env={**os.environ, "PYTHONPATH": code_path(checkout)}, check=True, stdout=subprocess.PIPE,
         text=True,
@@ -195,7 +198,7 @@ def main(arguments: list[str]) -> int:
     if arguments == ["--inside"]:
         print(json.dumps(count_all()))
         return 0
-    # Not above: inside another checkout there is another `bench`.
+    # Imported late because `--inside` may run in another checkout, which has a different `bench` package.
     from bench.checkout import HERE, commit_beside
 
     ours = count_in(HERE)

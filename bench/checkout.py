@@ -1,4 +1,4 @@
-"""The files of another commit, to be run beside those of this checkout."""
+"""Checks out another commit so that its code can run next to the current checkout."""
 
 import subprocess
 import sys
@@ -12,23 +12,26 @@ _PACKAGES = Path("requirements", "run.txt")
 
 
 def programs(checkout: Path) -> Path:
-    """The folder with the `python` and the `mufakat` for this code. Where it is not that of this environment, say
-    PYTHONPATH=`code_path(checkout)` besides."""
+    """Returns the folder with the `python` and `mufakat` executables for `checkout`.
+
+    The folder may belong to the environment of another checkout, so also set PYTHONPATH to `code_path(checkout)`.
+    """
     own = checkout / ".venv" / "bin"
     return own if own.exists() else Path(sys.executable).parent
 
 
 def code_path(checkout: Path) -> str:
-    """What is found here comes before what an environment has of the project."""
+    """Returns a PYTHONPATH that gives `checkout` priority over the installed version of the project."""
     return f"{checkout}:{checkout / 'clients' / 'python'}"
 
 
 @contextmanager
 def commit_beside(commit: str, python: str = "") -> Iterator[Path]:
-    """A worktree of a commit, with an environment of its own where it needs other packages than this checkout, or
-    another Python.
+    """Yields a temporary worktree of `commit`.
 
-    Raises: subprocess.CalledProcessError: git does not know it, or the packages cannot be installed.
+    The worktree gets its own virtual environment if its requirements differ from ours or if `python` is given.
+
+    Raises: subprocess.CalledProcessError: The commit is unknown, or the packages cannot be installed.
     """
     git = ("git", "-C", str(HERE), "worktree")
     remove = (*git, "remove", "--force", str(_BASE))

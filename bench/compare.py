@@ -1,12 +1,12 @@
-"""This checkout beside another commit: what a change costs, as ratios of pairs.
+"""Compares the performance of this checkout with another commit, using paired measurements.
 
     python -m bench.compare COMMIT [--only write] [--rounds 9] [--seconds 1]     (`make bench-compare BASE=commit`)
-    python -m bench.compare HEAD --python /usr/bin/python3.11                    this Python beside another one
+    python -m bench.compare HEAD --python /usr/bin/python3.11                    compares two Python versions
 
-Three nodes of each run at the same time on this machine and take turns under the same load, the other one first in
-every second round. A ratio is this checkout / the commit. Processor time is what all three nodes use for a piece of
-work; it has less noise than the rate. A ratio is marked where a sign test finds it beyond the noise, as it would one
-in 25 times if nothing had changed.
+Both three-node clusters run on this host and receive the same load alternately. The order is reversed every round.
+Each ratio is this checkout divided by the other commit. Processor time is the total of all three nodes per
+operation, and is less noisy than throughput. A ratio is marked with `*` if a sign test finds it significant. With
+unchanged code, about 1 ratio in 25 is marked.
 """
 
 import argparse
@@ -28,14 +28,14 @@ from bench.users import Address, Refused
 from common.runtime import run
 
 USERS = (1, 64)
-#: What nobody would look into.
+#: Relative differences below this value are not reported as regressions.
 SMALL = 0.03
-#: The chance of a mark where there is no difference.
+#: Significance level of the sign test.
 CHANCE_MAX = 0.05
 
 
 def is_beyond_noise(ratios: Sequence[float]) -> bool:
-    """Whether so many pairs say the same that chance would rarely do it (a sign test)."""
+    """Returns True if a two-sided sign test finds that the ratios differ significantly from 1."""
     dissenting = min(sum(ratio <= 1 for ratio in ratios), sum(ratio >= 1 for ratio in ratios))
     ways = sum(comb(len(ratios), number) for number in range(dissenting + 1))
     return bool(2 * ways / 2 ** len(ratios) <= CHANCE_MAX)
@@ -47,7 +47,7 @@ def shown(ratios: Sequence[float]) -> str:
 
 
 def is_worse(costs: Sequence[float]) -> bool:
-    """Of ratios of which less is better."""
+    """Returns True if the cost ratios (lower is better) show a significant regression."""
     return is_beyond_noise(costs) and statistics.median(costs) > 1 + SMALL
 
 
@@ -67,7 +67,7 @@ async def take_turns(
 async def compare(
     ours: Sequence[Address], others: Sequence[Address], works: Sequence[str], rounds: int, seconds: float
 ) -> int:
-    """Exit status: 1 if something has become worse."""
+    """Prints the comparison. Returns the exit status, which is 1 if there is a regression."""
     stolen = StolenTime()
     is_any_worse = False
     print(f"{'':12} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
@@ -81,17 +81,17 @@ async def compare(
         is_any_worse |= is_worse(costs) or is_worse([1 / each for each in rates])
         print(f"{work:12} {users:5} {rate:10,.0f}   {shown(rates):22} {shown(times):22} {shown(costs)}", flush=True)
         for failure in {point.failure for pair in pairs for point in pair if point.failures}:
-            print(f"  not all was done: {failure}")
-    print(f"* beyond the noise\n{stolen.sentence()}")
+            print(f"  some operations failed: {failure}")
+    print(f"* statistically significant\n{stolen.sentence()}")
     return int(is_any_worse)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.compare", description=__doc__.splitlines()[0])
-    parser.add_argument("commit", help="as git names it, such as HEAD~1")
-    parser.add_argument("--only", choices=list(GROUPS), help="one piece of work")
-    parser.add_argument("--python", default="", help="on which the nodes of the commit run")
-    parser.add_argument("--rounds", type=int, default=9, help="fewer than 6 mark nothing")
+    parser.add_argument("commit", help="a git revision, such as HEAD~1")
+    parser.add_argument("--only", choices=list(GROUPS), help="measure only this operation")
+    parser.add_argument("--python", default="", help="Python interpreter for the nodes of the other commit")
+    parser.add_argument("--rounds", type=int, default=9, help="the sign test needs at least 6 rounds")
     parser.add_argument("--seconds", type=float, default=1.0)
     options = parser.parse_args()
     works = [options.only] if options.only else list(GROUPS)

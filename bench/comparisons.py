@@ -1,6 +1,6 @@
-"""What `make bench-peers` compares: the systems beside Mufakat, and the work that both do.
+"""Defines the systems and workloads that `make bench-peers` compares with Mufakat.
 
-To compare something else, add a row to a `Peer`, or a `Peer`.
+To add a comparison, add a `Row` to a `Peer`, or add a new `Peer`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,33 +26,33 @@ from bench.systems.redis import Redis
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """What is compared. With one user that is how long the work takes, with more how much they get done."""
+    """One comparison. It compares latency if there is one user, and throughput otherwise."""
 
-    #: `Point.scenario` of its points. No two rows have the same.
+    #: Unique name, stored in `Point.scenario`.
     name: str
     ours: str
     theirs: str
     users: int = 64
     value_bytes: int = 100
     spread: str = "all"
-    #: The ratio that we want; empty: none is set.
+    #: Target ratio, or empty if there is no target.
     aim: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Peer:
-    """A system to be compared with."""
+    """Another system that Mufakat is compared with."""
 
     system: System
-    #: The protocol in which it is asked.
+    #: Protocol used for the other system.
     way: str
-    #: In which ours are.
+    #: Protocol used for Mufakat.
     our_way: str = "http"
-    #: Ours are measured alone where this system is not installed.
+    #: If true and the system is not installed, only Mufakat is measured.
     is_optional: bool = False
-    #: The rows of what we want to reach.
+    #: Rows for the project's performance targets.
     aims: Sequence[Row] = ()
-    #: Work that both do in the same words, with numbers of users and bytes of a value.
+    #: Operations that both systems support, each with its loads as (users, value size in bytes).
     same: Mapping[str, Sequence[tuple[int, int]]]
 
     def rows(self) -> Iterator[Row]:

@@ -1,10 +1,10 @@
-"""A cluster at work while its leader is killed, told second by second.
+"""Kills the leader of a busy cluster and prints throughput and errors for each second.
 
     python -m bench.demo [--seconds 12] [--picture FILE.png]   (`make demo`)
 
-Three nodes with all three services. Programs take locks, send messages and take them, write and read the cache. After
-a third of the time the node that leads the locks is killed, as a power cut would, and later it is started again. In
-the end every message that was sent has to have arrived. What was measured is left in a file for `make bench-report`.
+Three nodes run all services. Client tasks acquire locks, send and receive messages, and write and read the cache.
+After a third of the time, the leader of the lock group is killed without a clean shutdown. It is restarted later.
+At the end, every sent message must have arrived. The results are saved for `make bench-report`.
 """
 
 import argparse
@@ -25,15 +25,15 @@ import mufakat
 import mufakat.testing
 from bench.timeline import write_timeline
 
-#: Programs of each kind that ask at the same time, each one thing after the other.
+#: Concurrent client tasks of each kind. Each task sends one request at a time.
 PROGRAMS = 2
 BAR_WIDTH = 30
-#: How long the last messages may take to arrive.
+#: Time limit for the last messages to arrive.
 DRAIN_SECONDS = 15.0
-#: What the picture counts together.
+#: Width of a time bucket in the chart.
 SLICE_SECONDS = 0.05
 
-#: What asks the cluster for as long as it is let.
+#: A client task that sends requests until it is cancelled.
 Program = Callable[[mufakat.Client, "Told", int], Coroutine[Any, Any, None]]
 
 console = Console(highlight=False)
@@ -41,19 +41,19 @@ console = Console(highlight=False)
 
 @dataclass(slots=True)
 class Told:
-    """What the programs have seen. Times are seconds since the beginning."""
+    """Observations of the client tasks. Times are seconds since the start."""
 
     began: float = field(default_factory=time.monotonic)
-    #: When each call ended, and how long it took.
+    #: End time and duration of each successful call.
     calls: list[tuple[float, float]] = field(default_factory=list)
     errors: list[float] = field(default_factory=list)
-    #: What happened to the cluster.
+    #: Time and description of each cluster event.
     events: list[tuple[float, str]] = field(default_factory=list)
-    #: So many of them were printed.
+    #: Number of events that were already printed.
     shown: int = 0
     sent: set[int] = field(default_factory=set)
     arrived: set[int] = field(default_factory=set)
-    #: Something has arrived.
+    #: Set when a message arrives.
     news: asyncio.Event = field(default_factory=asyncio.Event)
 
     def now(self) -> float:
@@ -63,7 +63,7 @@ class Told:
         self.events.append((self.now(), event))
 
     async def call(self, work: Awaitable[Any]) -> Any:
-        """What it answers; None where the program would have seen an error."""
+        """Awaits and records one call. Returns its result, or None if the call failed."""
         began = self.now()
         try:
             answer = await work
@@ -74,7 +74,7 @@ class Told:
         return answer
 
     def slices(self, seconds: int) -> list[int]:
-        """How many calls ended in each slice of this time."""
+        """Returns the number of completed calls in each time bucket of the first `seconds` seconds."""
         counts = [0] * round(seconds / SLICE_SECONDS)
         for at, _ in self.calls:
             if at < seconds:
@@ -82,15 +82,15 @@ class Told:
         return counts
 
     def gap(self) -> float:
-        """The longest time in which no call ended."""
+        """Returns the longest interval without a completed call."""
         return max((after - before for (before, _), (after, _) in itertools.pairwise(self.calls)), default=0.0)
 
     def between(self, begin: float, end: float) -> list[float]:
-        """How long the calls took that ended then."""
+        """Returns the durations of the calls that completed between `begin` and `end`."""
         return [took for at, took in self.calls if begin <= at < end]
 
 
-# The programs
+# Client tasks
 
 
 async def take_locks(client: mufakat.Client, told: Told, number: int) -> None:
@@ -110,7 +110,7 @@ async def send(client: mufakat.Client, told: Told, number: int) -> None:
 async def receive(client: mufakat.Client, told: Told, number: int) -> None:
     queue = client.queue("demo")
     while True:
-        # This waits on purpose, and is not counted.
+        # This long poll blocks by design, so it is not recorded as a call.
         for message in await queue.take_many(50, wait=5.0):
             if await told.call(message.ack()):
                 told.arrived.add(message.payload)
@@ -123,7 +123,7 @@ async def use_cache(client: mufakat.Client, told: Told, number: int) -> None:
         await told.call(cache.put(str(number), count) if count % 5 == 0 else cache.get(str(number)))
 
 
-# The show
+# Demo run and output
 
 
 async def show(seconds: int, picture: str) -> int:
@@ -166,7 +166,7 @@ async def let_it_happen(cluster: mufakat.testing.AsyncCluster, told: Told, after
 
 
 async def has_arrived(told: Told) -> bool:
-    """Whether all that was sent has arrived before the time is over."""
+    """Waits up to `DRAIN_SECONDS` for all sent messages. Returns True if they all arrived."""
     with suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_SECONDS):
             while not told.sent <= told.arrived:
@@ -201,7 +201,7 @@ def tell_end(told: Told) -> None:
 
 
 def draw(told: Told, seconds: int, path: Path) -> None:
-    """Throughput and the slowest call over time, with what happened."""
+    """Draws the throughput over time and marks the cluster events."""
     from matplotlib import pyplot
 
     counts = [calls / SLICE_SECONDS for calls in told.slices(seconds)]
@@ -216,12 +216,12 @@ def draw(told: Told, seconds: int, path: Path) -> None:
         axes.annotate(event, (at, height), (5, 0), textcoords="offset points", fontsize=9)
     axes.set_title(f"{len(told.calls):,} calls, {len(told.errors)} failed, while the leader is killed", loc="left")
     figure.savefig(path, dpi=130)
-    console.print(f"{path} shows it.")
+    console.print(f"The chart is in {path}.")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--seconds", type=int, default=12, help="how long the programs work [12]")
+    parser.add_argument("--seconds", type=int, default=12, help="duration of the load [12]")
     parser.add_argument("--picture", default="", help="a PNG to write; needs matplotlib")
     asked = parser.parse_args()
     return asyncio.run(show(max(asked.seconds, 6), asked.picture))

@@ -1,4 +1,4 @@
-"""Locks, keys and messages that a cluster holds before it is measured: put there by the stream, many at once."""
+"""Preloads a cluster with locks, cache keys or messages before a measurement, using concurrent stream requests."""
 
 import math
 import time
@@ -10,7 +10,7 @@ from bench.systems import LOCK_CYCLE, QUEUE_CYCLE, WRITE, stream
 from bench.systems.mufakat import GROUPS, Ask, Piece, queue_batch
 from bench.users import Address, Load, Seen, User, Work, do_work
 
-#: What is not there after so long is not waited for.
+#: Preloading stops after this time, even if it is incomplete.
 SECONDS_MAX = 60.0
 _BATCH = 1_000
 
@@ -28,7 +28,7 @@ def _keys(ask: Ask, value_bytes: int) -> Work:
 
 
 def _messages(ask: Ask, value_bytes: int) -> Work:
-    """In the queue that is used, before what is put in later."""
+    """Enqueues a batch in the queue that the measurement uses, so the preloaded messages are at its head."""
     return queue_batch(ask, value_bytes, _BATCH, b"cycle")
 
 
@@ -37,7 +37,7 @@ class _Filling:
     piece: Piece
     objects: int
     at_once: int
-    #: Of the group, which else would refuse or drop some of a million.
+    #: Higher limits for the group. With the defaults, it would reject or evict some of a million objects.
     limits: bytes
 
 
@@ -49,9 +49,9 @@ _FILLINGS = {
 
 
 async def fill(addresses: Sequence[Address], work: str, value_bytes: int, *, held: int, wanted: int) -> int:
-    """Let the cluster hold so many of what the work is about; how many it holds then.
+    """Grows the cluster from `held` to about `wanted` objects of the type that `work` uses. Returns the new count.
 
-    Raises: Refused: its limits cannot be raised.
+    Raises: Refused: The limits could not be raised.
     """
     filling = _FILLINGS[work]
     limits = b'{"group":"%b","limits":{%b}}' % (GROUPS[work].encode(), filling.limits)
@@ -67,5 +67,5 @@ async def fill(addresses: Sequence[Address], work: str, value_bytes: int, *, hel
 
 
 async def _once(users: Sequence[User], piece: Piece, value_bytes: int) -> Seen:
-    """Each user does it once."""
+    """Lets each user run `piece` once."""
     return await do_work(users, stream.by_stream(piece, value_bytes), Load(len(users), seconds=0))

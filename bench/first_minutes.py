@@ -1,9 +1,9 @@
-"""How long a stranger needs: from the clone to the first page and the first lock.
+"""Measures how long a new user needs from `git clone` to the web page and the first lock.
 
     python -m bench.first_minutes [--source URL]   (`make bench-first-minutes`)
 
-It clones the repository into an empty folder and does what the README says, with the packages that the registry
-gives, on ports of its own. Wanted are less than three minutes in all.
+The benchmark clones the repository into an empty folder and follows the README. It installs packages from the
+registry and uses its own ports. The target is less than three minutes in total.
 """
 
 import argparse
@@ -25,11 +25,11 @@ PORT_OFFSET = 7_000
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--source", default=str(ROOT), help="what to clone [this checkout]")
+    parser.add_argument("--source", default=str(ROOT), help="repository to clone [this checkout]")
     source = parser.parse_args().source
     with tempfile.TemporaryDirectory(prefix="mufakat-stranger-") as folder:
         clone = Path(folder) / "mufakat"
-        # A cluster of the caller's own is left alone.
+        # Drop these variables so that the run does not touch the caller's own cluster.
         ours = ("MUFAKAT_", "VIRTUAL_ENV")
         environ = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
 
@@ -65,7 +65,7 @@ def main() -> int:
         finally:
             if clone.exists():
                 shell("make", "down")
-    print(f"{sum(seconds):6.1f} s  in all; wanted: under {SECONDS_MAX:.0f} s")
+    print(f"{sum(seconds):6.1f} s  in all; target: under {SECONDS_MAX:.0f} s")
     return int(sum(seconds) >= SECONDS_MAX)
 
 

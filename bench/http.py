@@ -1,4 +1,4 @@
-"""Requests and answers of HTTP/1.1 as bytes, for systems that are spoken with so."""
+"""Builds HTTP/1.1 requests and splits responses as raw bytes, for the systems that use HTTP."""
 
 from collections.abc import Generator
 from functools import cache
@@ -9,7 +9,7 @@ _HEAD_END = b"\r\n\r\n"
 
 
 def post(address: Address, path: str, body: bytes) -> bytes:
-    """The bytes of one JSON POST."""
+    """Returns a POST request with a JSON body."""
     return b"%b%d\r\n\r\n%b" % (_post_head(address, path), len(body), body)
 
 
@@ -22,13 +22,12 @@ def _post_head(address: Address, path: str) -> bytes:
 
 
 def get(address: Address, path: str) -> bytes:
-    """The bytes of one GET."""
     host, port = address
     return f"GET {path} HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n".encode()
 
 
 def answer_length(arrived: bytes) -> int:
-    """The length of the first whole answer; 0: it has not all arrived yet. It needs a Content-Length."""
+    """Returns the length of the first response, or 0 if it is incomplete. The response must have a Content-Length."""
     head_end = arrived.find(_HEAD_END)
     if head_end < 0:
         return 0
@@ -40,7 +39,7 @@ def answer_length(arrived: bytes) -> int:
 
 
 def ask(request: bytes) -> Generator[bytes, bytes, bytes]:
-    """Send a request; the whole answer. Raises: Refused: it is not 200."""
+    """Sends a request and returns the whole response. Raises `Refused` unless the status is 200."""
     answer = yield request
     if answer[9:12] != b"200":
         raise refusal(answer)
@@ -48,6 +47,6 @@ def ask(request: bytes) -> Generator[bytes, bytes, bytes]:
 
 
 def refusal(answer: bytes) -> Refused:
-    """By its last line, which is the body where that is JSON."""
+    """Builds the error from the last line of the response, which is the body of a JSON response."""
     return Refused(answer.rstrip().rpartition(b"\n")[2].decode(errors="replace"))
 

@@ -1,10 +1,10 @@
-"""How long a small request takes beside large ones: lock acquires while many clients put large values into the cache.
+"""Measures the latency of lock acquires while many clients write large values to the cache.
 
     python -m bench.large_values [--size 1000000] [--clients 64] [--seconds 5]      (`make bench-large-values`)
 
-Three nodes with all three services run on this machine. One client after the other acquires a lock at the node that
-leads the locks, first alone, then beside the large writes, which come from a process of their own. The ratio is that
-of the medians. Refusals are counted by what the nodes said.
+Three nodes with all services run on this host. One client acquires locks at the lock leader, first alone and then
+while a separate process sends the large writes. The result is the ratio of the median latencies. Rejections are
+counted by reason.
 """
 
 import argparse
@@ -21,13 +21,13 @@ from bench.systems.mufakat import Mufakat, led_by_the_first
 from bench.users import Address
 from common.runtime import run
 
-#: Wanted: the median of a small request beside large ones is at most so many times that of one alone.
+#: Target: large writes increase the median latency of a small request at most by this factor.
 RATIO_MAX = 5.0
-#: Keys that the large values are written to: few, so that they fill no memory.
+#: The large values use only a few keys, so that they do not fill the memory.
 KEYS = 16
-#: Before the first measurement: the nodes have just started.
+#: Warm-up time for the newly started nodes.
 WARM_UP_SECONDS = 1.0
-#: How long the large writes go on before anything beside them is measured.
+#: The large writes run for this time before the measurement starts.
 LEAD_SECONDS = 1.0
 
 
@@ -41,7 +41,7 @@ def acquire(address: Address) -> bytes:
 async def ask(
     address: Address, request_to: Callable[[Address], bytes], seconds: float
 ) -> tuple[list[float], Counter[str]]:
-    """One request after the other: the seconds of each, and how many had which outcome."""
+    """Sends requests one at a time. Returns their latencies in seconds and a count of each outcome."""
     reader, writer = await asyncio.open_connection(*address)
     latencies, outcomes = [], Counter[str]()
     until = time.perf_counter() + seconds
@@ -61,7 +61,7 @@ def median_ms(latencies: list[float]) -> float:
 
 
 async def put_large(nodes: list[Address], size: int, clients: int, seconds: float) -> None:
-    """Put large values through all nodes, and print what came of it as JSON."""
+    """Writes large values through all nodes and prints the results as JSON."""
     value = b"x" * size
 
     def put(address: Address) -> bytes:
@@ -88,10 +88,10 @@ async def measure(nodes: tuple[Address, ...], size: int, clients: int, seconds: 
     large = json.loads(printed)
     ratio = median_ms(beside) / median_ms(alone)
     print(f"small requests alone : {median_ms(alone):7.1f} ms")
-    print(f"beside large ones    : {median_ms(beside):7.1f} ms, {dict(small)}")
+    print(f"with large writes    : {median_ms(beside):7.1f} ms, {dict(small)}")
     written = large["outcomes"].get("ok", 0) * size / large["seconds"] / 1e6
-    print(f"large ones           : {large['median_ms']:7.1f} ms, {written:.0f} MB/s, {large['outcomes']}")
-    print(f"ratio                : {ratio:7.1f} (wanted: {RATIO_MAX:g} or less, and no unknown outcome)")
+    print(f"large writes         : {large['median_ms']:7.1f} ms, {written:.0f} MB/s, {large['outcomes']}")
+    print(f"ratio                : {ratio:7.1f} (target: {RATIO_MAX:g} or less, and no unknown outcome)")
     outcomes = small + Counter(large["outcomes"])
     return 0 if ratio <= RATIO_MAX and not outcomes["outcome_unknown"] else 1
 
@@ -99,7 +99,7 @@ async def measure(nodes: tuple[Address, ...], size: int, clients: int, seconds: 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--size", type=int, default=1_000_000, help="bytes of a large value")
-    parser.add_argument("--clients", type=int, default=64, help="that put large values")
+    parser.add_argument("--clients", type=int, default=64, help="number of clients that write large values")
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--put-to", help=argparse.SUPPRESS)
     options = parser.parse_args()

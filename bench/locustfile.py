@@ -1,11 +1,11 @@
-"""Your own load on a cluster, from as many machines as you like: programs that use locks, queues and the cache.
+"""Locust users that load the locks, queues and cache of a cluster, from any number of hosts.
 
-    make bench-locust                                                     a web page, on which users are started
-    locust -f bench/locustfile.py --headless --users 50 --run-time 30s    the same in a terminal
-    locust -f bench/locustfile.py --host http://10.0.0.5:8001 Locks       one kind of user, on a node elsewhere
+    make bench-locust                                                     start users from a web page
+    locust -f bench/locustfile.py --headless --users 50 --run-time 30s    run in a terminal
+    locust -f bench/locustfile.py --host http://10.0.0.5:8001 Locks       one user class, against a remote node
 
-This file needs nothing but Locust, so it can be copied to other machines. Without `--host` it asks what `make up` has
-started here. Users pause between two pieces of work, as programs do. An answer that no program expects is a failure.
+This file depends only on Locust, so it can be copied to other hosts. Without `--host` it uses the local cluster of
+`make up`. Users pause between tasks, like real applications. An unexpected response counts as a failure.
 """
 
 import random
@@ -16,20 +16,20 @@ from uuid import uuid4
 from locust import FastHttpUser, between, events, task
 from locust.argument_parser import LocustArgumentParser
 
-#: Users of this process have other names than those of all others.
+#: Makes user names unique across Locust processes.
 _process = uuid4().hex[:8]
 _numbers = count()
 
 
 @events.init_command_line_parser.add_listener
 def add_options(parser: LocustArgumentParser) -> None:
-    """They stand on the web page, too."""
+    """Adds options, which also appear in Locust's web UI."""
     parser.add_argument("--keys", type=int, default=100, help="Locks and cache keys that the users share")
     parser.add_argument("--value-bytes", type=int, default=100, help="Size of a message and of a cached value")
 
 
 class MufakatUser(FastHttpUser):
-    """A program with a name and one connection."""
+    """Base class for a user with a unique name and one connection."""
 
     abstract = True
     wait_time = between(0.05, 0.15)
@@ -41,9 +41,9 @@ class MufakatUser(FastHttpUser):
         self.value = "v" * options.value_bytes
 
     def ask(self, path: str, *expected: str, **body: object) -> dict[str, Any]:
-        """The answer; empty if there was none.
+        """Sends a POST and returns the response body, or {} if there is no body.
 
-        Args: expected: reasons for which it may not be done.
+        Args: expected: Values of `reason` that do not count as a failure.
         """
         with self.rest("POST", path, json=body) as response:
             answer = response.js or {}
@@ -56,7 +56,7 @@ class MufakatUser(FastHttpUser):
 
 
 class Locks(MufakatUser):
-    """Does something for which there must be only one: waits its turn, works, and gives the lock back."""
+    """Waits for a lock, holds it for a moment and releases it."""
 
     host = "http://127.0.0.1:8000"
 
@@ -69,7 +69,7 @@ class Locks(MufakatUser):
 
 
 class Queue(MufakatUser):
-    """Sends work to others, and does what others have sent."""
+    """Produces and consumes messages."""
 
     host = "http://127.0.0.1:8100"
 

@@ -1,4 +1,4 @@
-"""One case of a scenario, measured at a system that runs."""
+"""Measures one case of a scenario against a running system."""
 
 import math
 import time
@@ -11,11 +11,11 @@ from bench.scenarios import Case
 from bench.systems import KEYS, READ, WRITE, System, boto, stream
 from bench.users import Address, Load, Refused, User, connected, do_work
 
-#: Of the time of a measurement, what goes before and does not count.
+#: Length of the warm-up, as a fraction of the measurement time.
 WARM_UP = 0.25
-#: By `Case.way`, where its users are not simply connections: their module.
+#: Client modules for the values of `Case.way` that do not use one plain connection per user.
 WAYS = {"stream": stream, "boto3": boto}
-#: By `Case.spread`: which of the addresses the users have, the leader's being the first.
+#: The addresses that the users connect to, by `Case.spread`. The first address is the leader's.
 ASKED = {"all": slice(None), "leader": slice(1), "follower": slice(1, 2)}
 
 
@@ -28,12 +28,13 @@ async def measure(
     rate: float | None = None,
     turn: int = 1,
 ) -> Point:
-    """Args:
-        addresses: of all nodes, the leader first.
-        rate: of an open loop.
-        turn: the round that the point belongs to.
+    """Warms up the system, runs the case and returns the measurement.
 
-    Raises: Refused: nothing at all was done.
+    Args:
+        addresses: All nodes, with the leader first.
+        rate: Operations per second for an open loop, or None for a closed loop.
+        turn: The round number, stored in `Point.round`.
+    Raises: Refused: No operation succeeded.
     """
     works = WAYS[case.way].WORKS if case.way in WAYS else system.works
     work = works[case.work](case.value_bytes)
@@ -49,7 +50,7 @@ async def measure(
         used_by_users = time.process_time() - used_by_users
         used, used_by_leader = seconds_used(processes) - used, seconds_used(leader) - used_by_leader
     if not seen.latencies:
-        raise Refused(f"The {case.work} was not done once by {system.name}: {seen.refusals[0]}")
+        raise Refused(f"No {case.work} succeeded on {system.name}: {seen.refusals[0]}")
     return Point(
         scenario=case.scenario, system=system.name, work=case.work, way=case.way, spread=case.spread,
         nodes=case.nodes, users=case.users, rate=rate, value_bytes=case.value_bytes, state=case.state, round=turn,

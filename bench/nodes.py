@@ -1,4 +1,4 @@
-"""Nodes as processes of their own, to be loaded, frozen and killed by whoever started them."""
+"""Starts nodes as subprocesses that a benchmark can load, freeze and kill."""
 
 import os
 import signal
@@ -12,19 +12,19 @@ from pathlib import Path
 from bench.users import Address
 
 READY_WITHIN_S = 60
-#: The program of this environment.
+#: The `mufakat` executable of the current virtual environment.
 MUFAKAT = Path(sys.executable).with_name("mufakat")
 
 
 class Nodes:
-    """A cluster on this machine, whose nodes have all three services unless `environ` says otherwise.
+    """A local cluster. Each node runs all three services unless `environ` sets `MUFAKAT_GROUPS`.
 
     Args:
-        home: directory for data and logs.
-        prefixes: what each node's command begins with, such as `ip netns exec NAME`.
-        mufakat: the program that is the node.
-        redis_ports: where each node serves Redis's clients.
-        environ: settings of all nodes.
+        home: Directory for data and logs.
+        prefixes: Command prefix of each node, such as `ip netns exec NAME`.
+        mufakat: The executable to run.
+        redis_ports: Redis port of each node.
+        environ: Environment variables for all nodes.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class Nodes:
         self.processes: list[subprocess.Popen[bytes] | None] = [None] * len(addresses)
 
     def start(self, number: int) -> None:
-        """Start node `number` on what its disk kept."""
+        """Starts node `number` with its existing data."""
         id, host = self.ids[number], self.addresses[number][0]
         pairs = zip(self.ids, self.addresses, strict=True)
         cluster = ",".join(f"{id}={host}:{port}" for id, (host, port) in pairs)
@@ -74,7 +74,7 @@ class Nodes:
             self.start(number)
 
     def wait_ready(self, numbers: Sequence[int] | None = None) -> None:
-        """Return when these nodes, or all, are ready. Raises TimeoutError."""
+        """Waits until the given nodes (default: all) are ready. Raises TimeoutError."""
         give_up = time.monotonic() + READY_WITHIN_S
         for number in range(len(self.ids)) if numbers is None else numbers:
             while not self._is_ready(number):
@@ -96,7 +96,7 @@ class Nodes:
         process.send_signal(sent)
 
     def kill(self, number: int) -> None:
-        """SIGKILL, and wait for the end."""
+        """Sends SIGKILL and waits for the process to exit."""
         process = self.processes[number]
         if process is not None:
             process.kill()

@@ -1,10 +1,10 @@
-"""Mufakat beside etcd, NATS, Redis, RabbitMQ and moto on this machine, under the same load: ratios with their spread.
+"""Compares Mufakat with etcd, NATS, Redis, RabbitMQ and moto on this host, under the same load.
 
     python -m bench.peers [--only "NATS 2.15"] [--seconds 0.8] [--minutes 10]      (`make bench-peers`)
 
-One of them runs at a time, beside three nodes of ours. Both take turns: ours, theirs, theirs, ours, and so on. Each
-turn of ours is divided by the one of theirs beside it. The ratio of a row is the median of these, and the row shows
-the lowest and the highest, too. What is not here and cannot be installed is left out.
+One other system runs at a time, next to three Mufakat nodes. Measurements alternate in the order ours, theirs,
+theirs, ours, and so on. Each pair gives a ratio of ours to theirs. A row shows the median, lowest and highest
+ratio. A system that is missing and cannot be installed is skipped.
 """
 
 import argparse
@@ -29,38 +29,38 @@ OURS = Mufakat()
 NODES = 3
 SECONDS = 0.8
 MINUTES = 10.0
-#: Of rows with an aim, and of the others.
+#: Number of rounds for rows with a target, and for other rows.
 ROUNDS_OF_AIMS, ROUNDS = 9, 5
 
 WAYS_TO_READ = """\
-One user: how long the work takes, at the median and at the 99th percentile. A ratio below 1 is good for us.
-More users: how much they get done in a second. A ratio above 1 is good for us.
+One user: median and p99 latency. A ratio below 1 means that Mufakat is faster.
+More users: operations per second. A ratio above 1 means that Mufakat is faster.
 """
 
 
 class Comparison:
-    """One run. It ends after so many minutes, whatever is left.
+    """One run of the comparison. No new row starts after `minutes`.
 
-    Args: seconds: of each turn.
+    Args: seconds: Duration of each measurement.
     """
 
     def __init__(self, seconds: float, minutes: float) -> None:
         self.results = begin_run(seconds=seconds)
-        #: What could not be measured, and why.
+        #: Skipped systems and rows, each with the reason.
         self.left_out: list[str] = []
-        #: The rows of what we want to reach, as they were shown.
+        #: The printed rows that have a target, for the final summary.
         self.aims: list[str] = []
         self._seconds = seconds
         self._end = time.monotonic() + 60 * minutes
 
     async def beside(self, peer: Peer) -> None:
-        """Start both, and show row after row."""
+        """Starts `peer` and Mufakat, then measures and prints each row."""
         name, durability = peer.system.name, peer.system.durability
         if time.monotonic() > self._end:
             self.left_out.append(f"{name}: no time was left")
             return
         self.results.settings[name] = durability
-        print(f"\n{name}, when it says yes: {durability}\n{HEAD}", flush=True)
+        print(f"\n{name}, durability of an acknowledged write: {durability}\n{HEAD}", flush=True)
         try:
             with ExitStack() as stack:
                 theirs = _start(peer, stack)
@@ -85,18 +85,18 @@ class Comparison:
             self.aims.append(line)
         print(line, flush=True)
         for point in (point for pair in pairs for point in pair if point.failures):
-            print(f"  {point.system} did not do all, {point.failures} times: {point.failure[-120:]}")
+            print(f"  {point.failures} operations failed on {point.system}: {point.failure[-120:]}")
 
     async def _turns(
         self, row: Row, peer: Peer, ours: Sequence[Address], theirs: Sequence[Address]
     ) -> list[tuple[Point, ...]]:
-        """What each round has measured: of ours, and of theirs if there are any."""
+        """Returns (our point, their point) for each round, or only our point if the other system is not running."""
         case = Case(
             scenario=row.name, work=row.ours, users=row.users, value_bytes=row.value_bytes, spread=row.spread,
             way=peer.our_way,
         )  # fmt: skip
         sides = [
-            # Who leads may have changed.
+            # The leader may have changed since the last row.
             (OURS, led_by_the_first(ours, GROUPS[row.ours]), case),
             (peer.system, theirs, replace(case, work=row.theirs, way=peer.way)),
         ][: 2 if theirs else 1]
@@ -109,18 +109,18 @@ class Comparison:
 
 
 def _start(peer: Peer, stack: ExitStack) -> Sequence[Address]:
-    """Where theirs are reached: nowhere if they are not installed, and ours may be measured alone."""
+    """Starts `peer` and returns its addresses. Returns () if the peer is optional and not installed."""
     try:
         return stack.enter_context(peer.system.running(NODES))
     except Missing as error:
         if not peer.is_optional:
             raise
-        print(f"Ours alone: {error}")
+        print(f"Measuring only Mufakat: {error}")
         return ()
 
 
 def show(row: Row, pairs: Sequence[tuple[Point, ...]]) -> str:
-    """One line of the table."""
+    """Formats one table row."""
     if len(pairs[0]) == 1:
         return _line(row.name, _figure(row, [ours for (ours,) in pairs]), "", "", "", row.aim)
     ratios = [
@@ -132,7 +132,7 @@ def show(row: Row, pairs: Sequence[tuple[Point, ...]]) -> str:
 
 
 def _figure(row: Row, points: Sequence[Point]) -> str:
-    """Of one side: the median of its turns."""
+    """Formats the median result of one system."""
     if row.users > 1:
         return f"{statistics.median(point.per_second for point in points):,.0f} /s"
     p50 = statistics.median(point.p50 for point in points)
@@ -144,14 +144,14 @@ def _line(name: str, ours: str, theirs: str, ratio: str, spread: str, aim: str) 
     return f"{name:62}{ours:>16}{theirs:>16}{ratio:>7}  {spread:14}{aim}"
 
 
-HEAD = _line("", "ours", "theirs", "ratio", "low to high", "wanted")
+HEAD = _line("", "ours", "theirs", "ratio", "low to high", "target")
 
 
 async def compare(peers: Sequence[Peer], seconds: float, minutes: float) -> int:
-    """Exit status: 1 if something was left out."""
+    """Runs the comparison. Returns the exit status, which is 1 if a system or row was skipped."""
     comparison = Comparison(seconds, minutes)
     stolen = StolenTime()
-    print(f"{WAYS_TO_READ}\n{OURS.name}, when it says yes: {OURS.durability}")
+    print(f"{WAYS_TO_READ}\n{OURS.name}, durability of an acknowledged write: {OURS.durability}")
     try:
         for peer in peers:
             await comparison.beside(peer)
@@ -159,7 +159,7 @@ async def compare(peers: Sequence[Peer], seconds: float, minutes: float) -> int:
         file = FOLDER / f"peers-{comparison.results.date.replace(':', '')}.json"
         comparison.results.write(file)
         if comparison.aims:
-            print("\n".join(("", "What we want to reach", HEAD, *comparison.aims)))
+            print("\n".join(("", "Targets", HEAD, *comparison.aims)))
         print()
         for what in comparison.left_out:
             print(f"Left out: {what}")
@@ -170,9 +170,9 @@ async def compare(peers: Sequence[Peer], seconds: float, minutes: float) -> int:
 def main() -> int:
     names = {peer.system.name: peer for peer in PEERS}
     parser = argparse.ArgumentParser(prog="python -m bench.peers", description=__doc__.splitlines()[0])
-    parser.add_argument("--only", choices=names, action="append", help="one of them; it may be said again")
-    parser.add_argument("--seconds", type=float, default=SECONDS, help="of each turn; as it is: %(default)s")
-    parser.add_argument("--minutes", type=float, default=MINUTES, help="after which no row begins; %(default)s")
+    parser.add_argument("--only", choices=names, action="append", help="compare only this system; repeatable")
+    parser.add_argument("--seconds", type=float, default=SECONDS, help="duration of a measurement [%(default)s]")
+    parser.add_argument("--minutes", type=float, default=MINUTES, help="time limit for the run [%(default)s]")
     options = parser.parse_args()
     return run(compare([names[name] for name in options.only or names], options.seconds, options.minutes))
 

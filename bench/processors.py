@@ -1,4 +1,4 @@
-"""The processor time that programs take: a measure with less noise than how fast they are."""
+"""Reads the CPU time of processes from /proc. CPU time is less noisy than throughput or latency."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -10,7 +10,7 @@ _LISTENS = "0A"
 
 
 def listeners(addresses: Iterable[Address]) -> tuple[int, ...]:
-    """The ids of the processes that clients reach at these ports, as far as this user may see them."""
+    """Returns the ids of the processes that listen on these ports and are visible to the current user."""
     ports = {port for _, port in addresses}
     inodes = set()
     for table in ("tcp", "tcp6"):
@@ -22,7 +22,7 @@ def listeners(addresses: Iterable[Address]) -> tuple[int, ...]:
 
 
 def seconds_used(processes: Iterable[int]) -> float:
-    """By all threads that these processes have now."""
+    """Returns the total CPU seconds of the live threads of these processes."""
     return sum(_seconds(thread) for process in processes for thread in (_PROC / str(process) / "task").iterdir())
 
 
@@ -30,7 +30,7 @@ def _seconds(thread: Path) -> float:
     try:
         return int((thread / "schedstat").read_text().split()[0]) / 1e9
     except (FileNotFoundError, ProcessLookupError):
-        # It has just ended.
+        # The thread has just exited.
         return 0.0
 
 
@@ -38,5 +38,5 @@ def _open_files(process: Path) -> set[str]:
     try:
         return {str(file.readlink()) for file in (process / "fd").iterdir()}
     except OSError:
-        # It has ended, or is somebody else's.
+        # The process has exited or belongs to another user.
         return set()

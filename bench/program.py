@@ -1,4 +1,4 @@
-"""How a program that measures begins and ends: with room for all connections, and with what it started."""
+"""Common entry point of the benchmarks. Raises the limit on open files and cleans up after a signal."""
 
 import signal
 import sys
@@ -9,9 +9,10 @@ from common.descriptors import raise_limit
 
 
 def run_program(main: Callable[[], int]) -> NoReturn:
-    """Exit with what `main` returns. Ctrl-C and SIGTERM end it in order, so that no node runs on."""
+    """Exits with the status that `main` returns. Ctrl-C and SIGTERM unwind the stack, so that all nodes are
+    stopped."""
     raise_limit()
-    # A shell lets what it starts in the background ignore it.
+    # A shell starts background jobs with SIGINT ignored, so restore the handler.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:

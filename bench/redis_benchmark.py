@@ -1,9 +1,9 @@
-"""`redis-benchmark` at a node of ours and at Redis, in turns: ratios with their spread.
+"""Runs `redis-benchmark` alternately against a Mufakat node and Redis, and prints the throughput ratios.
 
     python -m bench.redis_benchmark [--rounds 5] [--seconds 1.5]      (`make bench-redis`)
 
-Both say yes once it is on disk: Redis on that of one server (`appendfsync always`), ours on those of a majority of
-three nodes, all on this machine.
+Both systems acknowledge a write only after fsync: Redis on one server (`appendfsync always`), Mufakat on a majority
+of three nodes. All processes run on this host.
 """
 
 import argparse
@@ -29,21 +29,21 @@ from bench.users import Refused
 ROUNDS = 5
 SECONDS = 1.5
 CLIENTS = 50
-#: Keys that are written and read.
+#: Size of the key space.
 KEYS = 1000
-#: Of a first try, which tells how many commands fill the time.
+#: Commands in the calibration run, which estimates how many commands fit in the measurement time.
 FEW_COMMANDS = 2_000
-#: Commands of one turn that make a value longer by a byte each: a value has at most 1 MiB.
+#: Limit on one-byte `APPEND`s per measurement, because a value may have at most 1 MiB.
 APPENDS_MAX = 1_000_000
 
-#: Reads a number and writes the next one.
+#: Lua script that increments a counter.
 COUNT = "redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) + 1)"
-#: Least rate of `EVAL` on one key, as a part of the rate of `SET` at the same cluster.
+#: Target for the rate of `EVAL` on one key, as a fraction of the rate of `SET` on the same cluster.
 EVAL_TO_SET_WANTED = 0.3
 
 
 class Side(NamedTuple):
-    """One of the two that are compared."""
+    """One of the two compared servers."""
 
     name: str
     port: int
@@ -51,23 +51,23 @@ class Side(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One kind of load."""
+    """One workload."""
 
     name: str
-    #: What `redis-benchmark` is told to send: one of its tests, or a command, in which it replaces `__rand_int__`.
+    #: Arguments for `redis-benchmark`: a built-in test, or a command that may contain `__rand_int__`.
     words: tuple[str, ...]
-    #: Commands that a client sends before it waits.
+    #: Pipeline depth.
     pipelined: int = 1
-    #: The least ratio, or the least of ours in a second, that we want; 0 where we want none.
+    #: Targets for the ratio and for Mufakat's commands per second. 0 means no target.
     ratio_wanted: float = 0
     per_second_wanted: int = 0
-    #: Key whose value grows with each command. It is deleted before each turn.
+    #: Key whose value grows with each command. It is deleted before each measurement.
     growing_key: str = ""
 
 
 SET = Row("SET, 50 clients", ("-t", "set"), ratio_wanted=0.25)
 EVAL_ON_ONE_KEY = Row("EVAL on one key, 50 clients", ("eval", COUNT, "1", "count"))
-#: Who writes a value holds it: so the reads come after the writes.
+#: The reads come after the writes, because a write leaves the value in the node's local cache.
 ROWS = (
     SET,
     Row("SET, 50 clients, 16 at once", ("-t", "set"), 16, per_second_wanted=20_000),
@@ -81,7 +81,7 @@ ROWS = (
 
 @contextmanager
 def our_port() -> Iterator[int]:
-    """That of the first of three nodes."""
+    """Starts three nodes and yields the Redis port of the first node."""
     addresses = free_addresses(6)
     with TemporaryDirectory(prefix="mufakat-bench-") as home:
         cluster = Nodes(Path(home), addresses[:3], redis_ports=[port for _, port in addresses[3:]])
@@ -94,10 +94,10 @@ def our_port() -> Iterator[int]:
 
 
 def run(program: Path, side: Side, *words: object) -> str:
-    """The last line that `redis-benchmark` prints as CSV.
+    """Runs `redis-benchmark` and returns the last line of its CSV output.
 
     Raises:
-        Refused: a command failed; `redis-benchmark` ends at the first error.
+        Refused: A command failed. `redis-benchmark` exits at the first error.
     """
     command = [program, "-p", str(side.port), "--csv", *map(str, words)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -107,7 +107,7 @@ def run(program: Path, side: Side, *words: object) -> str:
 
 
 def per_second(program: Path, side: Side, row: Row, commands: int) -> float:
-    """What the clients got done."""
+    """Runs the workload once and returns the commands per second."""
     if row.growing_key:
         run(program, side, "-n", 1, "-c", 1, "del", row.growing_key)
         commands = min(commands, APPENDS_MAX)
@@ -118,7 +118,7 @@ def per_second(program: Path, side: Side, row: Row, commands: int) -> float:
 
 
 def measure(program: Path, row: Row, sides: tuple[Side, Side], rounds: int, seconds: float) -> list[list[float]]:
-    """The rates of each side, a list for each. Raises: Refused: a command failed."""
+    """Returns a list of rates for each side. Raises `Refused` if a command fails."""
     turns = []
     for side in sides:
         commands = round(per_second(program, side, row, FEW_COMMANDS) * seconds)
@@ -132,7 +132,7 @@ def measure(program: Path, row: Row, sides: tuple[Side, Side], rounds: int, seco
 
 
 def describe(row: Row, ours: list[float], theirs: list[float]) -> str:
-    """One line of the table."""
+    """Formats one table row."""
     ratios = [our / their for our, their in zip(ours, theirs, strict=True)]
     wanted = f"{row.ratio_wanted:g}" if row.ratio_wanted else ""
     if row.per_second_wanted:
@@ -153,17 +153,17 @@ def _line(name: str, ours: str, theirs: str, ratio: str, spread: str, wanted: st
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.redis_benchmark", description=__doc__.splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="turns of each side; as it is: %(default)s")
-    parser.add_argument("--seconds", type=float, default=SECONDS, help="of each turn; as it is: %(default)s")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="measurements per server [%(default)s]")
+    parser.add_argument("--seconds", type=float, default=SECONDS, help="duration of a measurement [%(default)s]")
     options = parser.parse_args()
     program = from_debian("redis-benchmark", "redis-tools")
     stolen = StolenTime()
-    #: Our median rates.
+    #: Mufakat's median rate for each row.
     rates: dict[Row, float] = {}
     with Redis(replicated=False).running(1) as addresses, our_port() as ours:
-        # The first entries of a log are slower.
+        # The first entries of a new log are slower.
         time.sleep(1)
-        print(_line("", "ours", "Redis", "ratio", "low to high", "wanted"), flush=True)
+        print(_line("", "ours", "Redis", "ratio", "low to high", "target"), flush=True)
         sides = (Side("ours", ours), Side("Redis", addresses[0][1]))
         for row in ROWS:
             try:
@@ -175,7 +175,7 @@ def main() -> int:
             print(describe(row, *found), flush=True)
     if SET in rates and EVAL_ON_ONE_KEY in rates:
         ratio = rates[EVAL_ON_ONE_KEY] / rates[SET]
-        print(f"EVAL on one key reaches {ratio:.2f} of our rate of SET; wanted: {EVAL_TO_SET_WANTED:g}")
+        print(f"EVAL on one key reaches {ratio:.2f} of our rate of SET; target: {EVAL_TO_SET_WANTED:g}")
     print(stolen.sentence())
     return 0 if len(rates) == len(ROWS) else 1
 

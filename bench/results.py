@@ -1,6 +1,6 @@
-"""What a run measured, as a file: which machine, which code, with which settings, and each point.
+"""Defines the result file of a benchmark run, with the host, the commit, the settings and all measurements.
 
-`python -m bench` writes it and the report reads it. Times are seconds unless the name says otherwise.
+`python -m bench` writes the file and the report reads it. Times are in seconds unless the field name has a unit.
 """
 
 import os
@@ -17,33 +17,33 @@ import msgspec
 
 FOLDER = Path(__file__).resolve().parents[1] / "build" / "bench"
 
-#: Whose versions say something about a figure.
+#: Packages whose versions affect the results.
 _PACKAGES = ("aiohttp", "msgspec", "uvloop")
 _FSYNCS = 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Point:
-    """One system under one load, measured once."""
+    """One measurement of one system under one load."""
 
-    #: The name in `bench.scenarios` of what this point is a part of.
+    #: Name of the scenario in `bench.scenarios`.
     scenario: str
     system: str
-    #: One of the pieces of work in `bench.systems`.
+    #: The operation, as defined in `bench.systems`.
     work: str
-    #: "http" or "stream"; for another system the name of its own protocol.
+    #: The protocol: "http" or "stream" for Mufakat, or the name of another system's protocol.
     way: str = "http"
-    #: "all": the users are spread over all nodes; "leader": all ask the leader; "follower": all ask one that follows.
+    #: The nodes that receive requests: "all", only the "leader", or only one "follower".
     spread: str = "all"
     nodes: int = 3
-    #: Connections, or requests under way on the sockets of a stream.
+    #: Number of connections, or of concurrent requests if the protocol is "stream".
     users: int
-    #: Pieces of work that fell due in a second; None: a closed loop.
+    #: Offered operations per second in an open loop, or None for a closed loop.
     rate: float | None = None
     value_bytes: int = 100
-    #: Keys, messages or locks that were there before.
+    #: Number of preloaded keys, messages or locks.
     state: int = 0
-    #: Systems take turns; the points of one round belong together.
+    #: Systems are measured alternately. Points with the same round number form a pair.
     round: int = 1
     per_second: float
     p50: float
@@ -51,36 +51,36 @@ class Point:
     p99: float
     p999: float
     failures: int = 0
-    #: What the first of them was.
+    #: Message of the first failure.
     failure: str = ""
-    #: Processor time of all the system's processes for one piece of work, in microseconds; 0: not known.
+    #: CPU microseconds per operation over all processes of the system, or 0 if unknown.
     processor_us: float = 0.0
-    #: As much of it as the node took that led when the measurement began.
+    #: The part of `processor_us` used by the node that was leader at the start of the measurement.
     leader_us: float = 0.0
-    #: What the load generator took for it, which shares the machine.
+    #: CPU microseconds per operation of the load generator, which runs on the same host.
     users_us: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """Where a run was made. Figures of two machines cannot be compared."""
+    """The host of a run. Results from different hosts are not comparable."""
 
     processors: int
     model: str
     memory_bytes: int
     kernel: str
     python: str
-    #: Median time to make 4 KiB durable in the folder for temporary files, where the nodes' data is.
+    #: Median time to fsync 4 KiB in the temporary folder, which also holds the nodes' data.
     fsync_us: float
 
 
 @dataclass(slots=True, kw_only=True)
 class Run:
-    """One file of results."""
+    """The contents of one result file."""
 
     machine: Machine
     commit: str
-    #: In UTC, as ISO 8601 has it.
+    #: UTC, in ISO 8601 format.
     date: str
     versions: dict[str, str]
     settings: dict[str, str | int | float | None]
@@ -92,7 +92,7 @@ class Run:
 
 
 def begin_run(**settings: str | int | float | None) -> Run:
-    """A run without points yet, of this checkout on this machine."""
+    """Returns an empty run that describes this checkout and this host."""
     return Run(
         machine=_this_machine(),
         commit=_commit(),
@@ -103,12 +103,12 @@ def begin_run(**settings: str | int | float | None) -> Run:
 
 
 def read_run(path: Path) -> Run:
-    """Raises: msgspec.ValidationError: the file is not one of a run."""
+    """Reads a result file. Raises msgspec.ValidationError if the file is not a `Run`."""
     return msgspec.json.decode(path.read_bytes(), type=Run)
 
 
 def _commit() -> str:
-    """The commit that is checked out, with `-dirty` where files differ from it."""
+    """Returns the current commit, with the suffix `-dirty` if there are uncommitted changes."""
     git = ["git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     return subprocess.run(git, check=True, capture_output=True, text=True).stdout.strip()
 

@@ -1,7 +1,7 @@
-"""The scenarios: all that `make bench` measures, in one table.
+"""Defines all scenarios that `make bench` measures.
 
-A row is a question and the loads that answer it: each combination of the values that it names. What it does not name
-is as in `Case`. To measure something else, add a row.
+A scenario is a question and the loads that answer it. It runs every combination of the field values that it lists.
+Other fields keep the defaults of `Case`. To measure something new, add a scenario to `SCENARIOS`.
 """
 
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, WRITE
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
-    """One load. `bench.results.Point` says what each field means."""
+    """One load. `bench.results.Point` documents the fields."""
 
     scenario: str
     work: str
@@ -23,19 +23,19 @@ class Case:
     way: str = "http"
     spread: str = "all"
     users: int = 64
-    #: An open loop at this share of the rate that a closed one has just reached; 1: the closed one.
+    #: 1 means a closed loop. A lower value means an open loop at that fraction of the preceding closed-loop rate.
     load: float = 1.0
     value_bytes: int = 100
     state: int = 0
 
 
 class Scenario:
-    """Args: values: by field of `Case` what it takes, one after the other; the last one changes first."""
+    """A set of cases. `values` lists the values for each field of `Case`; the last field varies fastest."""
 
     def __init__(self, name: str, question: str, **values: tuple[Any, ...]) -> None:
         self.name = name
         self.question = question
-        #: What differs between its cases.
+        #: The fields that vary between the cases.
         self.fields = tuple(values)
         self._values = values
 

@@ -1,4 +1,4 @@
-"""What a cluster got done from moment to moment while something happened to it, as a file for the report."""
+"""Stores the throughput over time during a failover, as a file for the report."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,27 +11,27 @@ from bench.results import FOLDER, Machine, begin_run
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timeline:
-    """`bench.demo` measures it."""
+    """The result of one run of `bench.demo`."""
 
     machine: Machine
     commit: str
     date: str
-    #: How long each slice is.
+    #: Width of a time bucket.
     slice_seconds: float
-    #: Calls that ended in each slice.
+    #: Completed calls in each time bucket.
     calls: Sequence[int]
-    #: Calls that failed.
+    #: Number of failed calls.
     failures: int
-    #: The longest time in which no call ended.
+    #: Longest interval without a completed call.
     gap_seconds: float
-    #: What happened, and how many seconds after the beginning.
+    #: (seconds since the start, description) for each cluster event.
     events: Sequence[tuple[float, str]]
 
 
 def write_timeline(
     slice_seconds: float, calls: Sequence[int], failures: int, gap_seconds: float, events: Sequence[tuple[float, str]]
 ) -> Path:
-    """Returns: the new file."""
+    """Writes a new timeline file and returns its path."""
     run = begin_run()
     timeline = Timeline(
         machine=run.machine, commit=run.commit, date=run.date, slice_seconds=slice_seconds, calls=calls,
@@ -44,5 +44,5 @@ def write_timeline(
 
 
 def read_timeline(path: Path) -> Timeline:
-    """Raises: msgspec.ValidationError: the file is not one of a timeline."""
+    """Reads a timeline file. Raises msgspec.ValidationError if the file is not a `Timeline`."""
     return msgspec.json.decode(path.read_bytes(), type=Timeline)

@@ -1,12 +1,12 @@
-"""The load generator: users who do one piece of work after the other.
+"""The load generator. It simulates users that each run one operation at a time.
 
-It knows no system. What a piece of work sends and expects is a generator of the system's (`bench.systems`), so each
-system is loaded by the same code, and what that costs is in all figures alike.
+This module knows no protocol. An adapter in `bench.systems` supplies each operation as a generator (`Work`). All
+systems are therefore loaded by the same code, with the same overhead.
 
-A **closed** loop: a user begins the next piece of work when the last one has ended. A slow answer keeps further
-requests away, so a stall is seen once by each user only. An **open** loop: work falls due at a given rate, whatever
-the answers do, and its time counts from when it was due, not from when a user was free for it. So do clients see a
-system who do not wait for each other ("coordinated omission").
+In a **closed loop**, a user starts the next operation when the previous operation ends. A slow response delays
+later requests, so each user sees a stall only once ("coordinated omission"). In an **open loop**, operations become
+due at a fixed average rate, regardless of the responses. Latency counts from the due time, not from the time when a
+user was free. This models independent clients.
 """
 
 import asyncio
@@ -22,59 +22,59 @@ from bench.arrivals import Arrivals
 
 Address = tuple[str, int]
 
-#: What a piece of work is told about the user that does it: the address of the user's node, or what the greeting of
-#: the connection has returned, where the system tells connections apart.
+#: The per-user argument of an operation. It is the node's address, or the result of the connection's handshake if
+#: the protocol has per-connection state.
 Place = Any
 
-#: A piece of work: what it yields is sent, and what was answered comes back. An empty request waits for one more
-#: answer. It raises `Refused` where an answer is not what it should be, and no further answer is under way. What a
-#: greeting returns becomes the `Place`.
+#: One operation, as a generator that yields requests and receives responses. Yielding b"" waits for one more
+#: response. The generator raises `Refused` for a wrong response, but only when no other response is pending. The
+#: return value of a handshake becomes the user's `Place`.
 Work = Generator[bytes, bytes, Place]
 
-#: The length of the first whole answer in the bytes that have arrived; 0: it has not all arrived yet.
+#: Returns the length of the first response in the received bytes, or 0 if the response is incomplete.
 AnswerLength = Callable[[bytes], int]
 
-#: Work that has not ended so long after its time is given up.
+#: Operations that are still pending this long after the end of the load count as failed.
 GIVE_UP_SECONDS = 30.0
-#: How long `do` waits for an answer.
+#: Response timeout of `do`.
 ANSWER_SECONDS_MAX = 3.0
 
 
 class Refused(Exception):
-    """The system did not do what it was asked."""
+    """The system rejected a request or returned a wrong response."""
 
 
 class Spoken(Protocol):
-    """How one speaks with a system; `bench.systems.System` has more."""
+    """The protocol-specific part of `bench.systems.System` that the load generator needs."""
 
     @property
     def answer_length(self) -> AnswerLength: ...
 
     @property
     def greet(self) -> Callable[[], Work] | None:
-        """What a connection says first, if anything."""
+        """The handshake of a new connection, or None if the protocol has no handshake."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """How much is asked for."""
+    """The size and duration of a load."""
 
     users: int
-    #: In which work begins. 0 in a closed loop: each user does one piece.
+    #: Period in which operations start. With 0 in a closed loop, each user runs exactly one operation.
     seconds: float
-    #: Pieces of work that fall due in a second, of all users together. None: a closed loop.
+    #: Total operations per second for an open loop, or None for a closed loop.
     rate: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What the users saw."""
+    """The latencies and failures of one load."""
 
-    #: From the first request to the last answer.
+    #: Time from the first request to the last response.
     seconds: float
-    #: Seconds of each piece of work that was done, sorted.
+    #: Latency of each successful operation in seconds, sorted.
     latencies: list[float]
-    #: Work that was not done, and connections that broke. Who lost his connection does no more.
+    #: Failed operations and lost connections. A user stops after losing its connection.
     refusals: list[Refused]
 
     @property
@@ -82,25 +82,24 @@ class Seen:
         return len(self.latencies) / self.seconds
 
     def percentile(self, fraction: float) -> float:
-        """Seconds within which this fraction of the work was done; infinite if none was."""
+        """Returns the latency percentile in seconds, or infinity if no operation succeeded."""
         if not self.latencies:
             return float("inf")
         return self.latencies[min(len(self.latencies) - 1, int(fraction * len(self.latencies)))]
 
 
 class User:
-    """Does one piece of work at a time. Those who derive from it bring the connection."""
+    """Runs one operation at a time. A subclass or the creator supplies the connection by setting `send`."""
 
-    #: Send a request.
     send: Callable[[bytes], None]
     close: Callable[[], None]
 
     def __init__(self, address: Address) -> None:
         self.place: Place = address
-        #: When this piece of work was due, by `time.perf_counter`.
+        #: Due time of the current operation, by `time.perf_counter`.
         self.due = 0.0
         self.is_lost = False
-        #: Told how each piece of work ends, and that the connection was lost.
+        #: Called when an operation ends or the connection is lost.
         self.on_end: Callable[[User, Refused | None], None] = _ignore
         self._work: Work | None = None
 
@@ -109,7 +108,7 @@ class User:
         self.go_on(None)
 
     def go_on(self, answer: bytes | None) -> None:
-        """The next request, if the work has one."""
+        """Passes a response to the current operation and sends its next request, if any."""
         assert self._work is not None
         try:
             request = self._work.send(answer)  # type: ignore[arg-type]
@@ -126,7 +125,7 @@ class User:
                 self.send(request)
 
     def lose(self, error: Exception | None) -> None:
-        """No answer will come any more."""
+        """Marks the connection as lost and reports the failure."""
         self._work = None
         self.is_lost = True
         self.on_end(self, Refused(f"the connection was closed{f': {error}' if error else ''}"))
@@ -137,7 +136,7 @@ def _ignore(user: User, refusal: Refused | None) -> None:
 
 
 class _Connection(User, asyncio.Protocol):
-    """A user with a connection of his own."""
+    """A user with its own TCP connection."""
 
     def __init__(self, address: Address, answer_length: AnswerLength) -> None:
         super().__init__(address)
@@ -145,7 +144,7 @@ class _Connection(User, asyncio.Protocol):
         self._buffer = b""
 
     def itself(self) -> "_Connection":
-        """What a loop asks for when it connects."""
+        """Protocol factory for `loop.create_connection`."""
         return self
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -156,7 +155,7 @@ class _Connection(User, asyncio.Protocol):
         self._work = work
         self.go_on(None)
         if self._buffer:
-            # The system spoke first.
+            # The server sent data before the first request.
             self.data_received(b"")
 
     def data_received(self, data: bytes) -> None:
@@ -170,9 +169,9 @@ class _Connection(User, asyncio.Protocol):
 
 
 def do(work: Work, address: Address, answer_length: AnswerLength) -> Place:
-    """Do one piece of work on a connection of its own, and wait for it: what a system needs before it is loaded.
+    """Runs one operation on a new blocking connection and returns its result. Used to set up a system.
 
-    Raises: Refused; OSError: nobody listens there.
+    Raises: Refused; OSError: The connection failed.
     """
     with socket.create_connection(address, ANSWER_SECONDS_MAX) as connection:
         answer, received = None, b""
@@ -192,9 +191,9 @@ def do(work: Work, address: Address, answer_length: AnswerLength) -> Place:
 async def run_load(
     addresses: Sequence[Address], system: Spoken, work_at: Callable[[Place], Work], load: Load
 ) -> Seen:
-    """Connect the users, spread evenly over the addresses, and let them work.
+    """Connects the users, spread evenly over the addresses, and runs the load.
 
-    Raises: OSError; Refused: the system refused a greeting.
+    Raises: OSError; Refused: The system rejected a handshake.
     """
     async with connected(addresses, system, load.users) as users:
         return await do_work(users, work_at, load)
@@ -202,9 +201,9 @@ async def run_load(
 
 @asynccontextmanager
 async def connected(addresses: Sequence[Address], system: Spoken, count: int) -> AsyncIterator[Sequence[User]]:
-    """Users with a connection each.
+    """Yields `count` users, each with its own connection.
 
-    Raises: OSError; Refused: the system refused a greeting.
+    Raises: OSError; Refused: The system rejected a handshake.
     """
     users: list[User] = []
     try:
@@ -224,7 +223,7 @@ async def connected(addresses: Sequence[Address], system: Spoken, count: int) ->
 
 
 async def do_work(users: Sequence[User], work_at: Callable[[Place], Work], load: Load) -> Seen:
-    """Let users who are connected already do this work. `load.users` does not count here."""
+    """Runs a load with users that are already connected. Ignores `load.users`."""
     crowd = _Crowd(users, work_at)
     for user in users:
         user.on_end = crowd.on_end
@@ -238,16 +237,16 @@ async def do_work(users: Sequence[User], work_at: Callable[[Place], Work], load:
 
 
 class _Crowd:
-    """The users of one run, and the work that is due."""
+    """Assigns due operations to free users and records the results."""
 
     def __init__(self, users: Sequence[User], work_at: Callable[[Place], Work]) -> None:
         self._free = deque(users)
-        #: Those whose connection holds.
+        #: Number of users that are still connected.
         self._connected = len(users)
         self._work_at = work_at
-        #: When each piece of work was due that waits for a free user.
+        #: Due times of the operations that wait for a free user.
         self._due: deque[float] = deque()
-        #: Until when who has ended begins anew; in an open loop never.
+        #: In a closed loop, users start new operations until this time. It stays 0 in an open loop.
         self._again_until = 0.0
         self._is_all_due = False
         self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -1,1 +1,1 @@
-"""How nodes run: in containers, as pods, as units of systemd; and what watches over them."""
+"""Deployment files for Docker, Kubernetes and systemd, and the monitoring setup."""

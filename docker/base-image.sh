@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Makes a base image for docker/Dockerfile out of Debian's packages, where python:3.13-slim cannot be fetched:
+# Builds a base image for docker/Dockerfile from Debian packages, for hosts that cannot pull python:3.13-slim:
 #
 #     docker/base-image.sh [NAME]          (`make base-image`)
 #
-# It needs mmdebstrap, a Docker engine, and a Debian mirror: the one that this machine uses, if it is a Debian. Nothing
-# of this machine's configuration gets into the image.
+# Needs mmdebstrap, a Docker engine and a Debian mirror. On a Debian host it uses the host's mirror. The host's
+# configuration is not copied into the image.
 set -euo pipefail
 name=${1:-mufakat-base:local}
 release=trixie
@@ -13,11 +13,11 @@ fail() { echo "$1" >&2; exit 1; }
 command -v mmdebstrap > /dev/null || fail "There is no mmdebstrap. On Debian: apt-get install mmdebstrap."
 docker version > /dev/null 2>&1 || fail "No Docker engine answers. \`docker version\` says why."
 
-# One line for each of Debian's archives that apt knows here; none elsewhere, and mmdebstrap then knows the usual ones.
+# One line for each Debian archive that apt uses on this host. If there are none, mmdebstrap uses its defaults.
 mapfile -t sources < <(apt-get indextargets --format '$(ORIGIN) $(CODENAME) $(REPO_URI)' 'Created-By: Packages' 2> /dev/null |
   awk -v release="$release" '$1 == "Debian" { sub(/^[a-z]+/, release, $2); print "deb", $3, $2, "main" }' | sort --unique)
 
-# What apt shall use in the image; the address of this machine's mirror may be a secret.
+# The image gets the public mirrors, because the address of the host's mirror may be secret.
 usual="deb http://deb.debian.org/debian $release main"
 
 log=$(mktemp)

@@ -1,21 +1,21 @@
-# Three nodes that carry all three services each, on 8001-8003.
+# Three nodes that each run all three services, on ports 8001-8003.
 #
 #     cd docker
 #     docker compose -f docker-compose.combined.yml up --build
 #
-# Client ports are published on this machine only; MUFAKAT_PUBLISH=0.0.0.0 opens them to the network. The nodes talk
-# to each other on ports that are not published. They know each other by MUFAKAT_CLUSTER_SECRET: the default below is
-# public, so set one of your own wherever anybody else can reach this machine's containers. `make up` does that.
+# Client ports are published only on localhost; MUFAKAT_PUBLISH=0.0.0.0 exposes them to the network. Peer ports are
+# not published. The nodes authenticate each other with MUFAKAT_CLUSTER_SECRET. The default below is public, so set
+# your own secret if other people can reach the containers. `make up` does this for you.
 
 x-node: &node
   image: ${MUFAKAT_IMAGE:-mufakat:local}
   restart: "no"
   stop_grace_period: 20s
-  # A node writes to its volume and nowhere else, and needs no rights of the kernel.
+  # A node writes only to its volume and needs no kernel capabilities.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # What a node writes is kept by the engine, 32 MiB of each at most.
+  # The engine keeps at most 32 MiB of logs per node.
   logging:
     driver: json-file
     options:
@@ -28,19 +28,20 @@ x-environment: &environment
   MUFAKAT_AUTH_TOKENS: ${MUFAKAT_AUTH_TOKENS:-}
   MUFAKAT_ALLOWED_HOSTS: ${MUFAKAT_ALLOWED_HOSTS:-}
   MUFAKAT_CLUSTER_ID: ${MUFAKAT_CLUSTER_ID:-}
-  # Where clients reach each group, told to them for when a node fails.
+  # The client addresses of each group. Clients receive them so that they can fail over to another node.
   MUFAKAT_SITE: "lock=127.0.0.1:${MUFAKAT_PORT_NODE1:-8001},127.0.0.1:${MUFAKAT_PORT_NODE2:-8002},\
     127.0.0.1:${MUFAKAT_PORT_NODE3:-8003};\
     queue=127.0.0.1:${MUFAKAT_PORT_NODE1:-8001},127.0.0.1:${MUFAKAT_PORT_NODE2:-8002},\
     127.0.0.1:${MUFAKAT_PORT_NODE3:-8003};\
     cache=127.0.0.1:${MUFAKAT_PORT_NODE1:-8001},127.0.0.1:${MUFAKAT_PORT_NODE2:-8002},\
     127.0.0.1:${MUFAKAT_PORT_NODE3:-8003}"
-  # In each container with the cache; 0 closes it. Where Redis's clients reach these ports from outside.
+  # The Redis port inside each container that hosts the cache (0 disables it), and the external addresses of these
+  # ports.
   MUFAKAT_REDIS_PORT: ${MUFAKAT_CONTAINER_REDIS_PORT:-6380}
   MUFAKAT_REDIS_SITE: "node1=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE1:-6380},\
     node2=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE2:-6381},\
     node3=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE3:-6382}"
-  # From the environment where it is set there; else a node has its default.
+  # These settings are passed through from the environment. If one is not set, the node uses its default.
   MUFAKAT_HEARTBEAT_MS:
   MUFAKAT_ELECTION_TIMEOUT_MIN_MS:
   MUFAKAT_ELECTION_TIMEOUT_MAX_MS:
@@ -86,7 +87,7 @@ x-all-groups: &all-groups
 services:
   node1:
     <<: *node
-    # Built here for all of them: several services that build one image name get in each other's way.
+    # Only this service builds the shared image, because parallel builds of the same image name conflict.
     build:
       context: ..
       dockerfile: docker/Dockerfile
@@ -149,7 +150,7 @@ services:
     profiles: [monitoring]
 
 volumes:
-  # Empty, unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md).
+  # Empty unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md).
   certs:
   combined-node1:
   combined-node2:

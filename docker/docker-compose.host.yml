@@ -1,10 +1,10 @@
-# One node with all three services, on this machine; the others run on theirs (docs/deployment.md).
+# One node with all three services. The other nodes run on other hosts (docs/deployment.md).
 #
 #     docker compose -f docker-compose.host.yml up --build --detach
 #
-# Its settings are in /etc/mufakat.env, and certificates, where there are any, in /etc/mufakat. Compose reads the settings
-# as it does its own: a value with a $ needs single quotes. The node has the network of the machine, so a firewall has to
-# keep others from port 18000.
+# The settings are in /etc/mufakat.env, and optional certificates are in /etc/mufakat. Compose interpolates the
+# settings, so a value that contains $ needs single quotes. The node uses the host network, so a firewall must
+# restrict port 18000 to the other nodes.
 
 services:
   mufakat:
@@ -19,7 +19,7 @@ services:
         MUFAKAT_SOURCE: ${MUFAKAT_SOURCE:-unknown}
     network_mode: host
     env_file: /etc/mufakat.env
-    # Comes back after a reboot, but not after `docker compose stop`.
+    # Restarts after a reboot, but not after `docker compose stop`.
     restart: unless-stopped
     stop_grace_period: 20s
     read_only: true

@@ -1,21 +1,21 @@
-# Each service on three nodes of its own: locks on 8000-8002, queues on 8100-8102, the cache on 8200-8202.
+# Three nodes per service: locks on ports 8000-8002, queues on 8100-8102, the cache on 8200-8202.
 #
 #     cd docker
 #     docker compose up --build
 #
-# Client ports are published on this machine only; MUFAKAT_PUBLISH=0.0.0.0 opens them to the network. The nodes talk
-# to each other on ports that are not published. They know each other by MUFAKAT_CLUSTER_SECRET: the default below is
-# public, so set one of your own wherever anybody else can reach this machine's containers. `make up` does that.
+# Client ports are published only on localhost; MUFAKAT_PUBLISH=0.0.0.0 exposes them to the network. Peer ports are
+# not published. The nodes authenticate each other with MUFAKAT_CLUSTER_SECRET. The default below is public, so set
+# your own secret if other people can reach the containers. `make up` does this for you.
 
 x-node: &node
   image: ${MUFAKAT_IMAGE:-mufakat:local}
   restart: "no"
   stop_grace_period: 20s
-  # A node writes to its volume and nowhere else, and needs no rights of the kernel.
+  # A node writes only to its volume and needs no kernel capabilities.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # What a node writes is kept by the engine, 32 MiB of each at most.
+  # The engine keeps at most 32 MiB of logs per node.
   logging:
     driver: json-file
     options:
@@ -28,23 +28,24 @@ x-environment: &environment
   MUFAKAT_AUTH_TOKENS: ${MUFAKAT_AUTH_TOKENS:-}
   MUFAKAT_ALLOWED_HOSTS: ${MUFAKAT_ALLOWED_HOSTS:-}
   MUFAKAT_CLUSTER_ID: ${MUFAKAT_CLUSTER_ID:-}
-  # Where clients reach each group, told to whoever asks a node for another one's.
+  # The client addresses of each group. A node returns them when it gets a request for a group that it does not host.
   MUFAKAT_SITE: "lock=127.0.0.1:${MUFAKAT_PORT_NODE1:-8000},127.0.0.1:${MUFAKAT_PORT_NODE2:-8001},\
     127.0.0.1:${MUFAKAT_PORT_NODE3:-8002};\
     queue=127.0.0.1:${MUFAKAT_PORT_QUEUE1:-8100},127.0.0.1:${MUFAKAT_PORT_QUEUE2:-8101},\
     127.0.0.1:${MUFAKAT_PORT_QUEUE3:-8102};\
     cache=127.0.0.1:${MUFAKAT_PORT_CACHE1:-8200},127.0.0.1:${MUFAKAT_PORT_CACHE2:-8201},\
     127.0.0.1:${MUFAKAT_PORT_CACHE3:-8202}"
-  # Where the nodes reach each other, so that any port is enough for the page.
+  # The addresses at which the nodes reach each other, so that the web page of any node can show all nodes.
   MUFAKAT_SITE_NODES: "node1=node1:8000,node2=node2:8001,node3=node3:8002,\
     queue1=queue1:8100,queue2=queue2:8101,queue3=queue3:8102,\
     cache1=cache1:8200,cache2=cache2:8201,cache3=cache3:8202"
-  # In each container with the cache; 0 closes it. Where Redis's clients reach these ports from outside.
+  # The Redis port inside each container that hosts the cache (0 disables it), and the external addresses of these
+  # ports.
   MUFAKAT_REDIS_PORT: ${MUFAKAT_CONTAINER_REDIS_PORT:-6380}
   MUFAKAT_REDIS_SITE: "cache1=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE1:-6380},\
     cache2=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE2:-6381},\
     cache3=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE3:-6382}"
-  # From the environment where it is set there; else a node has its default.
+  # These settings are passed through from the environment. If one is not set, the node uses its default.
   MUFAKAT_HEARTBEAT_MS:
   MUFAKAT_ELECTION_TIMEOUT_MIN_MS:
   MUFAKAT_ELECTION_TIMEOUT_MAX_MS:
@@ -100,7 +101,7 @@ x-cache: &cache
 services:
   node1:
     <<: *node
-    # Built here for all of them: several services that build one image name get in each other's way.
+    # Only this service builds the shared image, because parallel builds of the same image name conflict.
     build:
       context: ..
       dockerfile: docker/Dockerfile
@@ -235,7 +236,7 @@ services:
     profiles: [monitoring]
 
 volumes:
-  # Empty, unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md).
+  # Empty unless MUFAKAT_CERTS names a folder with certificates (docs/tls.md).
   certs:
   node1:
   node2:

@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Runs a command with a Docker engine: with the one that answers, else with one that is started for the command and
-# ended after it.
+# Runs a command with a Docker engine. If no engine is running, the script starts one and stops it afterwards.
 #
 #     docker/with-engine.sh make up MODE=docker
 #
-# To install and start an engine it must be root on Debian or alike. Where that fails it says why, and runs the command
-# all the same. It starts none that would start containers of somebody else.
+# Installing and starting an engine needs root on a Debian-like host. If that fails, the script prints the reason and
+# still runs the command. It never starts an engine that would restart unrelated containers.
 set -uo pipefail
 log=$(mktemp)
 engine=""
@@ -15,7 +14,7 @@ answers() { docker version > /dev/null 2>&1; }
 
 has_compose() { docker compose version > /dev/null 2>&1 || docker-compose version > /dev/null 2>&1; }
 
-# What an engine starts again by itself: ours are not among it.
+# Checks for containers that an engine would restart automatically. This project's containers are not among them.
 has_others() {
   grep -qsE '"RestartPolicy":\{"Name":"(always|unless-stopped|on-failure)"' "$containers"/*/hostconfig.json
 }
@@ -23,13 +22,13 @@ has_others() {
 install_engine() {
   command -v dockerd > /dev/null && command -v mmdebstrap > /dev/null && has_compose && return
   echo "Installing a Docker engine from Debian's packages."
-  # Another engine, such as Docker's own packages, would be removed for it.
+  # --no-remove prevents apt from removing another engine, such as Docker's own packages.
   apt-get update > "$log" 2>&1 && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
     --no-remove -o DPkg::Lock::Timeout=120 docker.io docker-compose iptables mmdebstrap > "$log" 2>&1
 }
 
 start_engine() {
-  # Where the system runs services, the installation has started it.
+  # On a host with a service manager, the installation has already started the engine.
   answers && return
   dockerd > "$log" 2>&1 &
   engine=$!

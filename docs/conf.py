@@ -1,7 +1,7 @@
-"""How Sphinx makes the site from the pages; `make docs` calls it.
+"""Sphinx configuration for the docs site (`make docs`).
 
-The source is the whole repository, so a link between two pages is the same on the site and on a code host. The pages
-that `include_patterns` names are on the site. Nothing on it is asked of another host.
+The source folder is the whole repository, so relative links work both on the site and on a code host.
+`include_patterns` selects the pages. The site loads nothing from other hosts.
 """
 
 import re
@@ -25,7 +25,7 @@ include_patterns = [
     "docs/*.md", "C*.md", "SECURITY.md", "raft/storage/DESIGN.md", "tests/CHECKLIST.md", "tests/scenarios/README.md",
 ]  # fmt: skip
 exclude_patterns = [".*", "build", "**/__pycache__"]
-# Anchors as code hosts make them.
+# Generate the same heading anchors as code hosts do.
 myst_heading_anchors = 4
 
 html_theme = "furo"
@@ -45,7 +45,8 @@ pygments_style, pygments_dark_style = "default", "github-dark"
 
 
 def add_sidebar(app: Sphinx, page: str, source: list[str]) -> None:
-    """The sidebar follows the front page: a group for each heading, and below it the pages of its list."""
+    """Builds the sidebar from the front page. Each heading becomes a section with the pages that are listed below
+    it."""
     if page != root_doc:
         return
     for caption, text in re.findall(r"^## (.+)\n((?:(?!^## ).*\n)*)", source[0], re.MULTILINE):
@@ -55,7 +56,7 @@ def add_sidebar(app: Sphinx, page: str, source: list[str]) -> None:
 
 
 def inline_drawings(app: Sphinx, tree: nodes.document, page: str) -> None:
-    """A drawing becomes part of its page, so that it has the page's colours, light or dark."""
+    """Inlines SVG images so that they use the colours of the page's light or dark theme."""
     for image in list(tree.findall(nodes.image)):
         if image["uri"].endswith(".svg"):
             drawing = (ROOT / image["uri"]).read_text("utf-8")

@@ -1,10 +1,10 @@
-"""The tables of the docs that are made from the code: `make docs` writes them, a test compares them.
+"""Generates the tables of the docs from the code. `make docs` writes them, and a test checks that they are current.
 
     python -m docs.tables [--write]
 
-Between `<!-- operations of lock -->` and `<!-- end -->` stands a table of what that group can be asked, and between
-`<!-- refusals -->` and `<!-- end -->` that of the refusals; `_TABLES` has the others. Everything else on the pages is
-written by hand.
+A generated table lies between a start marker and `<!-- end -->`. For example, `<!-- operations of lock -->` starts
+the table of lock operations, and `<!-- refusals -->` starts the table of errors. `_TABLES` lists the other markers.
+The rest of each page is maintained by hand.
 """
 
 import re
@@ -40,16 +40,16 @@ from services.operations.refusals import READ, REFUSALS
 from services.operations.vocabulary import are_one
 
 FOLDER = Path(__file__).resolve().parent
-#: Those that have such tables.
+#: Pages that contain generated tables.
 PAGES = ("http-api.md", "guarantees.md", "limits.md", "coherence.md")
 
-#: Fields that every answer may have; the page tells of them once.
+#: Fields that any response may have. The page describes them once, so the tables omit them.
 _OF_EVERY_ANSWER = frozenset({"ok", "replayed", "detail", "reason"})
-#: Names of what is long in seconds or bytes, the largest first.
+#: Units for durations (in seconds) and sizes (in bytes), largest first.
 _SPANS = {"days": 86_400, "hours": 3_600, "minutes": 60}
 _SIZES = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
 
-#: The status of refusals that only some operations have.
+#: HTTP status of the errors that are specific to some operations.
 CONFLICT = 409
 _BLOCK = re.compile(
     r"<!-- (operations of (?P<family>\w+)|(?P<table>[a-z ]+)) -->(?P<end>\n?).*?<!-- end -->", re.DOTALL
@@ -57,7 +57,7 @@ _BLOCK = re.compile(
 
 
 def page(name: str) -> str:
-    """A page as it should be: what is written by hand, and the tables."""
+    """Returns the text of a page with all of its tables regenerated."""
 
     def block(match: re.Match[str]) -> str:
         rows = operations(match["family"]) if match["family"] else _TABLES[match["table"]]()
@@ -67,7 +67,7 @@ def page(name: str) -> str:
 
 
 def families() -> tuple[str, ...]:
-    """What the names of operations begin with: a table each."""
+    """Returns the prefixes of the operation names, such as `lock`. Each prefix has its own table."""
     return tuple(dict.fromkeys(each.name.partition(".")[0] for each in OPERATIONS))
 
 
@@ -83,7 +83,7 @@ def _listed(reasons: Iterable[str]) -> str:
 
 
 def operations(family: str) -> Iterator[str]:
-    """What can be asked, with the names of all fields. The OpenAPI document says what they mean."""
+    """Yields the table of a family's operations with their field names. The OpenAPI document describes the fields."""
     yield "| operation | what it does | request | answer |"
     yield "|---|---|---|---|"
     for each in OPERATIONS:
@@ -92,7 +92,7 @@ def operations(family: str) -> Iterator[str]:
 
 
 def _route(operation: Operation) -> str:
-    """Its paths; its name too, where that is not made of the words of a path."""
+    """Returns the operation's routes, plus its name if the name cannot be derived from a path."""
     routes = _listed(f"{operation.at.method} {path}" for path in operation.paths) or "stream"
     is_plain = operation.name in (path.strip("/").replace("/", ".") for path in operation.paths)
     return routes if is_plain else f"{routes} (`{operation.name}`)"
@@ -105,7 +105,8 @@ def _what(operation: Operation) -> str:
 
 
 def _request(kind: type[Struct]) -> Iterator[str]:
-    """The fields of a body, without those of the other vocabulary: `wait=0` has a default, `ttl?` has none."""
+    """Yields the request fields, without aliases. An optional field appears as `wait=0` (with its default) or
+    `ttl?`."""
     hidden = aliases_in(kind)
     for field in msgspec.structs.fields(kind):
         name = field.encode_name
@@ -122,7 +123,7 @@ def _is_telling(default: Any) -> bool:
 
 
 def _answer(operation: Operation) -> str:
-    """The fields of what it answers, and what else the answer may be."""
+    """Returns the response fields of an operation, followed by its failure reasons."""
     if operation.kind is Kind.FILE:
         return "a file"
     if operation.kind is Kind.EVENTS:
@@ -142,7 +143,7 @@ def _told(kind: type) -> Iterator[str]:
 
 
 def _reasons(kind: type) -> Iterable[Any]:
-    """What its `reason` may be."""
+    """Returns the possible values of the `reason` field of a response type."""
     (field,) = (field for field in msgspec.structs.fields(kind) if field.encode_name == "reason")
     found = type_info(field.type)
     assert isinstance(found, LiteralType), kind
@@ -150,7 +151,7 @@ def _reasons(kind: type) -> Iterable[Any]:
 
 
 def _promising(promise: str) -> Callable[[], Iterator[str]]:
-    """The names of all operations whose answer promises that."""
+    """Returns a table function that lists the operations with the guarantee `promise`."""
 
     def names() -> Iterator[str]:
         yield _listed(each.name for each in OPERATIONS if _promise(each) == promise)
@@ -165,28 +166,32 @@ def _promise(operation: Operation) -> str:
 
 
 def transitions() -> Iterator[str]:
-    """What can happen to a line of the cache at one node, by its state there; a pair that cannot occur is empty."""
+    """Yields the state transition table of a cache line on one node. Impossible transitions are empty cells."""
     yield "| event | " + " | ".join(STATES) + " |"
     yield "|---" * (len(STATES) + 1) + "|"
     for event in OfLine:
         yield f"| {event.value} | {' | '.join(TRANSITIONS.get((state, event), '') for state in STATES)} |"
 
 
-# Limits: each number comes from where it is enforced, and is written as a refusal shows it, so that it is found
+# Limits. Each number is read from the code that enforces it, and is formatted as in error messages so that readers
+# can search for it.
 
 
 class Bound(NamedTuple):
-    """What one field may be, wherever it stands."""
+    """The allowed range of one request field."""
 
     field: str
-    #: What is bounded: `seconds`, `number`, `characters`, `items` or `characters of each`.
+    #: The unit of the range: `seconds`, `number`, `characters`, `items` or `characters of each`.
     of: str
     least: str
     most: int
 
 
 def of_requests() -> Iterator[str]:
-    """Fields that are bounded, those of one bound together. One that has several is told with its operations."""
+    """Yields the table of request field limits. Fields with the same range share a row.
+
+    If the range of a field depends on the operation, the row also names the operations.
+    """
     found: dict[Bound, list[str]] = {}
     for operation in OPERATIONS:
         for bound in dict.fromkeys(_bounds("", type_info(operation.body))):
@@ -205,7 +210,7 @@ def of_requests() -> Iterator[str]:
 
 
 def _bounds(field: str, shown: Type) -> Iterator[Bound]:
-    """Those of a type, and of all that is inside of it."""
+    """Yields the bounds of a type and of all nested types."""
     if isinstance(shown, Metadata):
         yield from _bounds(field, shown.type)
     elif isinstance(shown, UnionType):
@@ -226,7 +231,7 @@ def _bounds(field: str, shown: Type) -> Iterator[Bound]:
 
 
 def of_groups() -> Iterator[str]:
-    """Limits that all replicas of a group share. What each may be, `GET /admin/limits` tells."""
+    """Yields the table of replicated limits. `GET /admin/limits` reports their allowed ranges."""
     found: dict[str, list[str]] = {}
     for group, service in SERVICES.items():
         for limit in service.replicated().limits.declared.values():
@@ -239,7 +244,7 @@ def of_groups() -> Iterator[str]:
 
 
 def of_settings() -> Iterator[str]:
-    """Settings of a node that are numbers. Their defaults are in docs/operations.md."""
+    """Yields the table of ranges for numeric node settings. The defaults are in docs/operations.md."""
     yield "| setting | range |"
     yield "|---|---|"
     for each in SETTINGS:
@@ -249,19 +254,19 @@ def of_settings() -> Iterator[str]:
 
 
 def _sized(name: str, *numbers: int) -> Iterator[str]:
-    """Each with its size in words, where the name says that these are bytes."""
+    """Formats the numbers, and adds a unit such as MiB if `name` contains "bytes"."""
     return (_shown(number, _SIZES if "bytes" in name.lower() else {}) for number in numbers)
 
 
 def _shown(number: int, units: dict[str, int]) -> str:
-    """A number, and in words how much that is."""
+    """Formats a number, followed by its value in the largest unit that fits, such as `3600 (1 hour)`."""
     for unit, size in units.items():
         if number >= size and number * 4 % size == 0:
             return f"{number} ({number / size:g} {unit if number > size else unit.removesuffix('s')})"
     return str(number)
 
 
-#: What stands on the pages besides the tables of operations, by the words of its mark.
+#: Marker text -> function that generates the table. The tables of operations are handled separately.
 _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     "refusals": refusals,
     "transitions": transitions,

@@ -1,1 +1,1 @@
-"""What single things cost: memory, starts, snapshots, coherence, streams at rest, the library for Python."""
+"""Benchmarks of individual costs: memory, startup, snapshots, cache coherence, idle streams, the Python library."""

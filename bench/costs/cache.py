@@ -1,8 +1,9 @@
-"""What coherence costs: writes by the number of nodes that hold the line, fills, and what a frozen holder delays.
+"""Measures the latency of cache coherence: writes by number of holders, fills, and writes with a frozen holder.
 
     python -m bench.costs.cache [--seconds 2] [--rounds 5]            (`make bench-cache`)
 
-The three nodes share this machine's cores with the clients.
+A holder is a node that caches a line locally. A fill is a read through the log that makes a node a holder. The
+three nodes and the clients run on the same host.
 """
 
 import argparse
@@ -26,14 +27,14 @@ FIRST_PORT = 13_200
 NODES: tuple[Address, ...] = tuple(("127.0.0.1", FIRST_PORT + number) for number in range(3))
 LEASE_MS = 600
 
-#: What the design was laid out for.
+#: Design target for the delay that a frozen holder may cause.
 FROZEN_DELAY_MAX_MS = LEASE_MS + 200
 
 _numbers = count()
 
 
 async def once(address: Address, path: str, body: dict) -> tuple[float, dict]:
-    """One POST on a connection of its own: milliseconds, answer."""
+    """Sends one POST on a new connection. Returns the latency in milliseconds and the response body."""
     reader, writer = await asyncio.open_connection(*address)
     began = time.perf_counter()
     writer.write(post(address, path, json.dumps(body).encode()))
@@ -46,7 +47,7 @@ async def once(address: Address, path: str, body: dict) -> tuple[float, dict]:
 
 
 async def writes(seconds: float) -> None:
-    """Writes through node 1 of lines that it and so many others hold."""
+    """Measures writes through node 1 to cache lines that node 1 and 0, 1 or 2 other nodes hold."""
     for others in range(3):
         durations, until = [], time.perf_counter() + seconds
         number = 0
@@ -85,7 +86,7 @@ async def fills(seconds: float) -> None:
 
 
 async def leader() -> int:
-    """The number of the node that leads."""
+    """Returns the leader's index in `NODES`."""
     reader, writer = await asyncio.open_connection(*NODES[0])
     writer.write(get(NODES[0], "/health"))
     head = await reader.readuntil(b"\r\n\r\n")
@@ -96,7 +97,8 @@ async def leader() -> int:
 
 
 async def frozen(nodes: Nodes, rounds: int) -> float:
-    """Stop a follower that holds lines; returns the longest delay of the first write of one of them, in ms."""
+    """Freezes a follower that holds a cache line, then writes the line. Returns the worst first-write latency in
+    ms."""
     firsts, laters, others = [], [], []
     for number in range(rounds):
         leads = await leader()
@@ -122,8 +124,8 @@ async def frozen(nodes: Nodes, rounds: int) -> float:
         await asyncio.sleep(1.0)
     print(
         f"frozen holder, {rounds} times: first write of its line {statistics.median(firsts):.0f} ms (worst "
-        f"{max(firsts):.0f}; wanted: {FROZEN_DELAY_MAX_MS} or less), later ones {statistics.median(laters):.1f} ms "
-        f"(worst {max(laters):.1f}), other lines meanwhile {statistics.median(others):.1f} ms (worst "
+        f"{max(firsts):.0f}; target: {FROZEN_DELAY_MAX_MS} or less), later ones {statistics.median(laters):.1f} ms "
+        f"(worst {max(laters):.1f}), concurrent writes of other lines {statistics.median(others):.1f} ms (worst "
         f"{max(others):.1f})",
         flush=True,
     )

@@ -1,9 +1,9 @@
-"""What others notice while 9,900 waiting readers are granted a lock.
+"""Measures the latency of other clients while 9,900 waiting readers are granted a lock.
 
     python -m bench.costs.crowd [--runs 10]                (`make bench-crowd`)
 
-Three nodes run on this machine. The readers wait over one stream to each of them; a writer has the lock and releases
-it. Meanwhile a client in a process of its own takes other locks at each node, one after the other.
+Three nodes run on this host. The readers wait on one stream per node until a writer releases the lock. During the
+release, a client in a separate process acquires unrelated locks, one at a time and from each node in rotation.
 """
 
 import argparse
@@ -23,16 +23,16 @@ from bench.systems.mufakat import Mufakat
 from bench.users import Address
 from common.runtime import run
 
-#: What another client may wait at most.
+#: Maximum acceptable latency for the other client.
 SECONDS_MAX = 0.1
-#: How long it asks: the readers are granted the lock in its first half.
+#: Run time of the other client. The readers are granted the lock during the first half.
 ASKED_SECONDS = 4.0
-#: Between two requests.
+#: Pause between two requests of the other client.
 PAUSE_SECONDS = 0.005
 
 
 def ask_for_others(addresses: tuple[Address, ...], seconds: float) -> float:
-    """For a process of its own: the longest time that a lock took which nobody holds."""
+    """Acquires free locks for `seconds` and returns the highest latency. Runs in a separate process."""
     longest = 0.0
 
     async def ask() -> int:
@@ -56,7 +56,7 @@ def ask_for_others(addresses: tuple[Address, ...], seconds: float) -> float:
 
 
 async def let_read(streams: list[Stream], key: str) -> list[asyncio.Future[dict[str, Any]]]:
-    """All readers wait for the lock, which a writer has."""
+    """Lets a writer acquire `key` and puts all readers on its wait list. Returns the readers' pending responses."""
     assert (await streams[0].answer("lock.acquire", key=key, client_id="writer", ttl=600))["ok"]
     answers = []
     for first in range(0, CROWD, FRAME):
@@ -77,7 +77,7 @@ async def term_at(session: ClientSession, address: Address) -> int:
 
 
 async def measure(addresses: tuple[Address, ...], runs: int) -> bool:
-    """Whether each run was as it should be."""
+    """Returns True if every run stayed within the latency limit and had no leader change."""
     loop, is_good = asyncio.get_running_loop(), True
     print(f"{'run':>4} {'others wait, ms':>16} {'all granted, s':>15} {'changes of leader':>18}", flush=True)
     with ProcessPoolExecutor(1, get_context("spawn")) as other:
@@ -106,7 +106,7 @@ async def measure(addresses: tuple[Address, ...], runs: int) -> bool:
 
 
 def main() -> int:
-    """Exit status: 1 if others waited too long, or the leader changed."""
+    """Returns exit status 1 if the other client waited too long or the leader changed."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--runs", type=int, default=10)
     runs, is_good = parser.parse_args().runs, False

@@ -1,9 +1,9 @@
-"""How often a bounded node finds a line in its memory, beside an ideal LRU of the same room.
+"""Compares the hit ratio of a node's local cache with an ideal LRU cache of the same capacity.
 
     python -m bench.costs.hit_ratio            (`make bench-hit-ratio`)
 
-A Zipf(1.0) trace of 10,000 keys, room for 10 % of them, through the very table that serves local hits, under each
-policy that a node may be told.
+A Zipf(1.0) trace over 10,000 keys runs through the real table of locally cached lines, once for each eviction
+policy. The table has capacity for 10 % of the keys.
 """
 
 import sys
@@ -27,13 +27,13 @@ from services.replicated.machine import ReplicatedMachine
 KEYS = 10_000
 ROOM = KEYS // 10
 REQUESTS = 300_000
-#: The first requests fill the room and do not count.
+#: Initial requests that fill the cache and are not counted.
 WARM_UP = 30_000
 RATIO_MIN = 0.95
 
 
 class Holder:
-    """A node that holds every line and has a valid lease."""
+    """A fake node that always has a valid read lease."""
 
     id = "node1"
 
@@ -57,14 +57,14 @@ class Holder:
 
 
 def trace(seed: int = 1, requests: int = REQUESTS) -> list[str]:
-    """Key `n` is asked for in proportion to 1 / n."""
+    """Returns a trace in which key `n` has a probability proportional to 1 / n."""
     chance = Random(seed)
     sums = list(accumulate(1 / rank for rank in range(1, KEYS + 1)))
     return [f"key-{bisect_left(sums, chance.random() * sums[-1])}" for _ in range(requests)]
 
 
 def ours(keys: list[str], policy: str) -> float:
-    """The share of hits in a node's table."""
+    """Returns the hit ratio of a node's local cache."""
     node = Holder()
     for number in range(KEYS):
         node.machine.inner.apply(ApplyContext(2 * number + 1, 0), Put(f"key-{number}", b"1", "node2"))
@@ -83,7 +83,7 @@ def ours(keys: list[str], policy: str) -> float:
 
 
 def ideal(keys: list[str]) -> float:
-    """The share of hits in an LRU that is nothing else."""
+    """Returns the hit ratio of a plain LRU cache."""
     room: OrderedDict[str, None] = OrderedDict()
     hits = 0
     for number, key in enumerate(keys):
@@ -100,13 +100,13 @@ def ideal(keys: list[str]) -> float:
 def main() -> int:
     keys = trace()
     wanted = ideal(keys)
-    print(f"Zipf(1.0), {KEYS} keys, room for {ROOM}, {len(keys)} reads")
-    print(f"ideal LRU    {wanted:.4f} of the reads are hits; wanted: {RATIO_MIN} of it or more")
+    print(f"Zipf(1.0), {KEYS} keys, capacity {ROOM}, {len(keys)} reads")
+    print(f"ideal LRU    {wanted:.4f} of the reads are hits; target: at least {RATIO_MIN} of this ratio")
     enough = True
     for policy in CACHE_POLICIES:
         found = ours(keys, policy)
         enough = enough and found / wanted >= RATIO_MIN
-        print(f"{policy:12} {found:.4f} of the reads are hits, {found / wanted:.3f} of it")
+        print(f"{policy:12} {found:.4f} of the reads are hits, {found / wanted:.3f} of the ideal ratio")
     return 0 if enough else 1
 
 

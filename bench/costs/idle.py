@@ -1,9 +1,9 @@
-"""What nodes take while nobody asks them anything: processor time and memory.
+"""Measures the CPU and memory use of idle nodes.
 
     python -m bench.costs.idle [--seconds 10]            (`make bench-idle`)
 
-First nine nodes with one service each, as `make up` starts them, then three with all services, which are as many
-replicas.
+The first run has nine nodes with one service each, like `make up`. The second run has three nodes with all
+services. Both topologies have nine replicas.
 """
 
 import argparse
@@ -19,16 +19,16 @@ from bench.processors import listeners, seconds_used
 from bench.systems.mufakat import GROUPS, Mufakat
 from bench.users import Address
 
-#: Until the nodes have told each other all that they say only once.
+#: Time for the nodes to finish their one-time startup messages.
 SETTLED_SECONDS = 5.0
-#: Wanted: of one processor, all nodes together; and of each node.
+#: Targets: the fraction of one CPU for all nodes together, and the memory of each node.
 PROCESSOR_SHARE_MAX = 0.10
 RESIDENT_BYTES_MAX = 60 << 20
 
 
 @contextmanager
 def separated() -> Iterator[tuple[Address, ...]]:
-    """Three nodes for each service."""
+    """Starts three nodes for each service."""
     with ExitStack() as stack:
         groups = sorted(set(GROUPS.values()))
         yield tuple(each for group in groups for each in stack.enter_context(Mufakat(groups=(group,)).running(3)))
@@ -40,7 +40,7 @@ def resident_bytes(process: int) -> int:
 
 
 def measure(name: str, addresses: Sequence[Address], seconds: float) -> bool:
-    """Print what these nodes take; returns whether it is as little as is wanted."""
+    """Prints the CPU and memory use of the nodes. Returns True if both meet their targets."""
     processes = listeners(addresses)
     time.sleep(SETTLED_SECONDS)
     used = seconds_used(processes)
@@ -48,8 +48,8 @@ def measure(name: str, addresses: Sequence[Address], seconds: float) -> bool:
     share = (seconds_used(processes) - used) / seconds
     resident = [resident_bytes(process) for process in processes]
     print(
-        f"{name}: {share:.1%} of one processor together (wanted: under {PROCESSOR_SHARE_MAX:.0%}), "
-        f"{statistics.median(resident) / 2**20:.0f} MiB each (wanted: under {RESIDENT_BYTES_MAX >> 20})"
+        f"{name}: {share:.1%} of one processor together (target: under {PROCESSOR_SHARE_MAX:.0%}), "
+        f"{statistics.median(resident) / 2**20:.0f} MiB each (target: under {RESIDENT_BYTES_MAX >> 20})"
     )
     return share < PROCESSOR_SHARE_MAX and max(resident) < RESIDENT_BYTES_MAX
 

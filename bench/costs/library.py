@@ -1,10 +1,10 @@
-"""What the library for Python costs the program that uses it.
+"""Measures the client-side overhead of the Python library.
 
     python -m bench.costs.library [--only calls] [--seconds 2]     (`make bench-library`)
 
-Three nodes with all three services run on this machine, with fsync on, and the program beside them. Calls: one client
-for each node, with so many tasks that each ask again and again, in turns with `bench.systems.stream`, which writes
-the same requests by hand and keeps nothing but their numbers.
+The benchmark and three nodes with all services run on this host, with fsync on. The `calls` part uses one client
+per node with many concurrent tasks. It alternates with `bench.systems.stream`, a minimal client that sends the same
+requests as raw bytes and tracks only their ids.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from bench.systems.mufakat import GROUPS, led_by_the_first
 from bench.users import Address, Load
 
 ROUNDS = 5
-#: Calls under way at each node.
+#: Concurrent calls per node.
 UNDER_WAY = 128
 VALUE = "v" * 100
 IDLE_CLIENTS = 200
 IDLE_SECONDS = 60
 LOCKS = 1_000
-#: Three renewals of each lock.
+#: Long enough for three renewals of each lock.
 LOCK_SECONDS = 30
 
 _numbers = count()
@@ -54,7 +54,7 @@ async def get(client: mufakat.Client) -> None:
     await client.cache().get(f"key-{next(_numbers) % KEYS}")
 
 
-#: What is read has been written before.
+#: `WRITE` comes before `READ`, so that the keys exist.
 CALLS: dict[str, Callable[[mufakat.Client], Awaitable[None]]] = {
     LOCK_ACQUIRE: acquire,
     QUEUE_PUT: send,
@@ -66,7 +66,7 @@ CALLS: dict[str, Callable[[mufakat.Client], Awaitable[None]]] = {
 async def by_library(
     nodes: tuple[Address, ...], call: Callable[[mufakat.Client], Awaitable[None]], seconds: float
 ) -> float:
-    """Calls in a second."""
+    """Returns the calls per second that the library achieves."""
     done = 0
 
     async def ask_again(client: mufakat.Client, until: float) -> None:
@@ -93,11 +93,12 @@ async def calls(nodes: tuple[Address, ...], seconds: float) -> None:
             if number >= 0:
                 ratios.append(rate / by_hand.per_second)
                 rates.append(rate)
-        print(f"{work:16}: {statistics.median(rates):6.0f}/s, {statistics.median(ratios):.2f} of it by hand")
+        print(f"{work:16}: {statistics.median(rates):6.0f}/s, {statistics.median(ratios):.2f} of the raw client")
 
 
 async def idle(nodes: tuple[Address, ...], _: float) -> None:
-    """Clients that have asked something, and wait for a message: they send their node a ping each second."""
+    """Measures clients that have made a few calls and now wait for a message. Each client sends a ping every
+    second."""
     addresses = ",".join(f"{host}:{port}" for host, port in nodes)
     async with AsyncExitStack() as stack:
         before = resident_bytes()
@@ -107,7 +108,7 @@ async def idle(nodes: tuple[Address, ...], _: float) -> None:
             await acquire(client)
             await get(client)
             waiting.append(asyncio.create_task(anext(client.queue(f"idle-{number}").consume())))
-        # All have asked for it by then.
+        # Give all consumers time to subscribe.
         await asyncio.sleep(2)
         gc.collect()
         each = (resident_bytes() - before) / IDLE_CLIENTS
@@ -121,7 +122,7 @@ async def idle(nodes: tuple[Address, ...], _: float) -> None:
 
 
 async def renewals(nodes: tuple[Address, ...], _: float) -> None:
-    """One client that holds many locks."""
+    """Measures the CPU time that one client needs to renew many locks."""
     host, port = nodes[0]
     async with mufakat.connect(f"{host}:{port}") as client:
         locks = await asyncio.gather(*(client.lock(f"held-{number}", ttl=30).acquire() for number in range(LOCKS)))
@@ -134,7 +135,7 @@ async def renewals(nodes: tuple[Address, ...], _: float) -> None:
 
 
 def resident_bytes() -> int:
-    """Of this process."""
+    """Returns the resident memory of this process."""
     fields = Path("/proc/self/statm").read_text().split()
     return int(fields[1]) * 4_096
 

@@ -1,10 +1,10 @@
-"""What a lock, a queued message and a cache key cost in memory beyond their own bytes.
+"""Measures the memory overhead of a lock, a queued message and a cache key.
 
     python -m bench.costs.memory [--objects N]            (`make bench-memory`)
 
-Each machine is filled through its commands in a process of its own, and the growth of the process's resident memory
-is divided by the number of objects. What counts as their own bytes, and is taken off, is what the client sent: the
-key and the owner of a lock, the payload of a message, the key and the value of a cache line.
+Each state machine is filled through its commands in a separate process. The overhead is the growth of resident
+memory per object, minus the client's data. The client's data is the key and owner of a lock, the payload of a
+message, or the key and value of a cache line.
 """
 
 import argparse
@@ -26,9 +26,9 @@ from services.replicated.machine import ReplicatedMachine
 
 OBJECTS = 200_000
 SIZE_BYTES = 100
-#: What the design promises, bytes of overhead each.
+#: Design target for the overhead per object, in bytes.
 OVERHEAD_MAX = 600
-#: Applied before the count begins, so that what is only there once does not count.
+#: Objects created before the measurement, to exclude one-time allocations.
 WARM_UP = 1_000
 
 WHAT = {
@@ -39,7 +39,7 @@ WHAT = {
 
 
 def commands(group: str, count: int) -> Iterator[tuple[object, int]]:
-    """Commands that each make one object, with the bytes that are the client's own."""
+    """Yields commands that each create one object, together with the size of the client's data in bytes."""
     for number in range(count):
         if group == "lock":
             key, owner = f"key-{number:014}", f"owner-{number:012}"
@@ -57,14 +57,14 @@ def resident_bytes() -> int:
 
 
 def measure(group: str, count: int) -> float:
-    """Bytes of overhead for each object."""
+    """Returns the overhead per object in bytes."""
     machine = ReplicatedMachine(SERVICES[group].machine)
     own = before = 0
     for number, (command, size) in enumerate(commands(group, WARM_UP + count)):
         if number == WARM_UP:
             gc.collect()
             before = resident_bytes()
-        # As entries of the log reach it: decoded, so that no string is shared with this program by accident.
+        # Encode the command like a real log entry, so that the state machine shares no strings with this program.
         answer = machine.apply(ApplyContext(number + 1, 1_000 + number), bytes(encode_command(command)))
         assert unpack(pack(answer)).get("ok"), answer
         own += size if number >= WARM_UP else 0
@@ -75,11 +75,11 @@ def measure(group: str, count: int) -> float:
 def main() -> int:
     arguments = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     arguments.add_argument("--objects", type=int, default=OBJECTS)
-    arguments.add_argument("--group", choices=list(WHAT), help="only this one, in this process")
+    arguments.add_argument("--group", choices=list(WHAT), help="measure only this group, in this process")
     given = arguments.parse_args()
     if given.group:
         overhead = measure(given.group, given.objects)
-        print(f"{WHAT[given.group]:46}: {overhead:4.0f} bytes of overhead (wanted: under {OVERHEAD_MAX})", flush=True)
+        print(f"{WHAT[given.group]:46}: {overhead:4.0f} bytes of overhead (target: under {OVERHEAD_MAX})", flush=True)
         return 0 if overhead < OVERHEAD_MAX else 1
     arguments_of = [sys.executable, "-m", "bench.costs.memory", "--objects", str(given.objects), "--group"]
     return max(subprocess.run([*arguments_of, group], check=False).returncode for group in WHAT)

@@ -1,4 +1,4 @@
-"""A measurement that has several parts, each of which may be run alone."""
+"""Command-line runner for a benchmark with several parts that can also run separately."""
 
 import argparse
 from collections.abc import Awaitable, Callable
@@ -8,16 +8,16 @@ from bench.systems.mufakat import Mufakat
 from bench.users import Address
 from common.runtime import run
 
-#: Prints what it finds at the nodes of a cluster. The number: seconds for each of its loads.
+#: A part takes the node addresses and the duration of each load in seconds, and prints its results.
 Part = Callable[[tuple[Address, ...], float], Awaitable[None]]
 
 
 def measure_parts(text: str, *parts: Part, seconds: float) -> int:
-    """Run all parts, or the one that the command line names, on three nodes with all three services.
+    """Runs all parts, or the part selected with `--only`, against three nodes with all services.
 
     Args:
-        text: its first line says what is measured.
-        seconds: unless the command line says otherwise.
+        text: The benchmark's docstring. Its first line becomes the `--help` description.
+        seconds: The default of `--seconds`.
     """
     by_name = {part.__name__: part for part in parts}
     parser = argparse.ArgumentParser(description=text.splitlines()[0])

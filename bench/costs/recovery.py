@@ -1,9 +1,9 @@
-"""How long a node takes to come back from a log of 200,000 entries: reading and checking it, and applying it.
+"""Measures how long a node takes to read, verify and apply a log of 200,000 entries at startup.
 
     python -m bench.costs.recovery [--entries N]            (`make bench-recovery`)
 
-Each entry is one enqueued message of 100 bytes; no snapshot shortens the way. The log is written by a node of the
-same code on a real disk, then a new node is opened on its folder and timed until it has applied the last entry.
+Each entry enqueues one message of 100 bytes, and there is no snapshot. One node writes the log to a real disk. A
+new node then opens the same folder and is timed until it has applied the last entry.
 """
 
 import argparse
@@ -20,10 +20,10 @@ from services.queue.replicated.commands import Enqueue
 from services.replicated.envelope import encode_command
 
 ENTRIES = 200_000
-#: Proposals that are under way at one time while the log is written.
+#: Concurrent proposals while the log is written.
 AT_ONCE = 5_000
 PAYLOAD_BYTES = 100
-#: What the design promises.
+#: Design target.
 SECONDS_MAX = 3.0
 
 
@@ -40,7 +40,7 @@ async def write(directory: Path, entries: int) -> None:
 async def recover(directory: Path, entries: int) -> int:
     began = time.perf_counter()
     used = time.process_time()
-    with garbage_at_rest():  # as the node does
+    with garbage_at_rest():  # A real node also starts this way.
         node = open_replica(directory)
     opened = time.perf_counter()
     freeze_garbage()
@@ -56,7 +56,7 @@ async def recover(directory: Path, entries: int) -> int:
     print(f"{entries:,} entries, {size / 1e6:.0f} MB of log")
     print(f"read and checked in {opened - began:.2f} s, applied in {applied - led:.2f} s")
     print(f"processor time: {used:.2f} s")
-    print(f"recovered in {seconds:.2f} s (the election between them not counted; wanted: under {SECONDS_MAX:.0f} s)")
+    print(f"recovered in {seconds:.2f} s (excluding the election; target: under {SECONDS_MAX:.0f} s)")
     return 0 if seconds < SECONDS_MAX else 1
 
 

@@ -1,6 +1,6 @@
-"""One replica of the queue group alone, on a real disk: what the measurements of storage and snapshots run on.
+"""A single replica of the queue group on a real disk, for the storage and snapshot benchmarks.
 
-It is the node as `services.app` wires it, without HTTP: a cluster of one commits by its own fsync.
+The replica is wired as in `services.app`, but without HTTP. As the only voter, it commits after its own fsync.
 """
 
 import asyncio
@@ -22,28 +22,30 @@ from services.queue.replicated.machine import QueueMachine
 from services.replicated.envelope import encode_command
 from services.replicated.machine import ReplicatedMachine
 
-#: Messages in one entry, the most that a client may send at once.
+#: Messages per entry. This is the largest batch that a client may send.
 BATCH_MESSAGES = 1_000
-#: How often the ticker wants to be woken: finer than any heartbeat.
+#: Interval of the `Ticker`, shorter than any heartbeat interval.
 TICK_SECONDS = 0.002
 
 
 class NoPeers:
-    """The transport of a cluster of one."""
+    """Transport of a single-node cluster."""
 
     def send(self, message: Message) -> bool:
         return False
 
     def flush(self) -> None:
-        """There is nobody."""
+        """Does nothing, because there are no peers."""
 
     def is_connected(self, peer: str) -> bool:
         return False
 
 
 def open_replica(directory: Path) -> RaftNode:
-    """Recover (or begin) a replica in `directory`; inside a running loop. The caller starts and stops it. It takes a
-    snapshot only after `take_snapshot_soon`."""
+    """Recovers or creates a replica in `directory`. Needs a running event loop.
+
+    The caller starts and stops the replica. It takes snapshots only after `take_snapshot_soon`.
+    """
     storage, recovered = open_storage(directory)
     machine = ReplicatedMachine(QueueMachine)
 
@@ -70,11 +72,11 @@ def open_replica(directory: Path) -> RaftNode:
 
 
 async def wait_for(condition: Callable[[], bool], *, seconds: float = 120.0) -> None:
-    """Raises TimeoutError where `condition` does not come true in time."""
+    """Polls until `condition` is true. Raises TimeoutError after `seconds`."""
     until = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > until:
-            raise TimeoutError(f"not within {seconds} s")
+            raise TimeoutError(f"the condition was not met within {seconds} s")
         await asyncio.sleep(TICK_SECONDS)
 
 
@@ -83,7 +85,7 @@ async def wait_leading(node: RaftNode) -> None:
 
 
 async def enqueue(node: RaftNode, messages: int, payload: bytes) -> None:
-    """Put `messages` messages of this payload into one queue."""
+    """Enqueues `messages` copies of `payload` in one queue."""
     batch = tuple(("default", payload, 0, 0, 0) for _ in range(BATCH_MESSAGES))
     command = encode_command(EnqueueBatch(batch))
     for _ in range(messages // BATCH_MESSAGES):
@@ -92,7 +94,7 @@ async def enqueue(node: RaftNode, messages: int, payload: bytes) -> None:
 
 
 def take_snapshot_soon(node: RaftNode) -> None:
-    """The next applied entry begins a snapshot."""
+    """Makes the next applied entry trigger a snapshot."""
     node.config = replace(node.config, snapshot_entries=1)
 
 
@@ -104,7 +106,7 @@ def take_no_more(node: RaftNode) -> None:
 class Ticker:
     """Measures how late the event loop wakes a task that wants to run every `TICK_SECONDS`."""
 
-    #: Every gap between two wakings that was longer than asked, seconds.
+    #: Seconds between consecutive wake-ups.
     gaps: list[float] = field(default_factory=list)
 
     async def __aenter__(self) -> "Ticker":

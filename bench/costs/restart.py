@@ -1,10 +1,10 @@
-"""How long a cluster is without service when all of its nodes are killed at once and started again.
+"""Measures the downtime when all nodes of a cluster are killed at once and restarted.
 
     python -m bench.costs.restart [--messages 1000000] [--groups 100000]            (`make bench-restart`)
 
-Three nodes with all services hold a queue of messages in groups. Measured is the time from the end of the last node
-until one of them has taken a message into that queue, and until one has given a message out of it. The processor time
-of each node is printed beside it: it does not depend on how busy the machine is.
+Three nodes with all services hold one queue with many message groups. The benchmark measures the time from the last
+kill to the first successful enqueue, and to the first successful dequeue. It also prints the CPU time of each node,
+which does not depend on other load on the host.
 """
 
 import argparse
@@ -29,13 +29,11 @@ from bench.users import Address, Load, Refused, Work, do, do_work
 
 MESSAGES = 1_000_000
 GROUPS = 100_000
-#: What is wanted.
+#: Target for the downtime.
 SECONDS_MAX = 10.0
-#: A cluster that does not serve after so long is not waited for.
 GIVE_UP_SECONDS = 300.0
-#: A client asks again after this pause.
 RETRY_SECONDS = 0.02
-#: Requests under way while the queue is filled, and messages in each.
+#: Concurrent requests while the queue is filled, and messages per request.
 _AT_ONCE = 6
 _BATCH = 1_000
 _PAYLOAD = b"x" * 100
@@ -52,14 +50,14 @@ def _put_batch(numbers: Iterator[int], groups: int, ask: Ask, value_bytes: int) 
             yield from ask("queue.enq_batch", b'{"queue":"large","messages":[%b]}' % messages)
             return
         except Refused:
-            # A busy cluster may change its leader. Messages that are there twice do no harm here.
+            # A busy cluster may change its leader, so retry. Duplicate messages do no harm here.
             continue
 
 
 async def fill(addresses: Sequence[Address], messages: int, groups: int) -> None:
-    """Put so many messages in so many groups into one queue.
+    """Fills one queue with `messages` messages, spread over `groups` message groups.
 
-    Raises: Refused: a node does not take them.
+    Raises: Refused: A batch could not be enqueued.
     """
     put = stream.by_stream(partial(_put_batch, count(), groups), 0)
     async with stream.connected(addresses, _AT_ONCE) as users:
@@ -71,7 +69,7 @@ async def fill(addresses: Sequence[Address], messages: int, groups: int) -> None
 
 
 def raise_limits(address: Address) -> None:
-    """Let the group hold as much as is put in. Raises: OSError, Refused."""
+    """Raises the queue group's size limit so that all messages fit. May raise OSError or `Refused`."""
     _post(address, "/admin/limits", b'{"group":"queue","limits":{"bytes_max":10000000000}}')
 
 
@@ -80,9 +78,9 @@ def _post(address: Address, path: str, body: bytes) -> None:
 
 
 def first_done(addresses: Sequence[Address], path: str, body: bytes) -> float:
-    """Ask all nodes again and again until one has done it; when that was.
+    """Retries a request on all nodes until one node succeeds. Returns the `time.monotonic` of the first success.
 
-    Raises: TimeoutError: none did within `GIVE_UP_SECONDS`.
+    Raises: TimeoutError: No node succeeded within `GIVE_UP_SECONDS`.
     """
     done: list[float] = []
     give_up = time.monotonic() + GIVE_UP_SECONDS
@@ -99,12 +97,12 @@ def first_done(addresses: Sequence[Address], path: str, body: bytes) -> float:
     with ThreadPoolExecutor(len(addresses)) as pool:
         list(pool.map(ask, addresses))
     if not done:
-        raise TimeoutError(f"{path} was not done within {GIVE_UP_SECONDS:.0f} s")
+        raise TimeoutError(f"{path} did not succeed within {GIVE_UP_SECONDS:.0f} s")
     return min(done)
 
 
 def restart(cluster: Nodes) -> float:
-    """Kill all nodes, start them, and print how long clients are without service; the longer of both times."""
+    """Kills and restarts all nodes. Prints the time to the first enqueue and dequeue, and returns the longer time."""
     for number in range(len(cluster.ids)):
         cluster.kill(number)
     killed = time.monotonic()
@@ -114,13 +112,13 @@ def restart(cluster: Nodes) -> float:
         put, taken = (moment - killed for moment in times)
     processes = [process.pid for process in cluster.processes if process is not None]
     used = ", ".join(f"{seconds_used((process,)):.1f}" for process in processes)
-    print(f"first message taken in after {put:.1f} s, first one given out after {taken:.1f} s")
+    print(f"first enqueue after {put:.1f} s, first dequeue after {taken:.1f} s")
     print(f"processor time of each node until then: {used} s")
     return max(put, taken)
 
 
 def measure(home: Path, messages: int, groups: int) -> float:
-    """Fill a cluster of three nodes and restart it; how long it was without service."""
+    """Fills and restarts a three-node cluster. Returns the downtime in seconds."""
     cluster = Nodes(home, free_addresses(3), mufakat=programs(HERE) / "mufakat", PYTHONPATH=code_path(HERE))
     try:
         cluster.start_all()
@@ -142,7 +140,7 @@ def main() -> int:
     stolen = StolenTime()
     with TemporaryDirectory(prefix="mufakat-bench-") as home:
         seconds = measure(Path(home), options.messages, options.groups)
-    print(f"without service for {seconds:.1f} s (wanted: under {SECONDS_MAX:.0f} s)")
+    print(f"without service for {seconds:.1f} s (target: under {SECONDS_MAX:.0f} s)")
     print(stolen.sentence())
     return 0 if seconds < SECONDS_MAX else 1
 

@@ -1,10 +1,10 @@
-"""The longest time for which one step of a node's event loop keeps all others waiting, when a crowd moves at once.
+"""Measures the longest event loop iteration of a node when thousands of requests are affected at once.
 
     python -m bench.costs.rounds [--only close]             (`make bench-rounds`)
 
-Three nodes run in the simulated world (`services.testing`), each on an event loop of its own. A round runs all
-callbacks that are ready; requests and heartbeats that arrive meanwhile wait for its end. The figures are CPU time, so
-other programs on this machine hardly change them.
+Three nodes run in the simulation (`services.testing`), each on its own event loop. A round is one loop iteration,
+which runs all ready callbacks. New requests and heartbeats must wait until the round ends. The results are CPU
+times, so other programs on the host hardly affect them. The docstring of each scenario is its label in the output.
 """
 
 import argparse
@@ -23,20 +23,20 @@ from raft import slices
 from services.testing.loop import Process
 from services.testing.world import World, mufakat_world
 
-#: Requests of one stream that wait.
+#: Number of waiting requests on one stream.
 CROWD = 9_900
-#: Requests of one frame: more do not begin at once.
+#: Requests per frame, which limits how many requests start at once.
 FRAME = 50
 LOCKS = 100_000
-#: No round may take longer.
+#: Time limit for one round.
 SECONDS_MAX = 0.1
 
 
 class Rounds:
-    """Measures the rounds of the nodes while it is open."""
+    """Context manager that measures the event loop iterations of the nodes."""
 
     def __init__(self) -> None:
-        #: CPU seconds of the longest, and callbacks of the one with the most.
+        #: CPU seconds of the longest round, and the highest number of callbacks in a round.
         self.longest, self.most = 0.0, 0
         self._run = Process._round
 
@@ -55,7 +55,7 @@ class Rounds:
 
 
 class Stream:
-    """A client's stream: requests are sent at once, and answered in any order."""
+    """A stream client. Requests are pipelined, and responses may arrive in any order."""
 
     def __init__(self, socket: ClientWebSocketResponse) -> None:
         self._socket = socket
@@ -64,7 +64,7 @@ class Stream:
         self._reading = asyncio.create_task(self._read())
 
     async def ask(self, operation: str, bodies: list[dict[str, Any]]) -> list[asyncio.Future[dict[str, Any]]]:
-        """Send these requests in one frame; their answers."""
+        """Sends the requests in one frame and returns a future for each response."""
         first, self._last = self._last + 1, self._last + len(bodies)
         answers = [asyncio.get_running_loop().create_future() for _ in bodies]
         self._waiting.update(zip(range(first, self._last + 1), answers, strict=True))
@@ -88,7 +88,7 @@ class Stream:
 
 @asynccontextmanager
 async def streams(world: World) -> AsyncIterator[list[Stream]]:
-    """One to each node."""
+    """Opens a stream to each node."""
     async with ClientSession() as session:
         opened = []
         for name in world.nodes:
@@ -102,7 +102,7 @@ async def streams(world: World) -> AsyncIterator[list[Stream]]:
 async def let_wait(
     stream: Stream, count: int, *, wait_s: float = 300, mode: str = "X"
 ) -> list[asyncio.Future[dict[str, Any]]]:
-    """So many owners wait for the lock `key`, which another one holds. All waits end at the same time."""
+    """Makes `count` owners wait for the lock `key`, which another owner holds. All waits time out together."""
     await stream.answer("lock.acquire", key="key", client_id="holder", ttl=600)
     loop = asyncio.get_running_loop()
     answers, until = [], loop.time() + wait_s
@@ -156,7 +156,7 @@ async def node_dies(world: World) -> Rounds:
 
 
 async def without_the_others(world: World) -> Rounds:
-    """Measure the first node while it finds out that it is alone."""
+    """Kills the other nodes and measures the first node while it detects their loss."""
     with Rounds() as rounds:
         for name in ("n2", "n3"):
             world.nodes[name].kill()
@@ -190,7 +190,7 @@ async def engaged_owners_wait(world: World) -> Rounds:
 
 
 async def let_consume(stream: Stream) -> list[asyncio.Future[dict[str, Any]]]:
-    """9,900 consumers wait for messages of one queue."""
+    """Makes 9,900 consumers wait on one queue."""
     answers = []
     for _ in range(0, CROWD, FRAME):
         answers += await stream.ask("queue.deq", [{"queue": "queue", "wait": 300}] * FRAME)
@@ -237,7 +237,7 @@ async def locks_are_listed(world: World) -> Rounds:
                 {"key": f"key-{number}", "client_id": "owner", "ttl": 600} for number in range(begin, begin + 1_000)
             ]
             await asyncio.gather(*await first.ask("lock.acquire", bodies))
-        # The time of this world stands still while code runs, so work in slices would never be interrupted.
+        # Simulated time does not advance while code runs, so time-sliced work would never yield.
         usual, slices.SLICE_SECONDS = slices.SLICE_SECONDS, 0
         try:
             with Rounds() as rounds:
@@ -255,7 +255,7 @@ SCENARIOS: tuple[Callable[[World], Awaitable[Rounds]], ...] = (
 
 
 def measure(scenario: Callable[[World], Awaitable[Rounds]]) -> Rounds:
-    """In a world of its own, whose nodes have agreed about the version of the log."""
+    """Runs `scenario` in a new simulation, after the nodes have agreed on the log version."""
     with mufakat_world(seed=1, groups=("lock", "queue")) as world:
         world.sleep(1)
         rounds: Rounds = world.run(scenario(world))
@@ -263,9 +263,9 @@ def measure(scenario: Callable[[World], Awaitable[Rounds]]) -> Rounds:
 
 
 def main() -> int:
-    """Exit status: 1 if a round takes too long."""
+    """Returns exit status 1 if a round exceeds the time limit."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--only", default="", metavar="TEXT", help="scenarios whose description has this text")
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only scenarios that contain this text")
     only = parser.parse_args().only
     is_slow = False
     print(f"{'CPU ms':>8}  longest round while", flush=True)

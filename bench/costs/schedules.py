@@ -1,9 +1,9 @@
-"""How late the messages of 100,000 schedules come that are due in the same minute, and what other clients notice.
+"""Measures the delay of 100,000 schedules that are due in the same minute, and the effect on other clients.
 
     python -m bench.costs.schedules [--schedules N] [--expressions N] [--kill]
 
-Three nodes with the queues run on this machine. They begin with a backup that holds the schedules, since 100,000
-requests would take longer than the measurement. Another client puts messages into another queue, one after the other.
+Three queue nodes run on this host. They start from a backup that contains the schedules, because 100,000 requests
+would take longer than the measurement. A second client enqueues messages in another queue, one at a time.
 """
 
 import argparse
@@ -32,29 +32,29 @@ from services.replicated.envelope import encode_command
 from services.replicated.machine import ReplicatedMachine
 
 SCHEDULES = 100_000
-#: Different cron expressions that they have.
+#: Number of distinct cron expressions.
 EXPRESSIONS = 100
-#: Of a day, beside the one that is due.
+#: Hours of a day, excluding the hour that is due.
 HOURS = 23
 QUEUE = "due"
 MINUTE_MS = 60_000
-#: Until the nodes have started, beside what the schedules take.
+#: Startup time of the nodes: a fixed part, and a part per schedule.
 START_MS, START_MS_PER_SCHEDULE = 15_000, 0.1
-#: How often the number of messages is asked for.
+#: Polling interval for the message count.
 LOOK_S = 0.02
-#: How long the other client is measured at rest, and how long after the last message one may come that is too many.
+#: Duration of the other client's baseline measurement, and of the final wait for duplicate messages.
 REST_S = 3.0
-#: All messages have to be there by then.
+#: Deadline for all messages, counted from the due time.
 GIVE_UP_S = 180.0
-#: What is promised.
+#: Targets for the delay of the last message and for the latency of the other client.
 LAST_S_MAX, WAIT_S_MAX = 10.0, 0.1
 
 
 def write_backup(file: Path, schedules: int, expressions: int, due_ms: int) -> None:
-    """Write a backup of a group with so many schedules, all of which are next at `due_ms`."""
+    """Writes a backup of a queue group whose schedules are all due at `due_ms`."""
     machine = ReplicatedMachine(QueueMachine)
     due = time.gmtime(due_ms // 1000)
-    # Each expression has another minute and another hour beside those that are due.
+    # Every expression matches the due time. A second minute and a second hour make the expressions distinct.
     crons = [
         f"{due.tm_min},{(due.tm_min + 1 + number // HOURS) % 60} "
         f"{due.tm_hour},{(due.tm_hour + 1 + number % HOURS) % 24} * * *"
@@ -71,7 +71,7 @@ def write_backup(file: Path, schedules: int, expressions: int, due_ms: int) -> N
 
 
 class Client:
-    """Asks one node after the other until one answers: a node may be killed."""
+    """An HTTP client that fails over to the next node, because the benchmark may kill a node."""
 
     def __init__(self, session: ClientSession, nodes: tuple[Address, ...]) -> None:
         self._session = session
@@ -92,13 +92,13 @@ class Client:
 
 
 async def messages(client: Client) -> int:
-    """How many were put into the queue."""
+    """Returns the total number of messages that were enqueued in `QUEUE`."""
     stats = await client.ask(f"/queue/stats?queue={QUEUE}")
     return int(stats.get("enqueued_total", 0))
 
 
 async def put_in(client: Client, waits: list[float]) -> None:
-    """Another client's messages, one after the other."""
+    """Enqueues messages in another queue, one at a time, and appends each latency to `waits`."""
     while True:
         began = time.perf_counter()
         await client.ask("/queue/push", {"queue": "other", "payload": 1})
@@ -110,7 +110,7 @@ async def measure(nodes: Nodes, schedules: int, due_s: float, *, kills: bool) ->
     first_s = last_s = 0.0
     waits: list[float] = []
     async with ClientSession(timeout=ClientTimeout(5)) as session:
-        # A follower: it stays.
+        # Use the followers, because the leader may be killed.
         client, other = (Client(session, addresses[1:]) for _ in range(2))
         assert time.time() < due_s, "the nodes took too long to start"
         await asyncio.sleep(due_s - time.time() - REST_S)
@@ -127,7 +127,7 @@ async def measure(nodes: Nodes, schedules: int, due_s: float, *, kills: bool) ->
             if kills and count > schedules // 2:
                 nodes.kill(nodes.addresses.index(addresses[0]))
                 kills = False
-                print(f"the leader was killed {last_s:.1f} s after the due time, with {count:,} messages there")
+                print(f"the leader was killed {last_s:.1f} s after the due time, with {count:,} enqueued")
         others.cancel()
         await asyncio.sleep(REST_S)
         count = await messages(client)
@@ -135,16 +135,16 @@ async def measure(nodes: Nodes, schedules: int, due_s: float, *, kills: bool) ->
     print(f"{count:,} messages of {schedules:,} schedules: the first {first_s:.2f} s late, the last {last_s:.2f} s")
     print(
         f"another client waited {worst_s * 1000:.0f} ms at most, {median_s * 1000:.1f} ms in the median "
-        f"(at rest: {rest_s * 1000:.0f} ms at most)"
+        f"(baseline: {rest_s * 1000:.0f} ms at most)"
     )
     return int(count != schedules or last_s > LAST_S_MAX or worst_s > WAIT_S_MAX)
 
 
 def main() -> int:
-    """Exit status: 1 if a message is missing or came twice, or if something took longer than promised."""
+    """Returns exit status 1 if a message is missing or duplicated, or if a target was missed."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--schedules", type=int, default=SCHEDULES)
-    parser.add_argument("--expressions", type=int, default=EXPRESSIONS, help="different ones, at most 1,000")
+    parser.add_argument("--expressions", type=int, default=EXPRESSIONS, help="distinct cron expressions, at most 1,000")
     parser.add_argument("--kill", action="store_true", help="kill the leader after half of the messages")
     given = parser.parse_args()
     stolen = StolenTime()

@@ -1,15 +1,15 @@
-"""The processor time for which one script of a client of Redis keeps a node from everything else.
+"""Measures the CPU time for which one Redis script can block a node.
 
     python -m bench.costs.scripts
 
-Each script repeats one operation until it is ended. Its time includes the start of the interpreter that replaces the
-one of an ended script.
+Each script repeats one operation until the node aborts it. The time includes starting a new interpreter, which is
+necessary after an abort.
 """
 
 import time
 from contextlib import suppress
 
-import services.redis.commands  # noqa: F401  # puts the commands that scripts call into their table
+import services.redis.commands  # noqa: F401  # Registers the commands that scripts can call.
 from services.cache.replicated.scripts import digest_of
 from services.redis.drafts import Draft
 from services.redis.replies import RedisError
@@ -19,8 +19,8 @@ ROUNDS = 3
 NAME_BYTES_MAX = 256
 VALUE_BYTES_MAX = 1 << 20
 
-#: What each script repeats. `zeros` and `digits` have 500 kB, and `part` has 200 kB. `numbers` has 2,000 numbers,
-#: `texts` has `part` 5 times, and `i` counts.
+#: The statement that each script repeats. `zeros` and `digits` are 500 kB strings, and `part` is a 200 kB string.
+#: `numbers` has 2,000 numbers, `texts` has 5 copies of `part`, and `i` is the loop counter.
 OPERATIONS = {
     "nothing": "",
     "a .. b": "local a = part .. i",
@@ -66,7 +66,7 @@ _ARGUMENTS = [b"\0" * 500_000, b"1" * 500_000, b"x" * 200_000]
 
 
 def measure_scripts() -> list[tuple[str, float]]:
-    """The name of each script, and the most seconds of processor time that one `EVAL` of it took."""
+    """Returns the name of each script and the highest CPU time of one `EVAL`, in seconds."""
     interpreter = Interpreter(seed=1)
     return [
         (name, max(_seconds(interpreter, _PROGRAM.format(text).encode()) for _ in range(ROUNDS)))

@@ -1,10 +1,10 @@
-"""How long the event loop stands still at most while a replica takes a snapshot, and while it restores one.
+"""Measures the longest event loop stall while a replica takes a snapshot and while it restores a snapshot.
 
     python -m bench.costs.snapshot_stall [--messages N]            (`make bench-snapshot`)
 
-A real `RaftNode` on a real disk holds a million queued messages of 100 bytes. A ticker on its event loop, like a
-heartbeat but finer, measures the gap between two of its turns, while the node also takes writes. Both figures must
-stay under 50 ms; the gaps of the node at rest are printed beside them, for they are what the machine itself costs.
+A real `RaftNode` on a real disk holds a million queued messages of 100 bytes. A ticker task on the same event loop
+measures the gaps between its wake-ups. The node also handles writes while it takes the snapshot. Both stalls must
+stay under 50 ms. The gaps without a snapshot are printed as a baseline, because they show the noise of the host.
 """
 
 import argparse
@@ -31,7 +31,7 @@ from services.replicated.envelope import encode_command
 
 MESSAGES = 1_000_000
 PAYLOAD_BYTES = 100
-#: What the design promises.
+#: Design target.
 STALL_MS_MAX = 50.0
 REST_SECONDS = 3.0
 #: Pause between two writes during a measurement.
@@ -46,9 +46,10 @@ async def measure(messages: int, directory: Path) -> int:
     began = time.monotonic()
     await enqueue(node, messages, b"x" * PAYLOAD_BYTES)
     print(f"{messages:,} messages of {PAYLOAD_BYTES} bytes queued in {time.monotonic() - began:.1f} s", flush=True)
-    rest = await _measured(node, "at rest, with writes", asyncio.sleep(REST_SECONDS))
+    rest = await _measured(node, "baseline, with writes", asyncio.sleep(REST_SECONDS))
     taking = await _measured(node, "taking a snapshot", _snapshot(node))
-    # One that covers all that was applied: what a follower restores has nothing of its own behind it.
+    # Take a snapshot of all applied entries, because a follower never restores a snapshot that is behind its own
+    # state.
     await wait_for(lambda: not len(node.proposals))
     await _snapshot(node)
     size = sum(entry.stat().st_size for entry in os.scandir(directory) if entry.name.endswith(".snapshot")) // 2
@@ -57,13 +58,13 @@ async def measure(messages: int, directory: Path) -> int:
     print(f"the snapshot takes {size / 1e6:.0f} MB on disk")
     print(
         f"largest event-loop stall: {taking:.1f} ms taking, {restoring:.1f} ms restoring "
-        f"(at rest: {rest:.1f} ms; wanted: under {STALL_MS_MAX:.0f} ms)"
+        f"(baseline: {rest:.1f} ms; target: under {STALL_MS_MAX:.0f} ms)"
     )
     return 0 if max(taking, restoring) < STALL_MS_MAX else 1
 
 
 async def _measured(node: RaftNode, what: str, work, *, writes: bool = True) -> float:
-    """Run `work` beside a ticker and, if wanted, a writer; the largest gap in milliseconds."""
+    """Runs `work` concurrently with a ticker and an optional writer. Returns the largest gap in milliseconds."""
     writer = asyncio.create_task(_write(node)) if writes else None
     began = time.monotonic()
     async with Ticker() as ticker:
@@ -96,7 +97,7 @@ async def _snapshot(node: RaftNode) -> None:
 
 
 async def _restore(node: RaftNode) -> None:
-    """What a follower does that was sent this snapshot: rebuild the machine beside the serving one."""
+    """Restores the snapshot like a follower: builds a new state machine while the old state machine keeps serving."""
     installed = node.snapshotter.installed
     node.snapshotter.restore(node.core.log.snapshot)
     await wait_for(lambda: node.snapshotter.installed > installed)

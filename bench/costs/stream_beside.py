@@ -1,8 +1,8 @@
-"""What a busy stream does to others, how soon a message is with a consumer that waits, what an idle stream takes.
+"""Measures the effect of a busy stream on other clients, message delivery latency, and the memory of idle streams.
 
     python -m bench.costs.stream_beside [--seconds 3]     (`make bench-stream-beside`)
 
-Three nodes with all three services run on this machine, with fsync on, and the clients beside them.
+The clients and three nodes with all services run on this host, with fsync on.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from bench.systems.mufakat import Mufakat, led_by_the_first
 from bench.users import Address, Load, Seen, run_load
 from common.runtime import run
 
-#: Lock acquires under way on the stream beside which another client asks.
+#: Numbers of concurrent lock acquires on the busy stream.
 BESIDE = (128, 10_000)
 MESSAGES = 200
 IDLE_STREAMS = 1_000
@@ -39,7 +39,7 @@ async def opened(session: ClientSession, address: Address) -> ClientWebSocketRes
 
 
 def keep_busy(address: Address, under_way: int, seconds: float) -> float:
-    """For a process of its own: ask for locks over one stream; how many in a second."""
+    """Acquires locks over one stream and returns the rate per second. Runs in a separate process."""
     per_second = 0.0
 
     async def load() -> int:
@@ -52,7 +52,7 @@ def keep_busy(address: Address, under_way: int, seconds: float) -> float:
 
 
 async def ask_alone(address: Address, seconds: float) -> Seen:
-    """One client that acquires locks by HTTP, one after the other."""
+    """Runs one HTTP client that acquires locks one at a time."""
     mufakat = Mufakat()
     return await run_load([address], mufakat, mufakat.works[LOCK_ACQUIRE](0), Load(1, seconds))
 
@@ -62,14 +62,14 @@ def percentiles(seen: Seen) -> str:
 
 
 async def others(nodes: tuple[Address, ...], seconds: float) -> None:
-    """The same alone and beside a stream that does it, too."""
+    """Compares the acquire latency of an HTTP client with and without a busy stream that also acquires locks."""
     nodes = led_by_the_first(nodes, "lock")
     loop = asyncio.get_running_loop()
     places = (("same node, the leader", 0, 0), ("same node, a follower", 1, 1), ("leader from a follower", 0, 1))
     for where, busy_at, asked_at in places:
         address = nodes[asked_at]
         alone = await ask_alone(address, seconds)
-        print(f"one HTTP client, alone: {percentiles(alone)}; beside a stream, {where}")
+        print(f"one HTTP client, alone: {percentiles(alone)}; with a busy stream, {where}")
         for under_way in BESIDE:
             with ProcessPoolExecutor(1, get_context("spawn")) as other:
                 await loop.run_in_executor(other, keep_busy, nodes[busy_at], 1, 0.1)
@@ -78,11 +78,11 @@ async def others(nodes: tuple[Address, ...], seconds: float) -> None:
                 beside = await ask_alone(address, seconds)
                 rate = await busy
             ratio = beside.percentile(0.99) / alone.percentile(0.99)
-            print(f"  with {under_way} under way ({rate:.0f}/s): {percentiles(beside)}, {ratio:.1f} times")
+            print(f"  with {under_way} pending ({rate:.0f}/s): {percentiles(beside)}, {ratio:.1f} times")
 
 
 async def arrivals(nodes: tuple[Address, ...], _: float) -> None:
-    """Messages put in one after the other, while a consumer waits at another node."""
+    """Measures the time from an enqueue until a waiting consumer receives the message."""
     nodes = led_by_the_first(nodes, "queue")
     names = ("the leader", "a follower", "another follower")
     for to, at in ((0, 1), (1, 2), (1, 0), (0, 0)):
@@ -92,7 +92,7 @@ async def arrivals(nodes: tuple[Address, ...], _: float) -> None:
             await consumer.send_str(f'[[1,"queue.consume",{{"queue":"{queue}"}},{{"credit":1000}}]]')
             since_sent, since_told = [], []
             for number in range(1, MESSAGES + 1):
-                # The consumer is back in its line long before, and the group is at rest.
+                # Let the consumer rejoin the wait list and the Raft group become idle.
                 await asyncio.sleep(0.02)
                 sent = perf_counter()
                 await producer.send_str(f'[[{number},"queue.enq",{{"queue":"{queue}","value":1}}]]')
@@ -106,13 +106,13 @@ async def arrivals(nodes: tuple[Address, ...], _: float) -> None:
                 since_told.append(arrived - told)
         arrived_ms = [1000 * statistics.median(each) for each in (since_sent, since_told)]
         print(
-            f"a message put in at {names[to]} is with a consumer at {names[at]} {arrived_ms[0]:.1f} ms after it was "
+            f"a message sent to {names[to]} reaches a consumer at {names[at]} {arrived_ms[0]:.1f} ms after it was "
             f"sent, {arrived_ms[1]:.1f} ms after its `ok` (medians)"
         )
 
 
 async def idle(nodes: tuple[Address, ...], _: float) -> None:
-    """Memory of one node for each stream that says nothing, and for one that has asked something."""
+    """Measures a node's memory per stream, before and after the stream's first request."""
     nodes = led_by_the_first(nodes, "lock")
     async with AsyncExitStack() as stack:
         session = await stack.enter_async_context(ClientSession(connector=TCPConnector(limit=0)))
@@ -126,20 +126,20 @@ async def idle(nodes: tuple[Address, ...], _: float) -> None:
         asked_bytes = resident_bytes(nodes[0])
         print(
             f"an idle stream takes {(opened_bytes - before) / IDLE_STREAMS / 1000:.1f} kB, and "
-            f"{(asked_bytes - before) / IDLE_STREAMS / 1000:.1f} kB once it has asked for a lock that it still has"
+            f"{(asked_bytes - before) / IDLE_STREAMS / 1000:.1f} kB after it has acquired a lock"
         )
         for stream in streams:
             await stream.close()
 
 
 def resident_bytes(address: Address) -> float:
-    """By the node's own metrics."""
+    """Returns the resident memory that the node reports in its metrics."""
     host, port = address
     with urlopen(f"http://{host}:{port}/metrics") as answer:
         for line in answer.read().decode().splitlines():
             if line.startswith("process_resident_memory_bytes "):
                 return float(line.split()[1])
-    raise AssertionError("the node does not say what it takes")
+    raise AssertionError("the node does not report process_resident_memory_bytes")
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""What failures do: nodes that are killed or frozen, networks and disks that are slow or full."""
+"""Benchmarks with injected faults: killed or frozen nodes, slow networks, and slow or full disks."""

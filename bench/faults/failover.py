@@ -1,11 +1,11 @@
-"""How long a group is without writes when its leader fails: killed, frozen or stopped, under the load of 16 clients.
+"""Measures how long writes are unavailable after the leader is killed, frozen or stopped, with 16 active clients.
 
     python -m bench.faults.failover [--kills 50] [--freezes 10] [--stops 10] [--seconds-max 600]
     (`make bench-failover`)
 
-Three lock nodes of a local cluster, fsync on, in a folder of their own. Measured is the time from the fault to the
-first write that was *sent* after it and acknowledged by another node. A frozen leader (SIGSTOP) finds requests
-waiting when it goes on (SIGCONT); what it then answers is compared with what has been written meanwhile.
+Three local lock nodes run in a temporary folder, with fsync on. The outage lasts from the fault until another node
+acknowledges a write that was *sent* after the fault. A frozen leader (SIGSTOP) also has reads waiting when it
+resumes (SIGCONT). Its responses are checked for stale data.
 """
 
 import argparse
@@ -34,18 +34,18 @@ from services.cluster.topology import SEPARATED, Node
 from services.cluster.waiting import wait_ready
 
 CLIENTS = 16
-#: How long the load runs before each fault.
+#: Duration of the load before each fault.
 BEFORE_SECONDS = 0.7
-#: A fault after which nothing was written for so long ends the run.
+#: The run fails if no write succeeds within this time after a fault.
 GIVE_UP_SECONDS = 15.0
-#: A client whose node is away or refuses asks again, or the next one, after this pause.
+#: Pause before a client retries after an error.
 RETRY_SECONDS = 0.005
-#: A request that is not answered within this time is asked elsewhere.
+#: Request timeout, after which the client tries another node.
 REQUEST_SECONDS_MAX = 2.5
-#: Requests that wait in a frozen leader's sockets when it goes on.
+#: Number of reads that wait in the sockets of a frozen leader.
 STALE_READERS = 20
 
-#: What is wanted, in seconds: of the median and of the worst; None where nothing is said.
+#: Targets for the median and the worst outage, in seconds. None means no target.
 WANTED: dict[str, tuple[float | None, float | None]] = {
     "SIGKILL": (0.15, 1.0),
     "SIGSTOP": (None, 1.1),
@@ -55,7 +55,7 @@ WANTED: dict[str, tuple[float | None, float | None]] = {
 
 @dataclass(slots=True)
 class Figures:
-    """Seconds without writes, of each repetition."""
+    """The outage of each repetition, in seconds."""
 
     seconds: list[float] = field(default_factory=list)
 
@@ -72,12 +72,12 @@ def _at(ordered: Sequence[float], fraction: float) -> float:
 
 
 class Http:
-    """One keep-alive connection to one node; an async context."""
+    """A keep-alive connection to one node. Use it as an async context manager."""
 
     def __init__(self, node: Node) -> None:
         self._address = ("127.0.0.1", node.client_port)
         self._writer: asyncio.StreamWriter | None = None
-        #: The node did not answer in time, or not at all: the connection is of no use any more.
+        #: True after a timeout or a connection error. The connection cannot be used again.
         self.broken = False
 
     async def __aenter__(self) -> "Http":
@@ -99,7 +99,7 @@ class Http:
         return await self.ask(f"GET {path} HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n".encode())
 
     async def ask(self, request: bytes) -> tuple[int, bytes]:
-        """Status and body; (0, b"") where there was no answer."""
+        """Returns the status and the body, or (0, b"") if there was no response."""
         if self.broken or self._writer is None:
             return 0, b""
         try:
@@ -115,8 +115,7 @@ class Http:
 
 
 async def write_for_ever(number: int, nodes: Sequence[Node]) -> None:
-    """One client of the load: acquires keys that nobody else asks for, through its node, or the next where that one
-    does not answer."""
+    """Runs one load client, which acquires unique keys and switches to the next node after an error."""
     for key in itertools.count():
         home = number % len(nodes)
         for node in (*nodes[home:], *nodes[:home]):
@@ -127,7 +126,7 @@ async def write_for_ever(number: int, nodes: Sequence[Node]) -> None:
 
 
 async def first_write(node: Node, name: str) -> float:
-    """Write through this node until it is done once; when that was."""
+    """Retries a write through `node` until it succeeds. Returns the `time.perf_counter` of the success."""
     for number in itertools.count():
         async with Http(node) as http:
             while not http.broken:
@@ -138,13 +137,13 @@ async def first_write(node: Node, name: str) -> float:
 
 
 async def acquire(http: "Http", key: str) -> bool:
-    """Whether the key was acquired for sure."""
+    """Returns True if the node confirmed the acquire."""
     status, answer = await http.post("/lock/acquire", {"key": key, "client_id": "bench"})
     return status == 200 and b'"ok":true' in answer
 
 
 class Bench:
-    """The cluster, its load and the faults."""
+    """Injects the faults and collects the results."""
 
     def __init__(self, backend: Backend, deadline: float) -> None:
         self.backend = backend
@@ -156,7 +155,7 @@ class Bench:
         self._keys = itertools.count()
 
     async def leader(self) -> tuple[Node, int]:
-        """The node that leads, and the process that it runs in; everybody must be ready."""
+        """Waits until all nodes are ready. Returns the leader and its process id."""
         await asyncio.to_thread(wait_ready, self.backend, self.nodes)
         found: dict = {}
         while not found:
@@ -178,7 +177,7 @@ class Bench:
             print(f"{fault} {number + 1}/{times}: {node.id}, {seconds * 1000:.0f} ms", flush=True)
 
     async def fault(self, node: Node, do: Callable[[], None]) -> float:
-        """Do it; seconds until somebody else has taken a write that was sent after."""
+        """Injects a fault with `do`. Returns the seconds until another node acknowledges a new write."""
         do()
         began = time.perf_counter()
         name = f"first-{next(self._keys)}"
@@ -199,14 +198,18 @@ class Bench:
         return seconds
 
     async def stop(self, node: Node, pid: int) -> float:
-        """SIGTERM: the leader hands over and ends by itself."""
+        """Sends SIGTERM, so that the leader transfers leadership and exits."""
         seconds = await self.fault(node, lambda: os.kill(pid, signal.SIGTERM))
         await asyncio.to_thread(self.backend.stop, node)
         await asyncio.to_thread(self.backend.start, node)
         return seconds
 
     async def freeze(self, node: Node, pid: int) -> float:
-        """SIGSTOP; others write; SIGCONT with reads waiting, which must not see the old owner."""
+        """Freezes the leader, changes a lock's owner through another node, and resumes the leader with reads
+        waiting.
+
+        The reads must not return the old owner.
+        """
         key = f"frozen-{next(self._keys)}"
         await self.insist(node, "/lock/acquire", {"key": key, "client_id": "before"})
         async with contextlib.AsyncExitStack() as stack:
@@ -226,7 +229,7 @@ class Bench:
         return seconds
 
     async def insist(self, node: Node, path: str, body: dict[str, str]) -> None:
-        """Ask until it is done."""
+        """Retries the request until it succeeds."""
         give_up = time.perf_counter() + GIVE_UP_SECONDS
         while time.perf_counter() < give_up:
             async with Http(node) as http:
@@ -234,10 +237,10 @@ class Bench:
             if status == 200 and b'"ok":true' in answer:
                 return
             await asyncio.sleep(RETRY_SECONDS)
-        raise TimeoutError(f"{path} was not done in time")
+        raise TimeoutError(f"{path} did not succeed in time")
 
     def table(self) -> tuple[str, bool]:
-        """The figures, and whether all are as wanted."""
+        """Returns the result table, and True if all targets were met."""
         lines = [f"{'fault':14} {'median':>9} {'p99':>9} {'worst':>9} {'count':>6}"]
         good = self.stale == 0
         for fault, figures in self.figures.items():
@@ -248,9 +251,9 @@ class Bench:
                 worst is not None and ordered[-1] > worst
             ):
                 good = False
-                lines[-1] += "   more than wanted"
+                lines[-1] += "   above the target"
         lines.append(
-            f"after SIGCONT: {self.answers_after_thaw} answers of the old leader, {self.stale} of them stale"
+            f"after SIGCONT: {self.answers_after_thaw} responses from the old leader, {self.stale} of them stale"
         )
         return "\n".join(lines), good
 
@@ -272,7 +275,7 @@ async def measure(backend: Backend, options: argparse.Namespace) -> int:
 
 
 def free_cluster() -> Cluster:
-    """A cluster whose ports are taken by nobody; its lock nodes will run."""
+    """Returns a cluster whose lock nodes have free ports."""
     for offset in range(2_000, 14_000, 10):
         cluster = replace(new_cluster(), record=Record("local", SEPARATED.name, offset))
         ports = [port for node in cluster.nodes().members("lock") for port in (node.client_port, node.peer_port)]
@@ -282,12 +285,12 @@ def free_cluster() -> Cluster:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="How long a group is without writes when its leader fails.")
+    parser = argparse.ArgumentParser(description="Measures the write outage after a leader failure.")
     parser.add_argument("--kills", type=int, default=50)
     parser.add_argument("--freezes", type=int, default=10)
     parser.add_argument("--stops", type=int, default=10)
     parser.add_argument(
-        "--seconds-max", type=float, default=600.0, help="No new fault is made after this time."
+        "--seconds-max", type=float, default=600.0, help="Inject no more faults after this time."
     )
     parser.add_argument("--keep", action="store_true", help="Keep the nodes' folders, for their logs.")
     options = parser.parse_args()

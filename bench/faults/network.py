@@ -1,11 +1,11 @@
-"""What the way between the nodes, and their disks, do to writes and elections.
+"""Measures the effect of network latency and slow disks on writes and elections.
 
     python -m bench.faults.network [--seconds 4] [--case 200/0] [--setting VARIABLE=VALUE]
     (`make bench-network`, as root)
 
-Three lock nodes in network namespaces, at first as they are, then with round trips and syncs that take their time.
-Clients are beside the nodes. For each: a lock acquired by one client at a time at each node; by 64 clients; how often
-the leader changed meanwhile; and how long nobody could write after it was killed.
+Three lock nodes run in network namespaces. The delay applies only between nodes, not to clients. Each case measures
+lock acquires with one client per node and with 64 clients, the number of elections during the load, and the write
+outage after the leader is killed.
 """
 
 import argparse
@@ -26,8 +26,8 @@ from bench.users import Load, Seen, run_load
 from services.cluster.access import call
 from services.cluster.probe import ask_status
 
-#: Milliseconds that a packet and its answer take, and that a sync takes. First those without a slow network: once the
-#: cables are slow, they never are as fast as before.
+#: (round-trip time, fsync time) in milliseconds. Cases without network delay run first, because the delay links
+#: always add some latency once they are installed.
 CASES = ((0, 0), (0, 5), (0, 20), (0, 100), (0, 200), (0, 400), (2, 0), (10, 0), (50, 0), (100, 0), (200, 0))
 PORT = 8000
 CLIENTS = 64
@@ -38,7 +38,7 @@ _keys = itertools.count()
 
 
 def leader(nodes: Nodes) -> tuple[int, int]:
-    """The term, and the number of the node that leads in it."""
+    """Returns the current term and the index of its leader."""
     give_up = time.monotonic() + GIVE_UP_SECONDS
     while time.monotonic() < give_up:
         for number, address in enumerate(nodes.addresses):
@@ -49,14 +49,14 @@ def leader(nodes: Nodes) -> tuple[int, int]:
 
 
 def set_sync(file: Path, milliseconds: int) -> None:
-    """In one step: the nodes read it all the time."""
+    """Sets the fsync delay. The file is replaced atomically because the nodes read it all the time."""
     new = file.with_suffix(".new")
     new.write_text(str(milliseconds))
     new.replace(file)
 
 
 def without_leader(nodes: Nodes) -> str:
-    """Kill the leader; how long it takes until another node has taken a write."""
+    """Kills the leader. Returns the formatted time until another node acknowledges a write."""
     _, number = leader(nodes)
     others = [address for address in nodes.addresses if address != nodes.addresses[number]]
     nodes.kill(number)
@@ -71,7 +71,7 @@ def without_leader(nodes: Nodes) -> str:
 
 
 async def loaded(nodes: Nodes, seconds: float) -> tuple[Seen, Seen]:
-    """One client at each node, then many."""
+    """Runs the load with one client per node, and then with `CLIENTS` clients."""
     mufakat = Mufakat()
     acquire = mufakat.works[LOCK_ACQUIRE](0)
     alone = await run_load(nodes.addresses, mufakat, acquire, Load(len(nodes.addresses), seconds))
@@ -79,7 +79,7 @@ async def loaded(nodes: Nodes, seconds: float) -> tuple[Seen, Seen]:
 
 
 def measure(nodes: Nodes, seconds: float) -> list[str]:
-    """A row of the table, but for what was set. All nodes run again in the end."""
+    """Returns the measured cells of one table row. Restarts the killed leader before it returns."""
     term, _ = leader(nodes)
     alone, many = asyncio.run(loaded(nodes, seconds))
     elections = leader(nodes)[0] - term
@@ -104,13 +104,13 @@ def case(text: str) -> tuple[int, int]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="What slow networks and disks do to writes and elections.")
-    parser.add_argument("--seconds", type=float, default=4.0, help="How long each load lasts.")
+    parser = argparse.ArgumentParser(description="Measures writes and elections with slow networks and disks.")
+    parser.add_argument("--seconds", type=float, default=4.0, help="Duration of each load.")
     parser.add_argument(
         "--setting", action="append", default=[], metavar="VARIABLE=VALUE", help="A setting of the nodes."
     )
     parser.add_argument(
-        "--case", type=case, action="append", metavar="ROUND_TRIP/SYNC", help="Milliseconds, in place of the usual."
+        "--case", type=case, action="append", metavar="ROUND_TRIP/SYNC", help="Custom delays in milliseconds."
     )
     options = parser.parse_args()
     with ExitStack() as stack:

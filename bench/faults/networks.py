@@ -1,7 +1,7 @@
-"""One network namespace for each node, joined by a bridge, so that the way between two nodes can really be cut.
+"""Creates a network namespace for each node, joined by a bridge, so that real network partitions are possible.
 
-Needs root and iproute2's `ip`. A cut is a route that loses what is sent to the peer, on both sides. Nothing is
-refused or reset, as when a cable is pulled. Clients are outside of the namespaces and reach every node.
+Needs root and `ip` from iproute2. A partition is a blackhole route on both sides. As with an unplugged cable, the
+peer receives no reset. Clients run outside the namespaces and can reach every node.
 """
 
 import os
@@ -10,7 +10,7 @@ import subprocess
 
 
 class NoNamespaces(RuntimeError):
-    """Network namespaces cannot be made here; the text says why."""
+    """Network namespaces cannot be created on this host. The message gives the reason."""
 
 
 def ip(*arguments: str) -> None:
@@ -20,7 +20,7 @@ def ip(*arguments: str) -> None:
 
 
 class Networks:
-    """`count` namespaces with an address each. Use as a context."""
+    """A context manager for `count` namespaces with one IP address each."""
 
     def __init__(self, count: int) -> None:
         tag = f"{os.getpid() % 10_000:04d}"
@@ -34,7 +34,8 @@ class Networks:
         if os.geteuid() != 0 or shutil.which("ip") is None:
             raise NoNamespaces("network namespaces need root and the command `ip` of iproute2")
         try:
-            # The bridge has a namespace too: in that of the machine a firewall (Docker's) may judge what crosses it.
+            # The bridge gets its own namespace, because a host firewall (such as Docker's) could filter its
+            # traffic.
             ip("netns", "add", self.bridge)
             ip("-n", self.bridge, "link", "add", "bridge", "type", "bridge")
             ip("-n", self.bridge, "link", "set", "bridge", "up")
@@ -53,23 +54,24 @@ class Networks:
         return self
 
     def __exit__(self, *_: object) -> None:
-        # By itself this cable goes some time after the namespace, and the next ones here have the same names.
+        # Delete the veth pair now. The kernel would remove it only after a delay, and the next instance reuses its
+        # name.
         subprocess.run(["ip", "link", "del", f"{self.bridge}v"], capture_output=True, check=False)
         for name in (*self.names, self.bridge):
             subprocess.run(["ip", "netns", "del", name], capture_output=True, check=False)
 
     def _join(self, port: str, end: str, namespace: str) -> None:
-        """A cable from the bridge's `port` to the interface `end` in `namespace` (1 is the machine's own)."""
+        """Connects `port` of the bridge to the interface `end` in `namespace` with a veth pair. "1" is the host."""
         ip("-n", self.bridge, "link", "add", port, "type", "veth", "peer", "name", end, "netns", namespace)
         ip("-n", self.bridge, "link", "set", port, "master", "bridge", "up")
 
     @property
     def prefixes(self) -> tuple[tuple[str, ...], ...]:
-        """What a command begins with to run in each namespace."""
+        """The command prefix that runs a program in each namespace."""
         return tuple(("ip", "netns", "exec", name) for name in self.names)
 
     def isolate(self, *numbers: int) -> None:
-        """Lose everything between these nodes and the others."""
+        """Drops all packets between the given nodes and the other nodes."""
         for number in numbers:
             for other in set(range(len(self.names))).difference(numbers):
                 self._block(number, other)

@@ -1,7 +1,7 @@
-"""`Networks` whose packets take their time, as between machines that are far from each other.
+"""Adds latency to `Networks`, as between distant hosts.
 
-This needs Debian's vde-switch and vde-wirefilter: for each node, a cable that keeps every packet for a while is put
-between its own cable and the bridge. Clients outside get a fast cable to each node, as if they were beside it.
+Needs the Debian packages vde-switch and vde-wirefilter. A `wirefilter` link that delays every packet is inserted
+between each node and the bridge. Clients get a separate link without delay to each node.
 """
 
 import shutil
@@ -11,12 +11,12 @@ from pathlib import Path
 
 from bench.faults.networks import Networks, NoNamespaces, ip
 
-#: A packet to a peer passes the cables of both, and so does the answer.
+#: A round trip crosses the delay links of both nodes, once in each direction.
 PASSES = 4
 
 
 class SlowNetworks(Networks):
-    """Use as a context. At first the cables are as fast as they are; `set_round_trip` makes them slow."""
+    """A context manager for the namespaces. There is no added latency until `set_round_trip` is called."""
 
     def __init__(self, count: int) -> None:
         super().__init__(count)
@@ -38,7 +38,7 @@ class SlowNetworks(Networks):
         self._folder.cleanup()
 
     def set_round_trip(self, milliseconds: float) -> None:
-        """From now on, this is how long a packet between two nodes and its answer take together, at least."""
+        """Sets the minimum round-trip time between any two nodes."""
         if not self._switches:
             for number, name in enumerate(self.names):
                 self._put_between(number, f"{name}v")
@@ -50,7 +50,8 @@ class SlowNetworks(Networks):
             )  # fmt: skip
 
     def _put_between(self, number: int, port: str) -> None:
-        """Let the node's port lead to a tap of its own, and another tap to the bridge; a cable will join the two."""
+        """Connects the node's port to one tap device and the bridge to another. The delay link will join the two
+        taps."""
         near, far, hub = f"near{number}", f"far{number}", f"hub{number}"
         ip("-n", self.bridge, "link", "add", hub, "type", "bridge")
         for tap in (near, far):
@@ -62,7 +63,7 @@ class SlowNetworks(Networks):
         self._switches.append(self._run("vde_switch", "--hub", "--tap", near, "--sock", self._socket(number)))
 
     def _put_clients_beside(self, number: int, hub: str) -> None:
-        """The way from outside to this node, which only it may use."""
+        """Adds a direct link from the host to this node. Only traffic for this node uses the link."""
         end, host = f"{self.bridge}d{number}", self.hosts[number]
         address = f"{host.rpartition('.')[0]}.{200 + number}"
         ip("-n", self.bridge, "link", "add", end, "type", "veth", "peer", "name", end, "netns", "1")
@@ -71,14 +72,14 @@ class SlowNetworks(Networks):
         ip("link", "set", end, "up")
         ip("route", "add", f"{host}/32", "dev", end, "src", address)
         for each in (end, f"{self.bridge}v"):
-            # Else the slow way answers, too, when the node asks where the address is.
+            # Otherwise the interface on the slow path also replies to the node's ARP requests.
             Path(f"/proc/sys/net/ipv4/conf/{each}/arp_ignore").write_text("1")
 
     def _socket(self, number: int) -> str:
         return str(Path(self._folder.name) / str(number))
 
     def _run(self, *command: str) -> "subprocess.Popen[bytes]":
-        """These programs end with their standard input, so it stays open."""
+        """Starts a VDE program. Its standard input stays open, because the program exits at end of input."""
         return subprocess.Popen(
             ["ip", "netns", "exec", self.bridge, *command],
             stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,

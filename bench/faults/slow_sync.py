@@ -1,6 +1,6 @@
-"""Runs a program of ours whose disk is slow: `python -m bench.faults.slow_sync FILE PROGRAM ARGUMENT...`
+"""Runs a Python program with a simulated slow disk: `python -m bench.faults.slow_sync FILE PROGRAM ARGUMENT...`
 
-Each sync of a file takes at least as many milliseconds as FILE says at that moment.
+FILE contains the minimum duration of an fsync in milliseconds. It is read again for every fsync.
 """
 
 import os
@@ -12,7 +12,7 @@ from pathlib import Path
 
 
 def slowed(sync: Callable[[int], None], file: Path) -> Callable[[int], None]:
-    """`sync` on the slow disk."""
+    """Wraps `sync` so that it takes at least the time in `file`."""
 
     def slow(descriptor: int) -> None:
         began = time.perf_counter()

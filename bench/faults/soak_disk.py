@@ -1,12 +1,14 @@
-"""A cluster on small disks under writes, with one disk filled on purpose: nothing acknowledged may be lost.
+"""Checks that no acknowledged write is lost when the disk of a node fills up under load.
 
     python -m bench.faults.soak_disk [--seconds N]            (`make soak-disk`; needs root, to mount)
 
-Three nodes with all groups, each on a 64 MiB tmpfs of its own. Writers put numbered values of about 1 kB and count
-with increments through all nodes, moving on to another node where one refuses. Meanwhile the disk of the cache
-group's leader is filled until nothing fits any more, and freed again; then that of a follower. In the end every
-value must be the last one acknowledged or one sent later, every counter at least what was acknowledged and at most
-what was sent, and the nodes' states equal, hash for hash. The log must never have filled a disk by itself.
+Three nodes with all groups each use a 64 MiB tmpfs. Writers put numbered values of up to 1 kB and increment
+counters, and switch nodes after an error. The disk of the cache leader is filled completely and then freed. The
+same happens to the disk of a follower. At the end:
+- Every key must have the last acknowledged value or a value that was sent later.
+- Every counter must lie between the acknowledged and the sent number of increments.
+- The state hashes of all nodes must be equal.
+- The log alone must never have filled a disk.
 """
 
 import argparse
@@ -35,7 +37,7 @@ PORT_OFFSET = 900
 PORTS = tuple(8001 + PORT_OFFSET + number for number in range(3))
 NODES = ("node1", "node2", "node3")
 GROUPS = ("lock", "queue", "cache")
-#: Small files and frequent snapshots: what a disk of this size asks for.
+#: The small disks need small segments and frequent snapshots.
 SETTINGS = {
     "MUFAKAT_SNAPSHOT_ENTRIES": "5000",
     "MUFAKAT_SNAPSHOT_BYTES": str(4 << 20),
@@ -45,29 +47,29 @@ WRITERS = 16
 KEYS_PER_WRITER = 50
 VALUE_BYTES = 1_000
 REQUEST_SECONDS_MAX = 5.0
-#: How long the nodes may take in the end to have applied the same.
+#: Time limit for the nodes to converge at the end.
 SETTLE_SECONDS_MAX = 30.0
-#: A node writes again this soon after its disk was freed; what it says until then is not held against it.
+#: Time that a node gets to notice that its disk was freed. "Disk full" reports are ignored during this time.
 NOTICE_SECONDS_MAX = 2.0
 
 
 @dataclass
 class Account:
-    """What the writers were told, and what was seen of the nodes."""
+    """The responses that the writers received, and the observed disk state of the nodes."""
 
     acknowledged: int = 0
-    #: Not done for certain, or unknown, by the reason given.
+    #: Requests that failed or have an unknown outcome, by reason.
     refused: Counter[str] = field(default_factory=Counter)
-    #: key -> number of the last value that was acknowledged, and of the last that was sent.
+    #: key -> [number of the last acknowledged value, number of the last sent value]
     values: dict[str, list[int]] = field(default_factory=dict)
-    #: counter -> increments that were acknowledged, and those that were sent.
+    #: counter -> [acknowledged increments, sent increments]
     counters: dict[str, list[int]] = field(default_factory=dict)
-    #: Longest time without any acknowledgement, seconds.
+    #: Longest time without an acknowledgement, in seconds.
     longest_pause: float = 0.0
     acknowledged_at: float = field(default_factory=time.monotonic)
-    #: Most bytes that a node itself has used of its disk.
+    #: Peak disk usage of a node, excluding the ballast file.
     used_bytes_max: int = 0
-    #: Nodes that said that their disk is full, while it was filled on purpose and otherwise.
+    #: Number of "disk full" reports while the disk was filled on purpose, and at other times.
     full_on_purpose: int = 0
     full_by_itself: int = 0
 
@@ -79,18 +81,18 @@ class Account:
 
 
 class Disks:
-    """One tmpfs for each node, under the folders that `mufakat up` will use."""
+    """One tmpfs per node, mounted at the data folders that `mufakat up` will use."""
 
     def __init__(self, home: Path) -> None:
         self.folders = {node: home / "combined" / node / "data" for node in NODES}
         self._mounted: list[Path] = []
         #: The node whose disk is full on purpose.
         self.filled = ""
-        #: When a disk was freed last, by `time.monotonic`.
+        #: The `time.monotonic` at which a disk was last freed.
         self.freed_s = 0.0
 
     def mount(self) -> None:
-        """Raises OSError where this is not allowed here."""
+        """Raises OSError if mounting is not permitted."""
         for folder in self.folders.values():
             folder.mkdir(parents=True)
             command = ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=0700", "tmpfs", str(folder)]
@@ -104,9 +106,9 @@ class Disks:
             subprocess.run(["umount", "--lazy", str(folder)], check=False)
 
     def fill(self, node: str) -> None:
-        """Leave not a single page free, again and again while it is asked for: the node frees some by itself."""
+        """Fills the disk completely. The caller repeats this, because the node frees some space by itself."""
         self.filled = node
-        # Without a buffer: what did not fit would be tried once more at the end, and raise there.
+        # Unbuffered, because a buffer would retry the failed write on close and raise again.
         with contextlib.suppress(OSError), open(self.folders[node] / "ballast", "ab", buffering=0) as file:
             while True:
                 file.write(bytes(64 << 10))
@@ -117,21 +119,21 @@ class Disks:
         self.freed_s = time.monotonic()
 
     def used_bytes(self, node: str) -> int:
-        """Bytes that the node itself uses."""
+        """Returns the node's disk usage, excluding the ballast file."""
         stat = os.statvfs(self.folders[node])
         ballast = self.folders[node] / "ballast"
         return (stat.f_blocks - stat.f_bfree) * stat.f_frsize - (ballast.stat().st_size if ballast.exists() else 0)
 
 
 class Client:
-    """Requests to the nodes, moving on where one refuses."""
+    """An HTTP client that switches to the next node after an error."""
 
     def __init__(self, session: aiohttp.ClientSession, account: Account) -> None:
         self._session = session
         self.account = account
 
     async def ask(self, node: int, path: str, body: Any = None) -> tuple[int, dict[str, Any]]:
-        """One request; status 0 where no answer came."""
+        """Sends one request. Returns the status (0 if there was no response) and the body."""
         url = f"http://127.0.0.1:{PORTS[node % len(PORTS)]}{path}"
         try:
             method = "GET" if body is None else "POST"
@@ -141,7 +143,7 @@ class Client:
             return 0, {"reason": "no answer"}
 
     async def until_acknowledged(self, node: int, path: str, body: Any, on_sent) -> int:
-        """Send until a node says ok; returns the node that did."""
+        """Retries the request until a node acknowledges it. Returns the number of that node."""
         while True:
             on_sent()
             status, answer = await self.ask(node, path, body)
@@ -154,7 +156,7 @@ class Client:
 
 
 async def write(client: Client, number: int) -> None:
-    """One writer with keys and a counter of its own."""
+    """Runs one writer, which has its own keys and its own counter."""
     chance, account, node = random.Random(number), client.account, number
     counter = f"counter-{number}"
     counts = account.counters[counter] = [0, 0]
@@ -179,7 +181,7 @@ async def write(client: Client, number: int) -> None:
 
 
 async def watch(client: Client, disks: Disks) -> None:
-    """Look at the disks and at what the nodes say of them."""
+    """Samples disk usage and `/readyz`, and keeps the filled disk full."""
     account = client.account
     while True:
         for number, node in enumerate(NODES):
@@ -197,7 +199,7 @@ async def watch(client: Client, disks: Disks) -> None:
 
 
 async def fill_and_free(client: Client, disks: Disks, seconds: float) -> None:
-    """Fill the leader's disk for a sixth of the time and free it, then a follower's."""
+    """Fills the leader's disk for a sixth of the time and frees it. Then does the same with a follower's disk."""
     await asyncio.sleep(seconds / 6)
     for role in ("leader", "follower"):
         node = await _find(client, role)
@@ -205,7 +207,7 @@ async def fill_and_free(client: Client, disks: Disks, seconds: float) -> None:
         disks.fill(node)
         await asyncio.sleep(seconds / 6)
         disks.free()
-        print(f"{time.strftime('%X')}  freed it", flush=True)
+        print(f"{time.strftime('%X')}  freed the disk", flush=True)
         await asyncio.sleep(seconds / 6)
 
 
@@ -219,7 +221,7 @@ async def _find(client: Client, role: str) -> str:
 
 
 async def count_lost(client: Client) -> int:
-    """Acknowledged writes that are not there any more."""
+    """Returns the number of acknowledged writes that were lost."""
     lost = 0
     for key, (acknowledged, sent) in client.account.values.items():
         _, answer = await client.ask(0, "/cache/get", {"key": key})
@@ -237,7 +239,7 @@ async def count_lost(client: Client) -> int:
 
 
 async def compare(client: Client) -> bool:
-    """Print the hash of every group's state at every node; True where they are equal."""
+    """Prints the state hash of every group on every node. Returns True if the nodes agree."""
     equal = True
     for group in GROUPS:
         until = time.monotonic() + SETTLE_SECONDS_MAX
@@ -271,11 +273,11 @@ async def soak(disks: Disks, seconds: float) -> int:
         lost = await count_lost(client)
         equal = await compare(client)
     print(f"acknowledged writes: {account.acknowledged:,} in {seconds:.0f} s")
-    print(f"refused, or of unknown outcome, and sent again: {dict(account.refused)}")
-    print(f"longest time without one: {account.longest_pause:.1f} s")
-    print(f"most that a node used of its disk: {account.used_bytes_max / (1 << 20):.1f} of {DISK_BYTES >> 20} MiB")
+    print(f"retried after a rejection or an unknown outcome: {dict(account.refused)}")
+    print(f"longest time without an acknowledgement: {account.longest_pause:.1f} s")
+    print(f"peak disk usage of a node: {account.used_bytes_max / (1 << 20):.1f} of {DISK_BYTES >> 20} MiB")
     print(
-        f"looks at a full disk: {account.full_on_purpose} while filled on purpose, "
+        f"reports of a full disk: {account.full_on_purpose} while filled on purpose, "
         f"{account.full_by_itself} otherwise (must be 0)"
     )
     print(f"lost: {lost} (must be 0); states equal: {'yes' if equal else 'NO'}")
@@ -284,7 +286,7 @@ async def soak(disks: Disks, seconds: float) -> int:
 
 
 async def _settle(client: Client) -> None:
-    """Wait until every node is ready again."""
+    """Waits until every node is ready again."""
     until = time.monotonic() + SETTLE_SECONDS_MAX
     while time.monotonic() < until:
         if all([(await client.ask(number, "/readyz"))[0] == 200 for number in range(len(NODES))]):

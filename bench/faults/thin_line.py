@@ -1,9 +1,9 @@
-"""What a follower behind a thin line costs its leader, and how often each entry is sent to it.
+"""Measures the leader's memory use and the amount of resent data when a follower has a low-bandwidth link.
 
     python -m bench.faults.thin_line [--megabytes 60] [--line 0.7]      (`make bench-thin-line`)
 
-Three nodes on this computer. What goes to the third one passes a line that carries so many megabytes a second.
-Clients write much at once; then the follower catches up, at the speed of the line.
+Three nodes run on this host. Traffic to the third node passes through a proxy that is limited to `--line` MB/s.
+Clients write a large burst, and the follower then catches up at the speed of the link.
 """
 
 import argparse
@@ -26,12 +26,12 @@ HOST, PORT, LINE_PORT = "127.0.0.1", 9301, 9309
 VALUE_BYTES = 20_000
 CLIENTS = 16
 GIVE_UP_SECONDS = 600.0
-#: What the line takes at a time, and keeps of a connection; the rest waits at the sender.
+#: Read size and buffer size of the proxy per connection. Further data waits at the sender.
 PIECE_BYTES = 16 << 10
 
 
 class Line:
-    """Passes on what comes to a port, at most so much in a second for all connections; answers are not slowed."""
+    """A TCP proxy with one bandwidth limit for all connections. The reverse direction is not limited."""
 
     def __init__(self, port: int, to: int, bytes_per_s: float) -> None:
         self._port, self._to, self._bytes_per_s = port, to, bytes_per_s
@@ -64,7 +64,7 @@ class Line:
 
 
 class NodesOnALine(Nodes):
-    """All but the last one know that one by the near end of the line."""
+    """A cluster in which the other nodes reach the last node through the proxy."""
 
     def start(self, number: int) -> None:
         ports = [port for _, port in self.addresses]
@@ -84,7 +84,7 @@ def resident_mb(nodes: Nodes, number: int) -> float:
 
 
 async def write(count: int) -> None:
-    """So many messages, through the first two nodes."""
+    """Enqueues `count` messages through the first two nodes."""
     body = {"queue": "thin", "payload": "x" * VALUE_BYTES}
 
     async def some(session: ClientSession, first: int) -> None:
@@ -97,7 +97,7 @@ async def write(count: int) -> None:
 
 
 def places(nodes: Nodes) -> list[tuple[str, int]]:
-    """Of each node, its role and up to where it knows the log to be committed."""
+    """Returns the role and the commit index of each node."""
     found = []
     for address in nodes.addresses:
         told = ask_status(*address)
@@ -108,15 +108,15 @@ def places(nodes: Nodes) -> list[tuple[str, int]]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--megabytes", type=int, default=60, help="What is written at once.")
-    parser.add_argument("--line", type=float, default=0.7, help="What the line carries, megabytes a second.")
+    parser.add_argument("--megabytes", type=int, default=60, help="Size of the write burst.")
+    parser.add_argument("--line", type=float, default=0.7, help="Bandwidth of the link in MB/s.")
     options = parser.parse_args()
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mufakat-thin-line-")))
         nodes = NodesOnALine(home, [(HOST, PORT + number) for number in range(3)], MUFAKAT_GROUPS="queue")
         stack.callback(nodes.stop_all)
         line = Line(LINE_PORT + PEER_PORT_OFFSET, PORT + 2 + PEER_PORT_OFFSET, options.line * 1e6)
-        # The third comes last, so that it does not lead.
+        # Start the third node last, so that it does not become the leader.
         for number in range(3):
             nodes.start(number)
             nodes.wait_ready([] if number == 0 else range(number + 1))
@@ -132,7 +132,7 @@ def main() -> int:
             committed = [index for _, index in places(nodes)]
             carried_mb = (line.carried_bytes - carried_before) / 1e6
             missing = max(committed) - committed[2]
-            print(f"\r{carried_mb:6.1f} MB over the line, {missing} entries to go ", end="", flush=True)
+            print(f"\r{carried_mb:6.1f} MB over the link, {missing} entries to go ", end="", flush=True)
             if not missing:
                 break
             time.sleep(0.5)
@@ -140,10 +140,10 @@ def main() -> int:
             print("\nThe follower did not catch up.")
             return 1
         seconds = time.monotonic() - began
-    print(f"\r{options.megabytes} MB were written in {written_s:.1f} s. The line carries {options.line} MB a second.")
+    print(f"\r{options.megabytes} MB were written in {written_s:.1f} s. The link carries {options.line} MB/s.")
     times = carried_mb / options.megabytes
-    print(f"The follower had them after {seconds:.0f} s. {carried_mb:.1f} MB went to it, {times:.2f} times as much.")
-    print(f"The leader took {before_mb:.0f} MB, then {most_mb:.0f} MB at most; the other follower {other_mb:.0f} MB.")
+    print(f"The follower caught up in {seconds:.0f} s. It received {carried_mb:.1f} MB, {times:.2f} times as much.")
+    print(f"The leader used {before_mb:.0f} MB, then {most_mb:.0f} MB at most; the other follower {other_mb:.0f} MB.")
     return 0
 
 

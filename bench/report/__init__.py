@@ -1,1 +1,1 @@
-"""The report: docs/performance.md's figures and pictures, made from the files that the benchmarks leave."""
+"""Generates the tables and charts of docs/performance.md from the result files of the benchmarks."""

@@ -1,4 +1,4 @@
-"""The figures and pictures of docs/performance.md, from what was measured last.
+"""Updates the tables and charts of docs/performance.md from the latest results.
 
     python -m bench.report     (`make bench-report`)
 """

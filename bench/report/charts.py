@@ -1,4 +1,4 @@
-"""The pictures of the report. Each function makes one, or none where its points were not measured."""
+"""Draws the charts of the report. Each chart function returns a figure, or None if its data is missing."""
 
 import math
 from collections.abc import Callable, Iterator, Mapping
@@ -20,7 +20,7 @@ WORKS = (LOCK_CYCLE, WRITE, READ, QUEUE_CYCLE)
 def _lines(
     points: list[Point], x: Callable[[Point], float], y: Callable[[Point], float]
 ) -> Mapping[str, style.Line]:
-    """One for each kind of work."""
+    """Returns one curve for each operation type."""
     return {SHORT[work]: sorted((x(point), y(point)) for point in points if point.work == work) for work in WORKS}
 
 
@@ -69,7 +69,7 @@ def way(measured: Measured) -> Figure | None:
 
 
 def peers(measured: Measured) -> Figure | None:
-    """What 64 users get done, of each kind of work that several systems do."""
+    """Draws the throughput with 64 users for each operation that several systems support."""
     tables = side_by_side(measured, users=64, value_bytes=100)
     if not tables:
         return None
@@ -96,11 +96,11 @@ def failover(measured: Measured) -> Figure | None:
     axes.yaxis.set_major_formatter(style.short_number)
     height, before = 0.0, -math.inf
     for at, event in told.events:
-        # Below the last one, or beside it where there is room.
+        # Put the label below the previous label if the events are close together, and at the top otherwise.
         height = height - 0.27 if at - before < len(rates) * told.slice_seconds / 3 else 1.63
         before = at
         axes.vlines(at, 0, max(rates) * height, color=style.COLORS[1], linewidth=1.5)
-        # A number stays with its unit.
+        # Do not wrap between a number and its unit.
         text = "\n".join(wrap(event.replace(" ms", "\N{NO-BREAK SPACE}ms"), 22))
         axes.annotate(text, (at, max(rates) * height), (4, 0), textcoords="offset points",
                       fontsize=10, va="top")  # fmt: skip
@@ -108,7 +108,7 @@ def failover(measured: Measured) -> Figure | None:
 
 
 def load(measured: Measured) -> Figure | None:
-    """Below the highest rate, where work falls due whether or not the last has ended."""
+    """Draws the open-loop latency at fractions of the maximum throughput."""
     points = measured.points("load")
     highest = {point.work: point.per_second for point in points if point.rate is None}
     due = [point for point in points if point.rate and point.work in highest]
@@ -150,12 +150,12 @@ def state(measured: Measured) -> Figure | None:
 
 
 def _rounded(number: int) -> float:
-    """To one digit: a few more are there than were asked for."""
+    """Rounds to one significant digit, because preloading creates slightly more objects than requested."""
     return float(f"{number:.0e}")
 
 
 def cost(measured: Measured) -> Figure | None:
-    """What was measured as marks, and the law as lines."""
+    """Draws the measured CPU time as markers and the fitted model as curves."""
     limits = [limit(measured, work) for work in WORKS]
     if not all(limits):
         return None
@@ -174,7 +174,7 @@ def cost(measured: Measured) -> Figure | None:
     return figure
 
 
-#: By the name of the file: what it shows to those who do not see it, and what makes it.
+#: Chart name -> (alt text, function that draws the chart).
 CHARTS: Mapping[str, tuple[str, Callable[[Measured], Figure | None]]] = {
     "users": ("What more users get done in a second, and how long it takes them", users),
     "peers": ("What 64 users get done in a second with each system", peers),
@@ -189,7 +189,7 @@ CHARTS: Mapping[str, tuple[str, Callable[[Measured], Figure | None]]] = {
 
 
 def drawings(measured: Measured) -> Iterator[tuple[str, str]]:
-    """Name and SVG of each picture of which there are points."""
+    """Yields the name and the SVG text of each chart that has data."""
     for name, (title, make) in CHARTS.items():
         with style.style(name):
             if figure := make(measured):

@@ -1,4 +1,4 @@
-"""Mufakat beside other systems, by `make bench-peers`: each turn of ours with the one of theirs beside it."""
+"""Pairs each Mufakat measurement of `make bench-peers` with the other system's measurement from the same round."""
 
 import statistics
 from collections.abc import Iterator, Mapping
@@ -24,13 +24,14 @@ class Pairing:
 
     @property
     def work(self) -> str:
-        """What we do, and what the other does where that is something else."""
+        """Description of Mufakat's operation, and of the other system's operation if that differs."""
         ours, theirs = LONG[self.ours[0].work], LONG[self.theirs[0].work]
         return ours if ours == theirs else f"{ours} (there {theirs})"
 
     @property
     def ratios(self) -> list[float]:
-        """How much faster we are, in each round: more done by many users, or less time for one."""
+        """Mufakat's speedup in each round, sorted. It is based on latency for one user, and on throughput
+        otherwise."""
         field = "p50" if self.is_latency else "per_second"
         pairs = zip(self.ours, self.theirs, strict=True)
         ratios = [getattr(our, field) / getattr(their, field) for our, their in pairs]
@@ -56,7 +57,10 @@ def pairings(measured: Measured) -> Iterator[Pairing]:
 
 
 def side_by_side(measured: Measured, *, users: int, value_bytes: int) -> Mapping[str, Mapping[str, float]]:
-    """By piece of work: what each system gets done in a second, ours first. Work that we alone do is left out."""
+    """Returns {operation: {system: operations per second}}, with Mufakat first.
+
+    Operations that were measured on only one system are omitted.
+    """
     measured_points = measured.peers.points if measured.peers else []
     points = having(measured_points, users=users, value_bytes=value_bytes, spread="all")
     tables = {}

@@ -1,7 +1,7 @@
-"""What the report is made from: the newest files of `make bench`, `make bench-peers` and `make demo`.
+"""Loads the input of the report: the latest result files of `make bench`, `make bench-peers` and `make demo`.
 
-They are copied to `docs/performance/`, so that whoever reads the page can look at what is behind it, and so that the
-page can be made again where nothing was measured.
+The files are copied to `docs/performance/`. Readers can then inspect the raw data, and the page can be regenerated
+without running the benchmarks.
 """
 
 import statistics
@@ -19,19 +19,19 @@ KEPT = Path(__file__).resolve().parents[2] / "docs" / "performance"
 
 
 class NothingMeasured(Exception):
-    """The benchmarks have left no file of which a report can be made."""
+    """There is no result file to build the report from."""
 
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """None: that was not measured yet."""
+    """The results for the report. A field is None if its benchmark has not run yet."""
 
     results: Run
     peers: Run | None = None
     failover: Timeline | None = None
 
     def points(self, scenario: str, **fields: object) -> list[Point]:
-        """Those of `make bench` that have these values."""
+        """Returns the points of a `make bench` scenario that have the given field values."""
         return having(self.results.points, scenario=scenario, **fields)
 
 
@@ -40,16 +40,13 @@ def having(points: Iterable[Point], **fields: object) -> list[Point]:
 
 
 def median(points: Sequence[Point], field: str) -> float:
-    """Of several turns."""
     return statistics.median(getattr(point, field) for point in points)
 
 
 def keep_newest(measured: Path = FOLDER, kept: Path = KEPT) -> list[Path]:
-    """Copy the newest file of each kind.
+    """Copies the newest result file of each kind to `kept`. Returns the source paths.
 
-    A run of a part of the scenarios, or of one peer alone, is passed over.
-
-    Returns: what was copied.
+    Partial runs (only some scenarios, or only one other system) are skipped.
     """
     kept.mkdir(parents=True, exist_ok=True)
     found = []
@@ -59,7 +56,7 @@ def keep_newest(measured: Path = FOLDER, kept: Path = KEPT) -> list[Path]:
         ("failover", "failover-*.json", lambda path: True),
     ):
         if newest := next(filter(is_whole, sorted(measured.glob(pattern), reverse=True)), None):
-            # A line for each point.
+            # Write one line per point.
             text = msgspec.json.format(newest.read_bytes(), indent=0).replace(b"}, {", b"},\n{")
             (kept / f"{name}.json").write_bytes(text.rstrip() + b"\n")
             found.append(newest)
@@ -75,7 +72,7 @@ def has_several_peers(path: Path) -> bool:
 
 
 def read_kept(kept: Path = KEPT) -> Measured:
-    """Raises: NothingMeasured."""
+    """Reads the files that `keep_newest` copied. Raises `NothingMeasured` if there are no `make bench` results."""
     results, peers, failover = (kept / f"{name}.json" for name in ("results", "peers", "failover"))
     if not results.exists():
         raise NothingMeasured("No results of all scenarios were found. `make bench` measures them in ten minutes.")

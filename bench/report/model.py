@@ -1,12 +1,12 @@
-"""What processor time says about the limit: a law with two numbers, fitted to what was measured, and its error.
+"""Fits a two-parameter model to the measured CPU time and uses it to predict the maximum throughput.
 
-A request costs something of its own, and a share of the price of a turn. Requests that arrive together share a turn.
-With four times as many users, about twice as many share one:
+Each request has its own cost, plus a part of the fixed cost of its batch. With four times as many users, batches
+are about twice as large:
 
     processor time = own + shared / sqrt(users)
 
-Work that a machine can do in a second is what its processors have, divided by what the nodes and the users take for
-one piece. No node can do more than its one process, which runs Python on one processor at a time.
+The throughput of a host is its CPU capacity divided by the CPU time that the nodes and the users need per
+operation. The leader sets a second limit, because its Python process uses only one CPU at a time.
 """
 
 import math
@@ -20,11 +20,11 @@ OURS = "mufakat"
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """Processor time of all nodes for one piece of work, in microseconds, by the number of users."""
+    """The fitted model. It gives the CPU microseconds of all nodes per operation for a number of users."""
 
     own_us: float
     shared_us: float
-    #: The largest deviation from a measured value, as a part of that value.
+    #: The largest relative error of the model over the measured values.
     error: float
 
     def at(self, users: float) -> float:
@@ -32,11 +32,11 @@ class Cost:
 
 
 def fit(measured: Sequence[tuple[int, float]]) -> Cost:
-    """Least squares of the relative deviations.
+    """Fits the model by least squares on the relative errors.
 
-    Args: measured: users, and the processor time in microseconds; two numbers of users at least.
+    Args: measured: Pairs of (users, CPU microseconds), with at least two different user counts.
     """
-    # With r = 1/cost and s = r/sqrt(users), own*r + shared*s shall be 1.
+    # With r = 1/cost and s = r/sqrt(users), a perfect fit has own*r + shared*s = 1.
     rows = [(1 / cost, 1 / cost / math.sqrt(users)) for users, cost in measured]
     rr, rs, ss = (sum(row[i] * row[j] for row in rows) for i, j in ((0, 0), (0, 1), (1, 1)))
     r, s = (sum(row[i] for row in rows) for i in (0, 1))
@@ -52,32 +52,32 @@ def fit(measured: Sequence[tuple[int, float]]) -> Cost:
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """Of one kind of work, with as many users as were measured at most."""
+    """The throughput model of one operation type at the highest measured number of users."""
 
     work: str
     users: int
     cost: Cost
-    #: What the users take for one piece of work.
+    #: CPU time of the load generator per operation.
     users_us: float
-    #: What the leader takes for one piece of work.
+    #: CPU time of the leader per operation.
     leader_us: float
     processors: int
     measured: float
 
     def predicted(self, processors: int) -> float:
-        """Pieces of work in a second, if so many processors are always busy."""
+        """Returns the predicted operations per second with `processors` fully used CPUs."""
         return min(processors / (self.cost.at(self.users) + self.users_us), 1 / self.leader_us) * 1e6
 
 
 def costs(measured: Measured, work: str) -> list[tuple[int, float]]:
-    """Users and processor time, of three nodes that are asked by HTTP and hold little."""
+    """Returns (users, CPU microseconds) for the HTTP measurements on three nodes without preloaded data."""
     same = {"system": OURS, "work": work, "way": "http", "spread": "all", "nodes": 3}
     points = measured.points("users", **same) + measured.points("way", **same)
     return sorted((point.users, point.processor_us) for point in points if point.processor_us)
 
 
 def limit(measured: Measured, work: str) -> Limit | None:
-    """None: too little was measured."""
+    """Returns the throughput model for `work`, or None if there are too few measurements."""
     known = costs(measured, work)
     ours = measured.points("users", system=OURS, work=work)
     if len({users for users, _ in known}) < 2 or not ours or not ours[-1].leader_us:

@@ -1,4 +1,4 @@
-"""Where the report stands in docs/performance.md: between two marks for each part, and nothing outside of them.
+"""Inserts the generated parts into docs/performance.md. Only the text between these markers is replaced:
 
     <!-- measured: peers -->
     ...
@@ -18,7 +18,7 @@ IMAGES = PAGE.parent / "images"
 MISSING = "(Not measured yet: `make bench`, `make bench-peers` and `make demo` do it, then `make bench-report`.)"
 
 _PART = re.compile(r"<!-- measured: (?P<name>[a-z]+) -->\n.*?<!-- end of (?P=name) -->", re.DOTALL)
-#: What stands below the picture of a part, or in its place.
+#: Functions that generate the text of each part. The text follows the part's chart, if there is a chart.
 _TEXTS: Mapping[str, Callable[[Measured], str]] = {
     "summary": tables.summary,
     "peers": tables.peers,
@@ -34,7 +34,7 @@ def picture(name: str) -> Path:
 
 
 def filled_in(page: str, measured: Measured | None) -> str:
-    """The page with these figures, and with the pictures that have been drawn."""
+    """Returns `page` with the generated tables and with links to the existing charts."""
     return _PART.sub(lambda found: _part(found["name"], measured), page)
 
 

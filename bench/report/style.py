@@ -1,8 +1,8 @@
-"""How the pictures of the report look: one column, as wide as a phone, with the page's colours in light and dark.
+"""Styles the charts of the report: one column that fits a phone, with light and dark themes.
 
-A file asks for its colours by name, and says what they are in light and dark. Text and axes take those of the site
-where there is one, as the drawings of `docs/images/draw.py` do. People who see few colours tell those of the lines
-apart (they follow Okabe and Ito). Each line is named where it ends, so nobody has to look for a legend.
+Each SVG file uses CSS variables for its colours and defines them for both themes. On the docs site, text and axes
+use the site's colours, like the diagrams of `docs/images/draw.py`. The curves use a colour-blind-safe palette based
+on Okabe and Ito. Each curve is labelled at its end, so no legend is needed.
 """
 
 import io
@@ -16,13 +16,13 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
-#: They stand for the colours that the file asks for.
+#: Placeholder colours, which `svg` replaces with CSS variables.
 TEXT, FAINT, *COLORS = (f"#0{number}0{number}0{number}" for number in range(1, 7))
 MARKERS = ("o", "s", "^", "D")
 
-#: Inches, of 72 units of a drawing: a phone shows about as many pixels of it.
+#: Sizes in inches. An inch is 72 SVG units, and a unit is about one pixel on a phone.
 WIDTH, PANEL_HEIGHT, BAR_HEIGHT = 4.3, 2.4, 0.25
-#: The least room from one name to the next, in units.
+#: Minimum vertical distance between curve labels, in SVG units.
 NAME_HEIGHT = 13.0
 
 _SETTINGS = {
@@ -50,7 +50,7 @@ _SETTINGS = {
     "ytick.labelcolor": TEXT,
 }  # fmt: skip
 
-#: What the file calls the colours above, and what they are.
+#: The CSS variable for each placeholder colour, followed by the values for both themes.
 _NAMES = ("color-foreground-primary, var(--text)", "color-foreground-muted, var(--faint)", "a", "b", "c", "d")
 _LIGHT = "--text: #1f2328; --faint: #6e7781; --a: #0072b2; --b: #c04f00; --c: #00805c; --d: #a8508a;"
 _DARK = "--text: #cfd0d0; --faint: #8b9098; --a: #56b4e9; --b: #f0883e; --c: #2bc295; --d: #e6a0cb;"
@@ -65,25 +65,25 @@ Line = Sequence[tuple[float, float]]
 
 
 def style(name: str) -> AbstractContextManager[None]:
-    """Within it figures are made. Args: name: of the file; ids within it follow from it."""
+    """Returns the context in which to create a figure. `name` seeds the element ids of the SVG file."""
     return rc_context({**_SETTINGS, "svg.hashsalt": name})
 
 
 def panels(count: int, height: float = PANEL_HEIGHT) -> tuple[Figure, list[Axes]]:
-    """One below the other."""
+    """Returns a figure with `count` vertically stacked panels."""
     figure = Figure(figsize=(WIDTH, height * count), layout="constrained")
     return figure, list(figure.subplots(count, squeeze=False)[:, 0])
 
 
 def svg(figure: Figure, title: str) -> str:
-    """The file, which may also become a part of a page."""
+    """Returns the figure as SVG text that works as a file and inline in an HTML page."""
     told = io.StringIO()
     figure.savefig(told, format="svg", metadata=dict.fromkeys(("Creator", "Date", "Format", "Type")))
     text = told.getvalue()
     text = text[text.index("<svg") :]
     for stands_for, name in zip((TEXT, FAINT, *COLORS), _NAMES, strict=True):
         text = text.replace(stands_for, f"var(--{name})")
-    # Several of them are on one page, so none may have a name that another has.
+    # Several charts are inlined in one page, so remove the ids that would collide and scope the CSS.
     text = re.sub(r' id="[\w.]+_\d+"', "", text).replace(">*{", ">.chart *{")
     text = re.sub(r"(font(?:-family)?: [^;\"]*?)'DejaVu Sans'[^;\"]*", r"\1sans-serif", text)
     text = text.replace("<svg ", '<svg class="chart" role="img" ', 1)
@@ -91,10 +91,12 @@ def svg(figure: Figure, title: str) -> str:
 
 
 def draw_lines(axes: Axes, title: str, lines: Mapping[str, Line], *, log: str = "x", below: str = "") -> None:
-    """Args:
-        lines: by their names; one without points is left out, and keeps its colour for itself.
-        log: the axes on which each step multiplies.
-        below: what runs to the right, with its unit.
+    """Draws a line chart.
+
+    Args:
+        lines: The curves by label. An empty curve is not drawn but still uses up its colour.
+        log: The logarithmic axes: "x", "y" or "xy".
+        below: Label of the x axis, with its unit.
     """
     for points, color, marker in zip(lines.values(), COLORS, MARKERS, strict=False):
         if points:
@@ -117,7 +119,7 @@ def draw_lines(axes: Axes, title: str, lines: Mapping[str, Line], *, log: str = 
 
 
 def _apart(places: Sequence[float]) -> list[float]:
-    """Those that have room for their number, each at least 2.5 times the one before."""
+    """Thins out the ticks so that their labels fit. Each tick is at least 2.5 times the previous tick."""
     kept: list[float] = []
     for place in places:
         if not kept or place >= 2.5 * kept[-1]:
@@ -126,7 +128,7 @@ def _apart(places: Sequence[float]) -> list[float]:
 
 
 def grow_by_steps(axes: Axes) -> None:
-    """Upwards 1, 2, 5, 10 and so on."""
+    """Makes the y axis logarithmic, with ticks at 1, 2, 5, 10 and so on."""
     axes.set_yscale("log")
     axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
     axes.yaxis.set_minor_locator(NullLocator())
@@ -134,7 +136,7 @@ def grow_by_steps(axes: Axes) -> None:
 
 
 def name_ends(axes: Axes, lines: Mapping[str, Line]) -> None:
-    """Say to the right of each line what it is, none over another."""
+    """Labels each curve at its right end, without overlaps."""
     axes.figure.draw_without_rendering()
     scale = 72 / axes.figure.dpi
     ends = {name: points[-1] for name, points in lines.items() if points}
@@ -144,7 +146,7 @@ def name_ends(axes: Axes, lines: Mapping[str, Line]) -> None:
     for name in sorted(heights, key=heights.__getitem__):
         places[name] = max(heights[name], lowest)
         lowest = places[name] + NAME_HEIGHT
-    # Where they were pushed out at the top, they go down again.
+    # Move labels back down if they were pushed above the top of the axes.
     highest = axes.bbox.ymax * scale
     for name in reversed(places):
         places[name] = min(places[name], highest)
@@ -158,7 +160,7 @@ def name_ends(axes: Axes, lines: Mapping[str, Line]) -> None:
 
 
 def short_number(value: float, _: object = None) -> str:
-    """`20k` for 20,000."""
+    """Formats 20,000 as `20k`."""
     for unit, suffix in ((1e6, "M"), (1e3, "k")):
         if value >= unit:
             return f"{value / unit:g}{suffix}"
@@ -166,9 +168,9 @@ def short_number(value: float, _: object = None) -> str:
 
 
 def draw_bars(axes: Axes, title: str, bars: Sequence[tuple[str, float, str]], ours: str) -> None:
-    """Bars that are named to the left and say their value, with ours in colour.
+    """Draws labelled horizontal bars and highlights the bar named `ours`.
 
-    Args: bars: the name, the length, and the value as it is written.
+    Args: bars: (name, length, formatted value) for each bar.
     """
     colors = [COLORS[0] if name == ours else "#8c959f" for name, _, _ in bars]
     drawn = axes.barh(range(len(bars)), [length for _, length, _ in bars], color=colors, height=0.72)

@@ -1,4 +1,4 @@
-"""The tables and sentences of the report, as Markdown: each function makes those of one place of the page."""
+"""Generates the Markdown tables and sentences of the report, with one function for each part of the page."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from textwrap import fill
@@ -10,9 +10,9 @@ from bench.report.words import LONG, SHORT, joined, milliseconds, rate
 from bench.results import Machine, Point
 from bench.systems.floor import Floor
 
-#: Machines with so many processors are asked about.
+#: CPU counts for which the throughput is predicted.
 PROCESSORS = (4, 8)
-#: Of all that was compared, the page shows these: bytes of a value, and users.
+#: The page shows only the comparisons with this value size (bytes) and these numbers of users.
 SMALL = 100
 FEW_AND_MANY = (1, 64)
 
@@ -22,7 +22,7 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def summary(measured: Measured) -> str:
-    """What users want to know first."""
+    """Returns the overview table of throughput and median latency."""
     points = measured.points("users", system=OURS)
     counts = sorted({point.users for point in points})
     by_work: dict[str, dict[int, Point]] = {}
@@ -41,7 +41,7 @@ def _figures(point: Point | None) -> str:
 
 
 def _of_the_floor(measured: Measured, row: Mapping[int, Point]) -> str:
-    """With so many users as one thinks of first: neither few nor all."""
+    """Returns the throughput as a percentage of the bare aiohttp baseline, at the middle user count."""
     users = sorted(row)[len(row) // 2]
     floors = measured.points("users", system=Floor.name, work=row[users].work, users=users)
     return f"{100 * row[users].per_second / floors[0].per_second:.0f} %" if floors else ""
@@ -65,7 +65,8 @@ def _machine(machine: Machine) -> str:
 
 
 def peers(measured: Measured) -> str:
-    """Small values, one user and many: the file has the other rows."""
+    """Returns the comparison table for small values, with one user and with many. The result file has the other
+    rows."""
     rows: dict[tuple[str, str], dict[int, Pairing]] = {}
     for pairing in pairings(measured):
         if pairing.ours[0].value_bytes == SMALL:
@@ -98,7 +99,7 @@ def _slower(rows: Mapping[tuple[str, str], Mapping[int, Pairing]]) -> str:
 
 
 def _promises(measured: Measured) -> Iterator[str]:
-    """What each has done when it says that a write is done."""
+    """Yields the durability guarantee of an acknowledged write in each system."""
     assert measured.peers is not None
     yield "What has happened when a system says that a write is done:\n"
     for system in dict.fromkeys(point.system for point in measured.peers.points):
@@ -107,7 +108,7 @@ def _promises(measured: Measured) -> Iterator[str]:
 
 
 def spread(measured: Measured) -> str:
-    """Each kind of work by users who all ask the leader, and by users who ask any node."""
+    """Returns a table that compares sending all requests to the leader with spreading them over all nodes."""
     points = measured.points("spread")
     if not points:
         return ""
@@ -131,7 +132,7 @@ def failover(measured: Measured) -> str:
 
 
 def limits(measured: Measured) -> str:
-    """The law of each kind of work, how well it fits, and what it says about other machines."""
+    """Returns tables with each operation's fitted model, its error, and its predictions for larger hosts."""
     found = [one for work in SHORT if (one := limit(measured, work))]
     if not found:
         return ""
@@ -160,7 +161,7 @@ def _law(found: Limit) -> str:
 
 
 def refusals(measured: Measured) -> str:
-    """Work that failed, which a fast system may hide."""
+    """Returns a sentence about failed requests, which high throughput could otherwise hide."""
     failures = sum(point.failures for point in measured.results.points)
     failed = sorted({point.scenario for point in measured.results.points if point.failures})
     return f"{failures:,} requests were refused ({joined(failed)})." if failed else "No request was refused."

@@ -1,8 +1,8 @@
-"""How the report calls what was measured, and how it writes numbers."""
+"""Labels and number formats of the report."""
 
 from bench.systems import LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE
 
-#: For a label in a picture, where there is little room.
+#: Short labels for charts.
 SHORT = {
     LOCK_CYCLE: "locks",
     LOCK_ACQUIRE: "locks, kept",
@@ -24,7 +24,7 @@ LONG = {
 
 
 def rate(per_second: float) -> str:
-    """With three digits, as more would say nothing."""
+    """Formats a rate with three significant digits. Further digits would be noise."""
     return f"{float(f'{per_second:.3g}'):,.0f}"
 
 
@@ -34,5 +34,5 @@ def milliseconds(seconds: float) -> str:
 
 
 def joined(names: list[str]) -> str:
-    """`a, b and c`."""
+    """Joins names as `a, b and c`."""
     return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]])) if names else ""

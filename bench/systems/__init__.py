@@ -1,4 +1,5 @@
-"""What is loaded: one module for each system. All do the same pieces of work, each in its own words."""
+"""Adapters for the systems under test, one module each. Each adapter implements the same operations in its
+protocol."""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -6,42 +7,42 @@ from typing import Protocol
 
 from bench.users import Address, Place, Spoken, Work
 
-#: Keys that exist, to be written and read.
+#: Number of keys that reads and writes use.
 KEYS = 100
 
-# Pieces of work that several systems can do. Locks and messages are new ones.
-#: A value under one of `KEYS` keys.
+# Operations that several systems support. Each lock or queue operation uses a new lock or message.
+# Write one of the `KEYS` keys.
 WRITE = "write"
-#: The newest value of one of `KEYS` keys that have been written.
+#: Read the latest value of one of the `KEYS` keys.
 READ = "read"
-#: A lock taken, and kept.
+#: Acquire a lock and keep it.
 LOCK_ACQUIRE = "lock acquire"
-#: A lock taken and given back.
+#: Acquire and release a lock.
 LOCK_CYCLE = "lock cycle"
-#: A message put in.
+#: Enqueue a message.
 QUEUE_PUT = "queue put"
-#: A message put in, taken out and acknowledged.
+#: Enqueue, dequeue and acknowledge a message.
 QUEUE_CYCLE = "queue cycle"
-#: 100 messages put in at once. It counts as one piece of work.
+#: Enqueue a batch of 100 messages, which counts as one operation.
 QUEUE_BATCH = "queue batch"
 
-#: By piece of work: makes it, for values of so many bytes.
+#: Maps an operation name to a factory. `works[name](value_bytes)(place)` creates one operation for one user.
 Works = Mapping[str, Callable[[int], Callable[[Place], Work]]]
 
 
 class System(Spoken, Protocol):
-    """A system that runs on this machine."""
+    """A system under test that runs on this host."""
 
     @property
     def name(self) -> str:
-        """As the report names it, with its version."""
+        """The name in the report, including the version."""
 
     @property
     def durability(self) -> str:
-        """What it has done when it says that a write is done, in one sentence."""
+        """One sentence that states the durability of an acknowledged write."""
 
     @property
     def works(self) -> Works: ...
 
     def running(self, nodes: int) -> AbstractContextManager[Sequence[Address]]:
-        """Start it with nothing stored, and end it. Gives where clients reach its nodes, the leader first."""
+        """Starts the system with no data and stops it on exit. Yields the client addresses, with the leader first."""

@@ -1,4 +1,4 @@
-"""SQS's protocol, asked by boto3, Amazon's client for Python: what it costs itself is in the figures, too."""
+"""Generates SQS load through boto3, the AWS client for Python. The results include the overhead of boto3."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -15,7 +15,7 @@ from bench.users import Address, Refused, User, Work
 
 
 def cycle(value_bytes: int) -> Callable[[Address], Work]:
-    """The users know what to do with a message. They answer with what went wrong."""
+    """Builds the queue cycle. `_User` runs the whole cycle for the yielded body and returns an error text or b""."""
     body = b"v" * value_bytes
 
     def work(address: Address) -> Work:
@@ -25,13 +25,13 @@ def cycle(value_bytes: int) -> Callable[[Address], Work]:
     return work
 
 
-#: As `System.works`, for users of `connected`.
+#: The equivalent of `System.works` for the users that `connected` creates.
 WORKS = {QUEUE_CYCLE: cycle}
 
 
 @asynccontextmanager
 async def connected(addresses: Sequence[Address], users: int) -> AsyncIterator[Sequence[User]]:
-    """Users with a client and a thread each, spread evenly over the addresses."""
+    """Yields users that each have a boto3 client and a thread, spread evenly over the addresses."""
     with ThreadPoolExecutor(users) as threads:
         begin = partial(asyncio.get_running_loop().run_in_executor, threads)
         yield [_User(addresses[number % len(addresses)], begin) for number in range(users)]
@@ -52,7 +52,7 @@ class _User(User):
         self._begin(self._cycle, body.decode()).add_done_callback(lambda done: self.go_on(done.result()))
 
     def _cycle(self, body: str) -> bytes:
-        """Put a message in, take one out, and delete it."""
+        """Sends, receives and deletes a message. Returns an error text, or b"" on success."""
         try:
             self._sqs.send_message(QueueUrl=self._queue, MessageBody=body)
             (taken,) = self._sqs.receive_message(QueueUrl=self._queue)["Messages"]

@@ -1,7 +1,7 @@
-"""etcd: three servers, asked as curl would ask them and our nodes, by JSON over HTTP/1.1.
+"""Adapter for a three-server etcd cluster. It uses JSON over HTTP/1.1, like the adapter for Mufakat.
 
-Each server hands such a request on to itself by gRPC, its own protocol: who speaks that costs it less. Bytes are
-base64 in this JSON. A lock needs a lease; all users share one, as the threads of one program would.
+etcd's gateway translates each request to gRPC, so a native gRPC client would cost etcd less. Bytes are
+base64-encoded in the JSON. A lock needs a lease; all users share one lease, as the threads of one program would.
 """
 
 import json
@@ -44,7 +44,7 @@ def _leads(address: Address) -> bool:
 
 
 class Etcd:
-    """A `System`."""
+    """Implements `System`."""
 
     name = "etcd 3.5"
     durability = "It is on the disks of a majority of the servers."
@@ -103,7 +103,7 @@ class Etcd:
         return work
 
     def _lock(self, address: Address) -> Generator[bytes, bytes, bytes]:
-        """Take a new lock. The last field of the answer, which is what an unlock takes: `"key":"..."}`."""
+        """Acquires a new lock. Returns the end of the response, `"key":"..."}`, which the unlock request needs."""
         name = _text(b"lock-%d" % next(self._numbers))
         asked = f'{{"name":"{name}","lease":"{self._lease}"}}'.encode()
         answer = yield from http.ask(http.post(address, "/v3/lock/lock", asked))

@@ -1,9 +1,9 @@
-"""The floor: bare aiohttp handlers on two processes, which do as many requests as the work needs, and no work.
+"""The baseline: two bare aiohttp servers that receive the same number of requests per operation but do no work.
 
-    python -m bench.systems.floor           (prints the port where it listens)
+    python -m bench.systems.floor           (prints its port)
 
-A write is a body of JSON that is read and an object that is answered; a read is fixed bytes. What a system reaches
-beside this tells what its own work costs.
+A write parses a JSON body and returns a JSON object. A read returns fixed bytes. The gap between a system and this
+baseline is the cost of the system's own work.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from bench.users import Address, Work
 from common.runtime import run
 
 PROCESSES = 2
-#: As long as a hit in the cache is answered.
+#: Has the same size as the response to a cache hit.
 _READ = b'{"ok":true,"hit":true,"val":"%b","state":"S","version":1000,"source":"local"}' % (b"v" * 100)
 _HEADERS = {"Content-Type": "application/json; charset=utf-8"}
 
@@ -63,7 +63,7 @@ class Floor:
 
     @contextmanager
     def running(self, nodes: int) -> Iterator[tuple[Address, ...]]:
-        """Two processes, whatever is asked for: as many as there are processors where this was laid out."""
+        """Starts two processes and ignores `nodes`. The benchmark was designed on a host with two CPUs."""
         command = (sys.executable, "-m", "bench.systems.floor")
         processes = [
             subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in range(PROCESSES)

@@ -1,4 +1,4 @@
-"""moto's server, with which people test what they have written for Amazon's services."""
+"""Adapter for the server of moto, a mock of the AWS services."""
 
 import shutil
 import tempfile
@@ -13,7 +13,7 @@ from bench.users import Address, Work, do
 
 
 class Moto:
-    """A `System`. It is one process, whatever is asked for."""
+    """Implements `System`. It always runs as a single process."""
 
     name = "moto"
     durability = "It is in the memory of one process."

@@ -1,6 +1,7 @@
-"""Mufakat itself: any checkout of it, on nodes on this machine.
+"""Adapter for a local Mufakat cluster that runs the code of any checkout.
 
-Each piece of work is written once, for HTTP and for the stream (`bench.systems.stream`): how it asks is a parameter.
+Each operation is written once and takes the transport as a parameter, so it works over HTTP and over the stream
+(`bench.systems.stream`).
 """
 
 import json
@@ -22,12 +23,12 @@ from bench.users import Address, Refused, Work
 from common.config import PEER_PORT_OFFSET
 from services.cluster.processes import is_port_free
 
-#: Where the ports of a cluster may begin.
+#: Range (start, stop, step) in which to search for the first port of a cluster.
 _PORTS = (18_700, 20_700, 10)
 
-#: Sends an operation with its body; what was answered, which ends with a JSON object.
+#: Sends an operation name and a body. Returns the response, which ends with a JSON object.
 Ask = Callable[[str, bytes], Generator[bytes, bytes, bytes]]
-#: A piece of work, whatever the way, for values of so many bytes.
+#: Creates an operation from a transport and a value size in bytes.
 Piece = Callable[[Ask, int], Work]
 
 _numbers = count()
@@ -78,7 +79,7 @@ PIECES: Mapping[str, Piece] = {
     QUEUE_CYCLE: queue_cycle,
     QUEUE_BATCH: queue_batch,
 }
-#: The group whose nodes do it.
+#: The Raft group that handles each operation.
 GROUPS = {
     WRITE: "cache", READ: "cache", LOCK_ACQUIRE: "lock", LOCK_CYCLE: "lock",
     QUEUE_PUT: "queue", QUEUE_CYCLE: "queue", QUEUE_BATCH: "queue",
@@ -86,7 +87,7 @@ GROUPS = {
 
 
 def check(answer: bytes) -> bytes:
-    """Raises: Refused: it was not done."""
+    """Returns the response unchanged, or raises `Refused` if it has `"ok":false`."""
     if b'"ok":false' in answer:
         raise http.refusal(answer)
     return answer
@@ -101,10 +102,10 @@ def _by_http(piece: Piece, value_bytes: int) -> Callable[[Address], Work]:
 
 
 class Mufakat:
-    """The code of a checkout.
+    """Implements `System` with the code of `checkout`.
 
     Args:
-        groups: what each node has. All three is the combined topology; one is a third of the separated one.
+        groups: The Raft groups on each node. The combined topology has all three, the separated topology has one.
     """
 
     name = "mufakat"
@@ -138,14 +139,15 @@ class Mufakat:
 
 
 def _is_raised(address: Address) -> bool:
-    """Whether the groups do all that their release knows. They are ready a moment before."""
+    """Returns True if every group uses the newest log version of its release. This happens shortly after readiness.
+    """
     with urlopen("http://{}:{}/status".format(*address)) as answer:
         groups = json.load(answer)["groups"].values()
     return all(each.get("version") == each.get("known") for each in groups)
 
 
 def free_addresses(nodes: int) -> tuple[Address, ...]:
-    """Where nobody listens, so that no node of another cluster is taken for one of ours."""
+    """Returns unused addresses, so that a node of another cluster is not mistaken for a node of this cluster."""
     for first in range(*_PORTS):
         ports = range(first, first + nodes)
         if all(is_port_free("127.0.0.1", port + shift) for port in ports for shift in (0, PEER_PORT_OFFSET)):
@@ -154,7 +156,7 @@ def free_addresses(nodes: int) -> tuple[Address, ...]:
 
 
 def led_by_the_first(addresses: Sequence[Address], group: str) -> tuple[Address, ...]:
-    """The same nodes, the leader of the group first."""
+    """Returns the addresses rotated so that the leader of `group` is first."""
     host, port = addresses[0]
     with urlopen(f"http://{host}:{port}/health") as answer:
         leader = json.load(answer)["groups"][group]["leader"]

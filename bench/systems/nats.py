@@ -1,6 +1,6 @@
-"""NATS: three servers with a stream of JetStream on all of them, spoken to in its own text protocol.
+"""Adapter for three NATS servers with a replicated JetStream stream. It uses the NATS text protocol.
 
-Each connection has a subject of its own, its inbox, to which the answers to its requests are sent.
+Each connection subscribes to its own inbox subject and receives its replies there.
 """
 
 import json
@@ -18,7 +18,7 @@ from bench.users import Address, Refused, Work, do
 
 BATCH = 100
 
-#: Messages that are acknowledged are gone, as in a queue.
+#: Work queue retention removes a message when it is acknowledged.
 STREAM = {"name": "bench", "subjects": ["bench"], "retention": "workqueue", "storage": "file"}
 CONSUMER = {"durable_name": "workers", "ack_policy": "explicit", "max_ack_pending": -1, "max_waiting": 10_000}
 
@@ -26,7 +26,10 @@ _inboxes = count()
 
 
 def answer_length(received: bytes) -> int:
-    """Of a line, or of a message: `MSG subject id [reply-to] length`, and so many bytes."""
+    """Returns the length of the first protocol line or message, or 0 if it is incomplete.
+
+    A message is the line `MSG subject id [reply-to] length`, followed by the payload.
+    """
     end = received.find(b"\r\n") + 2
     if end < 2 or not received.startswith(b"MSG "):
         return end if end >= 2 else 0
@@ -35,7 +38,7 @@ def answer_length(received: bytes) -> int:
 
 
 def greet() -> Work:
-    """Returns the inbox of the connection."""
+    """Performs the handshake and returns the inbox of the connection."""
     inbox = b"_INBOX.%d" % next(_inboxes)
     yield b""
     answer = yield b'CONNECT {"verbose":false,"pedantic":false}\r\nSUB %b 1\r\nPING\r\n' % inbox
@@ -45,12 +48,12 @@ def greet() -> Work:
 
 
 def publish(subject: bytes, inbox: bytes, payload: bytes) -> bytes:
-    """The bytes of a message whose answer goes to the inbox."""
+    """Returns a `PUB` command with `inbox` as the reply subject."""
     return b"PUB %b %b %d\r\n%b\r\n" % (subject, inbox, len(payload), payload)
 
 
 def ask(request: bytes) -> Generator[bytes, bytes, bytes]:
-    """The next message that answers; a server that asks whether we are there hears that we are."""
+    """Sends a request and returns the next message. Replies to any `PING` from the server while it waits."""
     answer = yield request
     while answer == b"PING\r\n":
         answer = yield b"PONG\r\n"
@@ -60,7 +63,7 @@ def ask(request: bytes) -> Generator[bytes, bytes, bytes]:
 
 
 def put(value_bytes: int) -> Callable[[bytes], Work]:
-    """A message published, and its acknowledgement."""
+    """Publishes a message and waits for the acknowledgement."""
     payload = bytes(value_bytes)
 
     def work(inbox: bytes) -> Work:
@@ -70,7 +73,7 @@ def put(value_bytes: int) -> Callable[[bytes], Work]:
 
 
 def batch(value_bytes: int) -> Callable[[bytes], Work]:
-    """Messages that are published without a wait between them, and all their acknowledgements."""
+    """Publishes `BATCH` pipelined messages and waits for all acknowledgements."""
     payload = bytes(value_bytes)
 
     def work(inbox: bytes) -> Work:
@@ -82,13 +85,13 @@ def batch(value_bytes: int) -> Callable[[bytes], Work]:
 
 
 def cycle(value_bytes: int) -> Callable[[bytes], Work]:
-    """A message published, one fetched, and its acknowledgement acknowledged."""
+    """Publishes a message, fetches a message, acknowledges it and waits for the confirmation."""
     payload = bytes(value_bytes)
 
     def work(inbox: bytes) -> Work:
         yield from ask(publish(b"bench", inbox, payload))
         message = yield from ask(publish(b"$JS.API.CONSUMER.MSG.NEXT.bench.workers", inbox, b"1"))
-        # MSG, subject, id, where to acknowledge it, length. A refusal has no such place.
+        # The fields are MSG, subject, id, ack subject and length. An error reply has no ack subject.
         head = message.partition(b"\r\n")[0].split(b" ")
         if len(head) < 5:
             raise Refused("no message was delivered")
@@ -98,7 +101,7 @@ def cycle(value_bytes: int) -> Callable[[bytes], Work]:
 
 
 class Nats:
-    """A `System`."""
+    """Implements `System`."""
 
     name = "NATS 2.15"
     durability = "It is on the disks of a majority of the servers, for which `sync_interval` has to be `always`."
@@ -140,6 +143,6 @@ def _call(address: Address, operation: str, body: dict[str, object]) -> Any:
 
 
 def _is_whole(address: Address, nodes: int) -> bool:
-    """Whether each server has its copy."""
+    """Returns True if all replicas of the stream are up to date."""
     cluster = _call(address, "STREAM.INFO.bench", {})["cluster"]
     return [replica["current"] for replica in cluster.get("replicas", ())] == [True] * (nodes - 1)

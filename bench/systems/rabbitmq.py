@@ -1,7 +1,8 @@
-"""RabbitMQ: three nodes with a quorum queue, spoken to in AMQP 0-9-1.
+"""Adapter for three RabbitMQ nodes with a quorum queue. It uses AMQP 0-9-1.
 
-Each user fetches one message at a time (`basic.get`), as the users of the other systems do. RabbitMQ never confirms
-the acknowledgement of a message, so a `basic.qos` goes behind it, whose answer shows that the node has taken both.
+Each user fetches one message at a time (`basic.get`), as with the other systems. RabbitMQ does not confirm a
+consumer's acknowledgement, so a `basic.qos` follows each acknowledgement. Its reply shows that the node received
+both.
 """
 
 import os
@@ -27,9 +28,9 @@ from bench.users import Address, Refused, Work, do
 
 BATCH = 100
 
-#: What a frame begins with: its type, its channel, the length of its payload. One byte ends it.
+#: Frame header: type, channel and payload length. One frame-end byte follows the payload.
 HEAD = Struct(">BHI")
-#: How the payload of a method begins that has a delivery tag: class and method, the tag, flags.
+#: Start of a method payload with a delivery tag: class and method id, delivery tag, flags.
 DELIVERY = Struct(">IQB")
 
 
@@ -41,7 +42,7 @@ def answer_length(received: bytes) -> int:
 
 
 def ask(request: bytes, expected: type[Frame]) -> Generator[bytes, bytes, bytes]:
-    """The next frame, which has to be of this method."""
+    """Sends a request and returns the next frame. Raises `Refused` unless the frame has the `expected` method."""
     answer = yield request
     if int.from_bytes(answer[HEAD.size : HEAD.size + 4]) != expected.index:
         raise Refused(f"not {expected.name}: {answer!r}")
@@ -49,7 +50,7 @@ def ask(request: bytes, expected: type[Frame]) -> Generator[bytes, bytes, bytes]
 
 
 def greet() -> Work:
-    """Opens a channel that confirms what is published. Returns the numbers of what is published on it."""
+    """Opens a channel with publisher confirms. Returns a counter for the channel's publish sequence numbers."""
     yield from ask(marshal(ProtocolHeader(), 0), Connection.Start)
     yield from ask(marshal(Connection.StartOk(response="\0guest\0guest"), 0), Connection.Tune)
     tuned = marshal(Connection.TuneOk(channel_max=1, frame_max=131_072, heartbeat=0), 0)
@@ -60,14 +61,14 @@ def greet() -> Work:
 
 
 def published(value_bytes: int) -> bytes:
-    """The bytes of a message that is to be kept on disk."""
+    """Returns the frames that publish a persistent message."""
     header = ContentHeader(body_size=value_bytes, properties=Basic.Properties(delivery_mode=2))
     frames = (Basic.Publish(routing_key="bench"), header, ContentBody(bytes(value_bytes)))
     return b"".join(marshal(frame, 1) for frame in frames)
 
 
 def confirmed(messages: bytes, numbers: Sequence[int]) -> Generator[bytes, bytes, None]:
-    """Publish messages, and wait until all are confirmed, one by one or several at once."""
+    """Publishes messages and waits until all are confirmed. One confirm may cover several messages."""
     waiting = set(numbers)
     while waiting:
         answer = yield from ask(messages, Basic.Ack)
@@ -101,8 +102,8 @@ def cycle(value_bytes: int) -> Callable[[Iterator[int]], Work]:
     def work(numbers: Iterator[int]) -> Work:
         yield from confirmed(message, [next(numbers)])
         got = yield from ask(get, Basic.GetOk)
-        yield b""  # its header
-        yield b""  # its body
+        yield b""  # content header
+        yield b""  # content body
         _, tag, _ = DELIVERY.unpack_from(got, HEAD.size)
         yield from ask(marshal(Basic.Ack(tag), 1) + fence, Basic.QosOk)
 
@@ -110,7 +111,7 @@ def cycle(value_bytes: int) -> Callable[[Iterator[int]], Work]:
 
 
 class RabbitMQ:
-    """A `System`."""
+    """Implements `System`."""
 
     name = "RabbitMQ 3.10"
     durability = "It is on the disks of a majority of the nodes. That a message is done is taken, and not confirmed."
@@ -120,13 +121,13 @@ class RabbitMQ:
 
     @contextmanager
     def running(self, nodes: int) -> Iterator[Sequence[Address]]:
-        # Debian's own `rabbitmq-server` would change to another user.
+        # Bypass Debian's `rabbitmq-server` wrapper, which would switch to another user.
         programs = from_debian("rabbitmq-server", "rabbitmq-server") and Path("/usr/lib/rabbitmq/bin")
         ports = range(FIRST_PORT + 1, FIRST_PORT + 1 + 2 * nodes, 2)
         with ExitStack() as stack:
             home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="rabbitmq-")))
             environ = _environ(home, ports)
-            # Erlang's register of names. Nodes would start one that outlives them.
+            # Start Erlang's port mapper here. Otherwise the nodes start an epmd that outlives them.
             epmd = (from_debian("epmd", "rabbitmq-server"), "-address", "127.0.0.1", "-port", str(FIRST_PORT))
             stack.enter_context(running(epmd, home / "epmd.log"))
             for port in ports:
@@ -144,7 +145,10 @@ class RabbitMQ:
 
 
 def _environ(home: Path, ports: Sequence[int]) -> dict[str, str]:
-    """What all nodes are told alike: form a cluster, keep all in this folder, and hear this machine alone."""
+    """Writes the config files and returns the environment that all nodes share.
+
+    The nodes form a cluster, store everything in `home` and listen only on localhost.
+    """
     cookie = home / ".erlang.cookie"
     cookie.write_text(secrets.token_hex())
     cookie.chmod(0o400)
@@ -154,7 +158,7 @@ def _environ(home: Path, ports: Sequence[int]) -> dict[str, str]:
     (home / "plugins").write_text("[].\n")
     return {
         "PATH": os.environ["PATH"],
-        # Then the node takes the place of the script that starts it.
+        # Makes the start script `exec` the node.
         "RUNNING_UNDER_SYSTEMD": "true",
         "HOME": str(home),
         "ERL_EPMD_PORT": str(FIRST_PORT),

@@ -1,7 +1,7 @@
-"""Redis: one server, or one with two replicas, spoken to in its own protocol (RESP).
+"""Adapter for one Redis server, alone or with two replicas. It uses RESP.
 
-Its replication is asynchronous. `WAIT` says that a replica has a write, and yet a failover may choose another replica
-and lose it. So no Redis here promises what a group of Raft promises.
+Redis replicates asynchronously. `WAIT` confirms that a replica has a write, but a failover may promote another
+replica and lose the write. Neither setup therefore gives the guarantees of a Raft group.
 """
 
 import tempfile
@@ -20,13 +20,13 @@ WAIT_MS = 5_000
 #: Longer than any measurement.
 LOCK_MS = b"3600000"
 
-#: A lock is released by its holder alone.
+#: Lua script that releases a lock only for its holder.
 RELEASE = b'if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0'
 RELEASE_SHA1 = sha1(RELEASE).hexdigest().encode()
 
 
 def answer_length(received: bytes, begin: int = 0) -> int:
-    """Where the answer that begins there ends: a line, a string of a stated length, or so many answers."""
+    """Returns the end offset of the RESP reply that starts at `begin`, or 0 if the reply is incomplete."""
     end = received.find(b"\r\n", begin) + 2
     if end < 2:
         return 0
@@ -46,7 +46,7 @@ def command(*words: bytes) -> bytes:
 
 
 def ask(*commands: bytes) -> Generator[bytes, bytes, list[bytes]]:
-    """The answers to commands that are sent at once."""
+    """Sends the commands as a pipeline and returns their replies."""
     answers = [(yield b"".join(commands))]
     for _ in commands[1:]:
         answers.append((yield b""))
@@ -56,7 +56,7 @@ def ask(*commands: bytes) -> Generator[bytes, bytes, list[bytes]]:
 
 
 class Redis:
-    """A `System`. Its one address is that of the server that takes writes."""
+    """Implements `System`. Clients connect only to the primary."""
 
     greet = None
     answer_length = staticmethod(answer_length)
@@ -83,7 +83,7 @@ class Redis:
 
     @contextmanager
     def running(self, nodes: int) -> Iterator[Sequence[Address]]:
-        """One server, whatever `nodes` says, if it has no replicas."""
+        """Starts the primary. The replicated setup also starts `nodes - 1` replicas."""
         program = from_debian("redis-server", "redis-server")
         address = ("127.0.0.1", FIRST_PORT)
         replicas = nodes - 1 if self._replicated else 0
@@ -109,7 +109,7 @@ class Redis:
         yield from ask(*(command(b"SET", b"key-%d" % number, bytes(100)) for number in range(KEYS)))
 
     def _change(self, *commands: bytes) -> Generator[bytes, bytes, list[bytes]]:
-        """The answers, when a replica has received the changes too, if there are any."""
+        """Sends write commands and returns their replies. The replicated setup also waits for one replica."""
         if not self._replicated:
             return (yield from ask(*commands))
         *answers, received = yield from ask(*commands, command(b"WAIT", b"1", b"%d" % WAIT_MS))
@@ -132,7 +132,7 @@ class Redis:
         return work
 
     def _lock(self) -> Generator[bytes, bytes, tuple[bytes, bytes]]:
-        """Take a new lock. Its name, and who holds it."""
+        """Acquires a new lock. Returns its name and its holder."""
         holder = b"%d" % next(self._numbers)
         yield from self._change(command(b"SET", b"lock-" + holder, holder, b"NX", b"PX", LOCK_MS))
         return b"lock-" + holder, holder
@@ -167,7 +167,7 @@ class Redis:
         def work(address: Address) -> Work:
             yield from self._change(put)
             (taken,) = yield from ask(take)
-            # One stream, its name, one message, its id: *1 *2 $5 queue *1 *2 $15 id
+            # The reply has one stream with one message: *1 *2 $5 queue *1 *2 $15 id
             message = taken.split(b"\r\n", 8)[7]
             yield from self._change(
                 command(b"XACK", b"queue", b"workers", message), command(b"XDEL", b"queue", message)
@@ -185,7 +185,7 @@ class Redis:
 
 
 def _replicas(address: Address) -> int:
-    """How many follow the server, up to date."""
+    """Returns the number of online replicas."""
 
     def work() -> Work:
         (answer,) = yield from ask(command(b"INFO", b"replication"))

@@ -1,6 +1,6 @@
-"""The stream of Mufakat's nodes: many users on one socket to each node, one request of each under way.
+"""Runs the operations of `bench.systems.mufakat` over Mufakat's WebSocket stream.
 
-The pieces of work are those of `bench.systems.mufakat`.
+All users of a node share one socket. Each user has at most one pending request.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from bench.systems.mufakat import PIECES, Piece, check
 from bench.users import Address, Load, Seen, User, Work, do_work
 from raft.gate import BESIDE_SECONDS
 
-#: A node takes so much in one frame.
+#: Largest frame that a node accepts.
 _FRAME_BYTES_MAX = 1_000_000
 
 _decode = msgspec.json.Decoder(list[tuple[int, int, msgspec.Raw]]).decode
@@ -30,14 +30,15 @@ def by_stream(piece: Piece, value_bytes: int) -> Callable[[Address], Work]:
     return lambda address: piece(_ask, value_bytes)
 
 
-#: As `Mufakat.works`, for users of `connected`.
+#: The equivalent of `Mufakat.works` for the users that `connected` creates.
 WORKS = {name: partial(by_stream, piece) for name, piece in PIECES.items()}
 
 
 @asynccontextmanager
 async def connected(addresses: Sequence[Address], users: int) -> AsyncIterator[Sequence[User]]:
-    """So many users, spread evenly over one socket to each address."""
-    # Else a node would hold this client back for the one before, as for another client who asks little.
+    """Yields `users` users, spread evenly over the addresses, with one socket per address."""
+    # Wait until the nodes forget the previous client. Otherwise they throttle this client to protect it as a light
+    # client.
     await asyncio.sleep(BESIDE_SECONDS)
     async with AsyncExitStack() as stack:
         session = await stack.enter_async_context(ClientSession())
@@ -52,26 +53,26 @@ async def connected(addresses: Sequence[Address], users: int) -> AsyncIterator[S
 
 
 async def run_load(addresses: Sequence[Address], work: str, load: Load) -> Seen:
-    """As `bench.users.run_load`, with values of 100 bytes."""
+    """Like `bench.users.run_load`, with 100-byte values."""
     async with connected(addresses, load.users) as users:
         return await do_work(users, WORKS[work](100), load)
 
 
 class _Stream:
-    """One socket. What its users ask in one turn of the loop goes out as one frame."""
+    """One socket. Requests from the same event loop iteration are sent in one frame."""
 
     def __init__(self, socket: ClientWebSocketResponse[bool], address: Address) -> None:
         self._socket = socket
         self._address = address
         self._users: list[User] = []
-        #: Who waits for the answer of this id.
+        #: Request id -> the user that waits for the response.
         self._asked: dict[int, User] = {}
         self._ids = count(1)
         self._requests: list[bytes] = []
         self._has_requests = asyncio.Event()
 
     async def __aenter__(self) -> None:
-        # The node's own first frame.
+        # Skip the node's greeting frame.
         await self._socket.receive()
         self._tasks = [asyncio.create_task(self._send()), asyncio.create_task(self._receive())]
 

@@ -1,13 +1,13 @@
-# Takes a node out of the cluster, before its pod goes: kubectl create -f docker/kubernetes/remove-member.yaml
+# Removes a node from the cluster before its pod is deleted: kubectl create -f docker/kubernetes/remove-member.yaml
 #
-# Write into `image` where your cluster finds it, and into `command` whom to remove and whom to ask. It is always the last
-# pod that goes, so never ask that one.
+# Set `image` to your image. In `command`, set the node to remove and the node that receives the request. Scaling down
+# always deletes the last pod, so do not send the request to that pod.
 apiVersion: batch/v1
 kind: Job
 metadata:
   generateName: mufakat-remove-member-
 spec:
-  # Where it was done already, a further try says so and fails.
+  # If the node was already removed, a retry reports this and fails.
   backoffLimit: 2
   ttlSecondsAfterFinished: 86400
   template:
@@ -25,7 +25,7 @@ spec:
           image: mufakat:local
           command: ["mufakat", "member", "remove", "mufakat-3", "--node", "mufakat-0.mufakat-peers:8000"]
           envFrom:
-            # The admin token of MUFAKAT_AUTH_TOKENS.
+            # The admin token from MUFAKAT_AUTH_TOKENS.
             - secretRef:
                 name: mufakat-secrets
           resources:

@@ -1,5 +1,5 @@
-"""What watches over a cluster: rules for Prometheus, dashboards for Grafana, and what shows both where neither runs.
+"""Monitoring for a cluster: Prometheus alert rules, Grafana dashboards, and tools to try both without containers.
 
-The YAML files are written by hand, and work without the Python beside them. `make dashboards` makes the dashboards
+The YAML files are maintained by hand and do not need the Python modules. `make dashboards` generates the dashboards
 from `boards.py`.
 """

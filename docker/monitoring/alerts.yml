@@ -1,10 +1,9 @@
-# What deserves somebody's attention, as rules for Prometheus. docs/monitoring.md has a heading for each: what it
-# means, what to look at, what to do.
+# Prometheus alert rules. docs/monitoring.md has a section for each alert, with its meaning, diagnosis and remedy.
 #
-# The rules hold for both topologies and for groups of any size, and no ordinary restart sets one off. The labels
-# `cluster` and `instance` come from the configuration of Prometheus, all others from the nodes. A `critical` alert
-# says that clients are refused or a copy of the data is gone, or that nobody would hear of it; a `warning` says that
-# this may follow, or that work is left undone.
+# The rules work for both topologies and any group size. A normal restart triggers no alert. The labels `cluster` and
+# `instance` come from the Prometheus configuration, and all other labels come from the nodes. `critical` means that
+# requests fail, a replica is lost, or monitoring itself is broken. `warning` means that such a failure may follow, or
+# that work is not being processed.
 
 groups:
   - name: mufakat-members
@@ -18,7 +17,7 @@ groups:
           description: Its groups go on as long as a majority of their nodes runs.
           runbook_url: docs/monitoring.md#mufakatnodedown
 
-      # All other rules are silent then: the nodes are gone from what Prometheus looks at, or have another job there.
+      # No other rule can fire if the nodes are missing from the scrape targets or have a different job name.
       - alert: MufakatNotWatched
         expr: absent(up{job="mufakat"})
         for: 5m
@@ -28,8 +27,8 @@ groups:
           description: So no other alert of Mufakat fires, whatever happens.
           runbook_url: docs/monitoring.md#mufakatnotwatched
 
-      # A group counts for a day after it was seen last, as long as one of its nodes is to be scraped: a group whose
-      # nodes are all down says nothing itself.
+      # A group whose nodes are all down reports no metrics. The rule therefore remembers a group for one day, as long
+      # as one of its nodes is still a scrape target.
       - alert: MufakatNoLeader
         expr: |
           max by (cluster, group) (
@@ -54,7 +53,7 @@ groups:
           description: Other nodes do. Clients of this node are refused.
           runbook_url: docs/monitoring.md#mufakatnodewithoutleader
 
-      # Five nodes that are restarted one after the other change the leader five times at most.
+      # A rolling restart of five nodes changes the leader at most five times.
       - alert: MufakatLeaderChanges
         expr: max by (cluster, group) (increase(raft_leader_changes_total[15m])) >= 6
         labels: {severity: warning}
@@ -93,7 +92,7 @@ groups:
           description: "{{ $value }} committed entries wait there, and with them its clients."
           runbook_url: docs/monitoring.md#mufakatapplybehind
 
-      # A node that is down is reached by nobody, and has its own alert.
+      # Peers that are down are excluded, because they have their own alert.
       - alert: MufakatPeerUnreachable
         expr: |
           mufakat_peer_connected == 0
@@ -132,7 +131,7 @@ groups:
           description: That follows from how its free room shrank in the last six hours.
           runbook_url: docs/monitoring.md#mufakatdiskfilling
 
-      # Half of the shortest election timeout.
+      # The threshold is half of the minimum election timeout.
       - alert: MufakatFsyncSlow
         expr: |
           histogram_quantile(0.99, sum by (cluster, instance, group, le) (rate(raft_fsync_seconds_bucket[5m]))) > 0.2
@@ -145,7 +144,8 @@ groups:
 
   - name: mufakat-clients
     rules:
-      # What fails while nodes are replaced is seen for three minutes more, and so is over before the alert fires.
+      # Failures during a node replacement stay in the rate for three more minutes, so they end before the alert
+      # fires.
       - alert: MufakatRequestsFail
         expr: |
           sum by (cluster, operation) (rate(mufakat_requests_total{outcome="failed"}[3m]))
@@ -176,8 +176,8 @@ groups:
           description: "In {{ $value | humanizeDuration }}. Whoever looks at it refuses the node from then on."
           runbook_url: docs/monitoring.md#mufakatcertificateends
 
-      # Beyond these limits a group refuses what is new. At others it drops what is oldest, and they are full as a
-      # rule.
+      # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
+      # normal.
       - alert: MufakatLimitNear
         expr: |
           max by (cluster, group, limit) (

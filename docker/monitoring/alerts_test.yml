@@ -1,7 +1,7 @@
-# What each alert fires at, and what it does not: `promtool test rules docker/monitoring/alerts_test.yml`.
+# Tests when each alert fires and when it does not: `promtool test rules docker/monitoring/alerts_test.yml`.
 #
-# The rule of the file: a test names all alerts that fire at its moment, so one too many fails it, too. Series have
-# one value a minute: `0x10` is eleven times 0, `0+5x10` rises by 5 each time, `_` is a scrape that found nobody.
+# Each test lists all alerts that fire at its evaluation time, so an extra alert also fails the test. Series have one
+# sample per minute: `0x10` is eleven zeros, `0+5x10` rises by 5 per sample, and `_` is a missing sample.
 
 rule_files: [alerts.yml]
 evaluation_interval: 1m
@@ -70,7 +70,7 @@ tests:
       - {series: 'mufakat_membership{instance="a", group="lock"}', values: 2x15}
       - {series: 'mufakat_has_leader{instance="b", group="cache"}', values: 1x15}
       - {series: 'mufakat_has_leader{instance="q", group="queue"}', values: 1x5 _x10}
-      # Nobody scrapes this one any more: its cluster was taken down for good.
+      # This node is no longer scraped, because its cluster was shut down permanently.
       - {series: 'mufakat_has_leader{instance="gone", group="old"}', values: 1x5 _x10}
     promql_expr_test:
       - expr: count by (alertname, group) (ALERTS{alertstate="firing", alertname!="MufakatNodeDown"})
@@ -196,7 +196,7 @@ tests:
       - {series: 'mufakat_requests_total{instance="a", operation="lock.acquire", outcome="failed"}', values: 0+10x15}
       - {series: 'mufakat_requests_total{instance="a", operation="cache.get", outcome="done"}', values: 0+9990x15}
       - {series: 'mufakat_requests_total{instance="a", operation="cache.get", outcome="failed"}', values: 0+10x15}
-      # Hardly anybody asks for this: one failure is half of all.
+      # This operation is rare, so a single failure is half of its requests.
       - {series: 'mufakat_requests_total{instance="a", operation="queue.purge", outcome="done"}', values: 0 1x14}
       - {series: 'mufakat_requests_total{instance="a", operation="queue.purge", outcome="failed"}', values: 0 1x14}
     promql_expr_test:
@@ -264,7 +264,7 @@ tests:
       - {series: 'queue_dead{instance="a", queue="mail"}', values: 2x10 3x10}
       - {series: 'queue_dead{instance="b", queue="mail"}', values: 2x10 3x10}
       - {series: 'queue_dead{instance="a", queue="purged"}', values: 2x10 0x10}
-      # The node reads its log, and has two again.
+      # The node restarts, replays its log and reports two dead letters again.
       - {series: 'queue_dead{instance="a", queue="kept"}', values: 2x10 _ 0 2x8}
       - {series: 'queue_dead{instance="b", queue="kept"}', values: 2x20}
     promql_expr_test:

@@ -1,11 +1,11 @@
-"""What the dashboards show. `make dashboards` makes Grafana's files from it.
+"""Defines the contents of the dashboards. `make dashboards` generates Grafana's JSON files from this module.
 
-The rule of the file: the top line of a dashboard says whether all is well, and the graphs below say why not. Each
-panel has a sentence for those who see it the first time. In a query, `@` stands for the cluster and the nodes that
-are chosen at the top of the dashboard, and `[rate]` for the shortest time over which a rate has a meaning.
+The top row of a dashboard shows whether the cluster is healthy, and the graphs below help to find the cause. Each
+panel has a description for new readers. In a query, `@` is replaced by the selected cluster and nodes, and `[rate]`
+by Grafana's `$__rate_interval`.
 
-What a group replicates, such as its locks, each of its nodes tells: such numbers are taken from the one that tells
-most. What a node counts itself is summed.
+Every node of a group reports the replicated values, such as the number of locks, so queries take their maximum.
+Per-node counters are summed.
 """
 
 from typing import Literal, NamedTuple
@@ -14,23 +14,24 @@ Kind = Literal["value", "graph", "stack", "states"]
 
 
 class Panel(NamedTuple):
-    """One picture of a dashboard."""
+    """One panel of a dashboard."""
 
     title: str
-    #: What it says, for a reader who does not know the metric.
+    #: Description for a reader who does not know the metric.
     what: str
-    #: By legend, in which `{{label}}` stands for the value of a label. A lone value has none.
+    #: Legend -> query. In a legend, `{{label}}` is replaced by the label's value. A single value has an empty
+    #: legend.
     queries: dict[str, str]
-    #: As Grafana names it: s, bytes, percentunit, ops (a second), short.
+    #: A Grafana unit: s, bytes, percentunit, ops (per second) or short.
     unit: str = "short"
     kind: Kind = "graph"
-    #: From this value on it is yellow or red. The other way round if `yellow` is larger than `red`.
+    #: Thresholds at which the value turns yellow or red. If `yellow` is larger than `red`, low values are bad.
     yellow: float | None = None
     red: float | None = None
 
 
 class Board(NamedTuple):
-    """One dashboard: lines of panels, of which each takes the whole width."""
+    """One dashboard. Each element of `lines` is a row of panels that fills the whole width."""
 
     uid: str
     title: str
@@ -39,7 +40,7 @@ class Board(NamedTuple):
 
 
 def quantile(share: float, histogram: str, by: str = "") -> str:
-    """The time within which that share of what a histogram has counted was done."""
+    """Returns the query for the quantile `share` of a histogram."""
     labels = f"{by}, le" if by else "le"
     return f"histogram_quantile({share}, sum by ({labels}) (rate({histogram}_bucket{{@}}[rate])))"
 
@@ -47,13 +48,13 @@ def quantile(share: float, histogram: str, by: str = "") -> str:
 def value(
     title: str, what: str, query: str, unit: str = "short", *, yellow: float | None = None, red: float | None = None
 ) -> Panel:
-    """A number of the top line."""
+    """Returns a single-value panel for the top row."""
     return Panel(title, what, {"": query}, unit, "value", yellow, red)
 
 
 LEADERLESS = value(
     "Groups without a leader", "They refuse writes. An election takes about a second.",
-    # Also one whose nodes are all down, and say nothing.
+    # Also counts a group whose nodes are all down and report no metrics.
     'count(max by (group) (last_over_time(mufakat_has_leader{@}[1d]) and on (instance) up{job="mufakat", @})'
     " unless max by (group) (mufakat_has_leader{@}) == 1) or vector(0)", red=1,
 )  # fmt: skip
@@ -227,5 +228,5 @@ CACHE = Board("mufakat-cache", "Mufakat: cache", "What it spares, and what coher
     ),
 ))  # fmt: skip
 
-#: By the names of their files.
+#: File name (without extension) -> dashboard.
 BOARDS = {"overview": OVERVIEW, "raft": RAFT, "locks-and-queues": LOCKS_AND_QUEUES, "cache": CACHE}

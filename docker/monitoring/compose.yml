@@ -1,11 +1,11 @@
-# Prometheus and Grafana beside the nodes. Both compose files in docker/ take these services over, each with the
-# targets of its topology:
+# Prometheus and Grafana for the nodes. Both compose files in docker/ extend these services with the scrape targets of
+# their topology:
 #
 #     cd docker
 #     docker compose --profile monitoring up --build
 #
-# Neither asks for a password, so both are published on this machine only, whatever MUFAKAT_PUBLISH says. Nobody can
-# log in to Grafana: everybody may look, and what is to stay is changed in the files.
+# Neither service requires a password, so both are published only on localhost, regardless of MUFAKAT_PUBLISH. Grafana
+# has anonymous read access and no login. Make permanent changes in the files.
 
 x-closed: &closed
   restart: "no"
@@ -24,7 +24,7 @@ services:
     image: prom/prometheus:v3.5.0
     environment:
       MUFAKAT_SCRAPE_TOKEN: ${MUFAKAT_SCRAPE_TOKEN:-}
-    # Prometheus reads the token from a file. This one is in memory.
+    # Prometheus reads the token from a file, which is kept in memory.
     entrypoint:
       - /bin/sh
       - -c
@@ -51,7 +51,7 @@ services:
       GF_AUTH_BASIC_ENABLED: "false"
       GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/overview.json
-      # It asks nobody outside.
+      # Grafana must not contact external servers.
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
       GF_ANALYTICS_CHECK_FOR_PLUGIN_UPDATES: "false"

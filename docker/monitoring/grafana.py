@@ -1,6 +1,6 @@
-"""Makes Grafana's files from `boards.py`: `python -m docker.monitoring.grafana` (`make dashboards`).
+"""Generates Grafana's JSON files from `boards.py`: `python -m docker.monitoring.grafana` (`make dashboards`).
 
-The rule of the file: what all dashboards and panels have in common stands here once, and nothing that only one has.
+This module has the settings that all dashboards and panels share. Their individual contents belong in `boards.py`.
 """
 
 import json
@@ -11,22 +11,22 @@ from typing import Any
 from docker.monitoring.boards import BOARDS, Board, Panel
 
 FOLDER = Path(__file__).parent / "grafana" / "dashboards"
-#: The version of the format, which Grafana brings up to date itself.
+#: Version of the dashboard format. Newer Grafana releases migrate it automatically.
 SCHEMA_VERSION = 39
-#: Of Grafana's grid.
+#: Width of Grafana's grid.
 COLUMNS = 24
 HEIGHTS = {"value": 4, "graph": 8, "stack": 8, "states": 8}
 TYPES = {"value": "stat", "graph": "timeseries", "stack": "timeseries", "states": "state-timeline"}
 
-#: What is chosen at the top of a dashboard.
+#: Label matchers for the cluster and nodes that are selected at the top of a dashboard.
 CHOSEN = 'cluster="$cluster", instance=~"$instance"'
 SOURCE = {"type": "prometheus", "uid": "${datasource}"}
-#: By value of `raft_role`.
+#: Value of `raft_role` -> (name, colour).
 ROLES = {"0": ("follower", "blue"), "1": ("candidate", "orange"), "2": ("leader", "green")}
 
 
 def dashboard(board: Board) -> dict[str, Any]:
-    """A dashboard as Grafana reads it."""
+    """Returns the Grafana JSON model of a dashboard."""
     panels: list[dict[str, Any]] = []
     top = 0
     for line in board.lines:
@@ -55,7 +55,7 @@ def dashboard(board: Board) -> dict[str, Any]:
 
 
 def variables() -> list[dict[str, Any]]:
-    """Where the numbers come from, of which cluster, and of which nodes."""
+    """Returns the dashboard variables that select the data source, the cluster and the nodes."""
 
     def labels(name: str, known: str, **more: Any) -> dict[str, Any]:
         query = f"label_values(up{{{known}}}, {name})"
@@ -73,7 +73,7 @@ def variables() -> list[dict[str, Any]]:
 
 
 def leaders() -> dict[str, Any]:
-    """A mark in all graphs where a node begins to lead."""
+    """Returns an annotation that marks each leader change in all graphs."""
     leads = f"raft_role{{{CHOSEN}}}"
     return {
         "name": "New leaders",
@@ -87,7 +87,7 @@ def leaders() -> dict[str, Any]:
 
 
 def panel(told: Panel, number: int, place: dict[str, int]) -> dict[str, Any]:
-    """A panel as Grafana reads it."""
+    """Returns the Grafana JSON model of a panel."""
     return {
         "id": number,
         "type": TYPES[told.kind],
@@ -105,7 +105,7 @@ def panel(told: Panel, number: int, place: dict[str, int]) -> dict[str, Any]:
 
 
 def expression(query: str) -> str:
-    """A query of `boards.py` as Prometheus takes it, once Grafana has put in what was chosen."""
+    """Expands the placeholders in a query from `boards.py` to Grafana variables."""
     return query.replace("@", CHOSEN).replace("[rate", "[$__rate_interval")
 
 
@@ -127,7 +127,7 @@ OPTIONS: dict[str, dict[str, Any]] = {
 
 
 def field(told: Panel) -> dict[str, Any]:
-    """The unit, the colours and the lines."""
+    """Returns the field config of a panel: unit, colours and line style."""
     if told.kind == "states":
         options = {value: {"text": text, "color": color} for value, (text, color) in ROLES.items()}
         return {"mappings": [{"type": "value", "options": options}], "custom": {"fillOpacity": 80, "lineWidth": 0}}
@@ -147,7 +147,7 @@ def field(told: Panel) -> dict[str, Any]:
 
 
 def steps(told: Panel) -> list[dict[str, Any]]:
-    """From which value on which colour holds; a number that is neither good nor bad is blue."""
+    """Returns the colour thresholds of a panel. A value without thresholds is blue."""
     if told.yellow is None and told.red is None:
         return [{"color": "blue", "value": None}]
     bounds = [("yellow", told.yellow), ("red", told.red)]
@@ -161,7 +161,7 @@ def steps(told: Panel) -> list[dict[str, Any]]:
 
 
 def files() -> dict[str, str]:
-    """All dashboards, by the names of their files."""
+    """Returns the JSON text of each dashboard by file name."""
     return {f"{name}.json": json.dumps(dashboard(board), indent=2) + "\n" for name, board in BOARDS.items()}
 
 

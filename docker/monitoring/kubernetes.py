@@ -1,4 +1,4 @@
-"""The rules of alerts.yml as the Prometheus operator takes them: makes docker/kubernetes/monitoring/alerts.yaml."""
+"""Generates docker/kubernetes/monitoring/alerts.yaml, a PrometheusRule with the rules of alerts.yml."""
 
 from textwrap import indent
 
@@ -16,7 +16,6 @@ spec:
 
 
 def manifest() -> str:
-    """The text of the file."""
     rules = (FOLDER / "alerts.yml").read_text("utf-8")
     return HEAD + indent(rules[rules.index("groups:") :], "  ")
 

@@ -1,4 +1,4 @@
-# The dashboards for a Grafana on Kubernetes that looks for them (docker/kubernetes/monitoring).
+# The dashboards as a ConfigMap that Grafana on Kubernetes can discover (docker/kubernetes/monitoring).
 generatorOptions:
   disableNameSuffixHash: true
   labels:

@@ -1,6 +1,6 @@
-"""Watch the cluster that runs on this machine: `python -m docker.monitoring.local` (`make monitoring`).
+"""Runs Prometheus for the local cluster: `python -m docker.monitoring.local` (`make monitoring`).
 
-It follows the cluster: nodes that are added are watched, too. What was seen is kept in the cluster's folder.
+Nodes that are added later are also scraped. Prometheus stores its data in the cluster's folder.
 """
 
 import argparse
@@ -18,16 +18,16 @@ from services.cluster.errors import ClusterError
 from services.cluster.lifecycle import Surroundings
 from services.cluster.processes import is_port_free
 
-#: How often Prometheus asks the nodes, and how often we look which there are.
+#: The scrape interval, and the interval at which the list of nodes is refreshed.
 INTERVAL, LOOK_SECONDS = "2s", 5.0
 
 
 def watch(surroundings: Surroundings, folder: Path, port: int) -> None:
-    """Run Prometheus until somebody ends it.
+    """Runs Prometheus until this process is interrupted.
 
     Raises:
-        ClusterError: no cluster is up.
-        MonitoringFailed: Prometheus is not there, or ends.
+        ClusterError: No cluster is running.
+        MonitoringFailed: Prometheus is not installed or has exited.
     """
     access = follow(surroundings, folder)
     if not is_port_free(HOST, port):
@@ -44,7 +44,7 @@ def watch(surroundings: Surroundings, folder: Path, port: int) -> None:
             try:
                 process.wait(LOOK_SECONDS)
             except subprocess.TimeoutExpired:
-                # While the cluster is down, its nodes are still to be watched.
+                # Keep the previous targets while the cluster is down.
                 with suppress(ClusterError):
                     follow(surroundings, folder)
             else:
@@ -52,7 +52,7 @@ def watch(surroundings: Surroundings, folder: Path, port: int) -> None:
 
 
 def follow(surroundings: Surroundings, folder: Path) -> Access:
-    """Tell Prometheus which nodes there are; returns how they are reached."""
+    """Writes the current nodes to the targets file. Returns the token and TLS settings for reaching them."""
     backend = surroundings.require_backend()
     calls = Calls(backend)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -64,10 +64,10 @@ def follow(surroundings: Surroundings, folder: Path) -> Access:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--port", type=int, default=PORT, help=f"where Prometheus listens [{PORT}]")
+    parser.add_argument("--port", type=int, default=PORT, help=f"port of Prometheus [{PORT}]")
     asked = parser.parse_args()
     surroundings = Surroundings.of_this_shell()
-    # Prometheus is to end with this process, however that is ended.
+    # Handle SIGTERM like Ctrl-C, so that Prometheus stops together with this process.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         watch(surroundings, surroundings.home.root / "monitoring", asked.port)

@@ -1,7 +1,7 @@
 """Draws the dashboards without Grafana: `python -m docker.monitoring.pictures` (`make dashboard-pictures`).
 
-It reads the files that Grafana reads, asks Prometheus what they ask, and draws each panel in its place. It knows what
-our dashboards use of Grafana's format, and no more.
+The module reads Grafana's JSON files, sends their queries to Prometheus and draws the panels with matplotlib. It
+supports only the Grafana features that our dashboards use.
 """
 
 import argparse
@@ -25,16 +25,16 @@ from docker.monitoring.server import HOST, PORT, MonitoringFailed, Prometheus
 
 INTO = Path("build/dashboards")
 MINUTES = 10.0
-#: So many points has a line.
+#: Data points per curve.
 POINTS = 240
-#: A rate needs four values, as Grafana reckons.
+#: Like Grafana, use a rate interval of at least four scrapes.
 RATE_VALUES = 4
-#: Inches of a column of the grid, and of a row.
+#: Size of a grid column and of a grid row, in inches.
 COLUMN, ROW = 0.7, 0.36
 DPI = 80
-#: Lines of a legend. What finds no room there is left out.
+#: Maximum number of legend rows. Further entries are omitted.
 LEGEND_ROWS = 2
-#: Inches that a colour takes in a legend, and a letter.
+#: Width of a colour marker and of a character in a legend, in inches.
 MARK, LETTER = 0.32, 0.062
 
 COLORS = {"green": "#56a64b", "yellow": "#e0b400", "red": "#e02f44", "blue": "#3274d9", "orange": "#ff780a"}
@@ -44,7 +44,7 @@ Series = list[tuple[str, list[tuple[float, float]]]]
 
 
 class Source:
-    """What the panels ask, from one time to another."""
+    """Runs the queries of the panels for one time range."""
 
     def __init__(self, server: Prometheus, begin: float, end: float) -> None:
         self._server = server
@@ -59,14 +59,14 @@ class Source:
         self._interval = math.ceil(max(interval, self.step))
 
     def filled_in(self, expression: str) -> str:
-        """A query as Grafana would send it, of one cluster and all of its nodes."""
+        """Substitutes Grafana's variables in a query, selecting one cluster and all of its nodes."""
         chosen = {"$__rate_interval": self._rate, "$__interval": f"{self._interval}s", "$cluster": self._cluster}
         for variable, value in {**chosen, "$instance": ".*"}.items():
             expression = expression.replace(variable, value)
         return expression
 
     def lines(self, panel: Mapping[str, Any]) -> Series:
-        """All series of a panel, by their legends."""
+        """Returns the legend and the points of each series of a panel."""
         return [
             (_legend(target["legendFormat"], found["metric"]), _numbers(found["values"]))
             for target in panel["targets"]
@@ -74,13 +74,13 @@ class Source:
         ]
 
     def marks(self, annotation: Mapping[str, Any]) -> list[float]:
-        """When it happened."""
+        """Returns the times of an annotation's events."""
         found = self._server.query_range(self.filled_in(annotation["expr"]), self.begin, self.end, self._interval)
         return sorted({at for each in found for at, _ in _numbers(each["values"])})
 
 
 def _seconds(duration: str) -> float:
-    """Of `15s` or `1m30s`."""
+    """Converts a duration such as `15s` or `1m30s` to seconds."""
     units = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
     return sum(float(number) * units[unit] for number, unit in re.findall(r"([\d.]+)(ms|h|m|s)", duration))
 
@@ -90,12 +90,12 @@ def _legend(wanted: str, labels: Mapping[str, str]) -> str:
 
 
 def _numbers(values: list[tuple[float, str]]) -> list[tuple[float, float]]:
-    """Without what is no number, such as a share of nothing."""
+    """Parses the samples and drops NaN and infinite values, which a division by zero produces."""
     return [(at, float(text)) for at, text in values if text not in ("NaN", "+Inf", "-Inf")]
 
 
 def formatter(unit: str) -> Formatter:
-    """How Grafana shows a number with that unit."""
+    """Returns a formatter that imitates Grafana's format for `unit`."""
     if unit == "percentunit":
         return FuncFormatter(lambda number, _: f"{number * 100:.3g} %")
     if unit == "bytes":
@@ -110,7 +110,7 @@ def formatter(unit: str) -> Formatter:
 
 
 def draw(board: Mapping[str, Any], source: Source) -> Figure:
-    """One dashboard."""
+    """Draws one dashboard."""
     rows = max(each["gridPos"]["y"] + each["gridPos"]["h"] for each in board["panels"])
     width, height = COLUMNS * COLUMN, rows * ROW + 0.5
     figure = Figure(figsize=(width, height), facecolor="#f4f5f5")
@@ -128,13 +128,13 @@ Box = tuple[float, float, float, float]
 
 
 def _inside(box: Box, width: float, height: float) -> Box:
-    """Without a gap to the neighbours, of 0.05 inches."""
+    """Shrinks a box by 0.05 inches on each side, to leave a gap between panels."""
     x, y = 0.05 / width, 0.05 / height
     return box[0] + x, box[1] + y, box[2] - 2 * x, box[3] - 2 * y
 
 
 def draw_stat(figure: Figure, box: Box, panel: Mapping[str, Any], source: Source, marks: list[float]) -> None:
-    """The last value, on the colour that it deserves."""
+    """Draws the latest value on the colour of its threshold."""
     lines = source.lines(panel)
     field = panel["fieldConfig"]["defaults"]
     color, text = "#9a9fa6", "no data"
@@ -152,7 +152,7 @@ def draw_stat(figure: Figure, box: Box, panel: Mapping[str, Any], source: Source
 def _graph(
     figure: Figure, box: Box, panel: Mapping[str, Any], source: Source, *, left: float, below: float
 ) -> Axes:
-    """Axes over time in a white panel with a title, and with room for labels and for what is below, in inches."""
+    """Creates a titled panel with a time axis. `left` and `below` are the margins for labels, in inches."""
     width, height = figure.get_size_inches()
     back = figure.add_axes(box, facecolor="white", xticks=[], yticks=[])
     back.spines[:].set_color("#dcdee0")
@@ -173,7 +173,7 @@ def _graph(
 
 
 def draw_timeseries(figure: Figure, box: Box, panel: Mapping[str, Any], source: Source, marks: list[float]) -> None:
-    """Lines, or areas on top of each other, with marks where something happened."""
+    """Draws curves or stacked areas, with a vertical line for each annotation."""
     axes = _graph(figure, box, panel, source, left=0.62, below=0.62)
     field = panel["fieldConfig"]["defaults"]
     lines = [(legend, points) for legend, points in source.lines(panel) if points]
@@ -195,7 +195,7 @@ def draw_timeseries(figure: Figure, box: Box, panel: Mapping[str, Any], source: 
 
 
 def _with_gaps(points: list[tuple[float, float]], step: float) -> tuple[list[float], list[float]]:
-    """Times and values of a line, which is not drawn where there was nothing."""
+    """Returns the times and values of a curve. Inserts NaN to break the curve at missing samples."""
     times, values = [points[0][0]], [points[0][1]]
     for (before, _), (at, value) in pairwise(points):
         if at - before > 1.5 * step:
@@ -207,7 +207,7 @@ def _with_gaps(points: list[tuple[float, float]], step: float) -> tuple[list[flo
 
 
 def _name(axes: Axes, width: float) -> None:
-    """Say below what the colours are, in a panel of so many inches."""
+    """Adds a legend below a panel that is `width` inches wide."""
     handles, labels = axes.get_legend_handles_labels()
     columns = max(1, int((width - 0.2) / (MARK + LETTER * max(map(len, labels), default=0))))
     room = columns * LEGEND_ROWS
@@ -218,7 +218,7 @@ def _name(axes: Axes, width: float) -> None:
 
 
 def draw_states(figure: Figure, box: Box, panel: Mapping[str, Any], source: Source, marks: list[float]) -> None:
-    """A bar for each series, with a colour for each of its values."""
+    """Draws a state timeline, with one bar per series and one colour per value."""
     axes = _graph(figure, box, panel, source, left=1.2, below=0.3)
     names = panel["fieldConfig"]["defaults"]["mappings"][0]["options"]
     lines = sorted(source.lines(panel), reverse=True)
@@ -236,10 +236,10 @@ DRAWN = {"stat": draw_stat, "timeseries": draw_timeseries, "state-timeline": dra
 
 
 def draw_all(server: Prometheus, folder: Path, seconds: float, *, prefix: str = "") -> list[Path]:
-    """Draw what the last seconds looked like; returns the files.
+    """Draws every dashboard for the last `seconds` seconds. Returns the paths of the images.
 
     Raises:
-        MonitoringFailed: Prometheus does not answer, or watches nothing.
+        MonitoringFailed: Prometheus does not respond or has no targets.
     """
     end = time.time()
     source = Source(server, end - seconds, end)
@@ -254,8 +254,8 @@ def draw_all(server: Prometheus, folder: Path, seconds: float, *, prefix: str = 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--port", type=int, default=PORT, help="where Prometheus listens [%(default)s]")
-    parser.add_argument("--minutes", type=float, default=MINUTES, help="how far back [%(default)g]")
+    parser.add_argument("--port", type=int, default=PORT, help="port of Prometheus [%(default)s]")
+    parser.add_argument("--minutes", type=float, default=MINUTES, help="time range to draw [%(default)g]")
     parser.add_argument("--to", type=Path, default=INTO, help="folder for the pictures [%(default)s]")
     asked = parser.parse_args()
     try:

@@ -1,6 +1,6 @@
-# How Prometheus watches a cluster. The compose files and `make monitoring` use it as it is: beside it they put the
-# rules, `targets.yml` with the nodes, and `secret/token`, a token with the right `reader` (empty where the nodes ask
-# for none). docs/monitoring.md says what to take over into a Prometheus that there is already.
+# Prometheus configuration for a cluster, used by the compose files and `make monitoring`. They put three files next
+# to it: the rules, `targets.yml` with the nodes, and `secret/token` with a token for the role `reader` (empty if the
+# nodes require no token). docs/monitoring.md explains what to copy into an existing Prometheus.
 
 global:
   scrape_interval: 15s
@@ -9,9 +9,9 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # The rules and the dashboards know the nodes by this name.
+  # The rules and dashboards select the nodes by this job name.
   - job_name: mufakat
-    # Where the nodes speak TLS to their clients, these two lines are needed:
+    # Uncomment these two lines if the nodes use TLS for clients:
     # scheme: https
     # tls_config: {ca_file: /certs/ca.pem}
     authorization:

@@ -1,7 +1,7 @@
-"""A Prometheus beside a cluster on this machine, and how to ask one.
+"""Starts and queries a Prometheus server for a local cluster.
 
-The program is the system's. It runs in a folder of its own with the files of this one, as in a container. What
-differs is how often it looks: nobody who tries it waits for a minute to see a graph.
+The installed `prometheus` runs in its own folder, with copies of the config files that the container uses. The
+scrape interval can be shortened so that graphs appear quickly.
 """
 
 import json
@@ -18,9 +18,9 @@ from typing import Any
 
 FOLDER = Path(__file__).parent
 HOST, PORT = "127.0.0.1", 9090
-#: What prometheus.yml says for machines that watch for weeks.
+#: The interval in prometheus.yml, which is meant for production.
 USUAL_INTERVAL = "15s"
-#: The beginning of the job there.
+#: The first line of the scrape job in prometheus.yml.
 JOB = "  - job_name: mufakat\n"
 START_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 20.0
@@ -30,17 +30,17 @@ LOG_LINES = 8
 
 
 class MonitoringFailed(RuntimeError):
-    """Prometheus cannot be what was asked for; the text says why, and what to do."""
+    """Prometheus could not be started or queried. The message gives the reason and the remedy."""
 
 
 class Prometheus:
-    """One that runs at an address. All of its methods raise `MonitoringFailed` if it does not answer."""
+    """A client for the Prometheus HTTP API. All methods raise `MonitoringFailed` if the request fails."""
 
     def __init__(self, address: str) -> None:
         self.address = address
 
     def ask(self, path: str, **parameters: str | float) -> Any:
-        """The `data` that its API answers, such as for `alerts` or `targets`."""
+        """Returns the `data` field from an API endpoint such as `alerts` or `targets`."""
         url = f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
         try:
             with urllib.request.urlopen(url, timeout=ANSWER_SECONDS_MAX) as answer:
@@ -51,29 +51,29 @@ class Prometheus:
             raise MonitoringFailed(f"No Prometheus answers at {self.address}.") from error
 
     def query(self, expression: str) -> list[dict[str, Any]]:
-        """What an expression gives now: of each series its labels (`metric`) and its `value`."""
+        """Runs an instant query. Each series in the result has `metric` (its labels) and `value`."""
         found: list[dict[str, Any]] = self.ask("query", query=expression)["result"]
         return found
 
     def query_range(self, expression: str, begin: float, end: float, step: float) -> list[dict[str, Any]]:
-        """What it gave from one time to another: of each series its labels (`metric`) and its `values`."""
+        """Runs a range query. Each series in the result has `metric` (its labels) and `values`."""
         answer = self.ask("query_range", query=expression, start=begin, end=end, step=step)
         found: list[dict[str, Any]] = answer["result"]
         return found
 
 
 def write_targets(folder: Path, cluster: str, nodes: Mapping[str, str], *, scheme: str = "http") -> None:
-    """Say which nodes are to be watched, by their names; a Prometheus that runs in that folder notices.
+    """Writes the scrape targets. A Prometheus that runs in `folder` reloads them automatically.
 
     Args:
-        cluster: the value of the label `cluster`.
-        nodes: `host:port` of each, by name.
-        scheme: `https` where they use TLS.
+        cluster: Value of the label `cluster`.
+        nodes: Node name -> `host:port`.
+        scheme: `https` if the nodes use TLS.
     """
     shared = {"cluster": cluster, "__scheme__": scheme}
     told = [{"targets": [address], "labels": {**shared, "instance": name}} for name, address in nodes.items()]
     draft = folder / "targets.new"
-    # JSON is YAML, too.
+    # JSON is valid YAML.
     draft.write_text(json.dumps(told, indent=1), "utf-8")
     draft.replace(folder / "targets.yml")
 
@@ -81,19 +81,19 @@ def write_targets(folder: Path, cluster: str, nodes: Mapping[str, str], *, schem
 def write_settings(
     folder: Path, *, token: str = "", ca: str = "", interval: str = USUAL_INTERVAL, alerts: str | None = None
 ) -> None:
-    """Put all else into a folder that Prometheus reads there.
+    """Writes the Prometheus configuration, the rules and the token to `folder`.
 
     Args:
-        token: what nodes are shown that ask for one.
-        ca: file with the authorities of their certificates; empty: those that the system trusts.
-        interval: how often it asks the nodes and looks at the rules.
-        alerts: rules in the place of those of this project.
+        token: Access token for nodes that require authentication.
+        ca: CA file for the nodes' certificates. If empty, the system's CAs are used.
+        interval: Scrape and rule evaluation interval.
+        alerts: Rules to use instead of alerts.yml.
     """
     (folder / "secret").mkdir(mode=0o700, parents=True, exist_ok=True)
     (folder / "secret" / "token").write_text(token, "utf-8")
     settings = (FOLDER / "prometheus.yml").read_text("utf-8").replace(USUAL_INTERVAL, interval)
     if ca:
-        # JSON is YAML, too.
+        # JSON is valid YAML.
         settings = settings.replace(JOB, f"{JOB}    tls_config: {json.dumps({'ca_file': ca})}\n")
     (folder / "prometheus.yml").write_text(settings, "utf-8")
     (folder / "alerts.yml").write_text(alerts or (FOLDER / "alerts.yml").read_text("utf-8"), "utf-8")
@@ -101,13 +101,12 @@ def write_settings(
 
 @contextmanager
 def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subprocess.Popen[bytes]"]]:
-    """A Prometheus on this machine for as long as the context lasts, once it answers.
+    """Runs a local Prometheus for the duration of the context. Waits until it is ready.
 
     Args:
-        folder: has its settings and targets, and keeps its log and its data.
-
+        folder: Contains the configuration and the targets, and receives the log and the data.
     Raises:
-        MonitoringFailed: it is not installed, or does not start.
+        MonitoringFailed: Prometheus is not installed or does not start.
     """
     program = shutil.which("prometheus")
     if program is None:
@@ -134,7 +133,7 @@ def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subproces
 
 
 def _wait(process: "subprocess.Popen[bytes]", address: str, log: Path) -> None:
-    """Until it answers."""
+    """Waits until Prometheus is ready."""
     until = time.monotonic() + START_SECONDS_MAX
     while process.poll() is None and time.monotonic() < until:
         with suppress(OSError), urllib.request.urlopen(f"http://{address}/-/ready", timeout=ANSWER_SECONDS_MAX):

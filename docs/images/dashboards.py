@@ -1,4 +1,4 @@
-"""Draws the dashboards that the docs show: of a cluster at work, of which one node is killed and comes back.
+"""Draws the dashboard images for the docs, from a cluster under load in which one node is killed and restarted.
 
     python -m docs.images.dashboards   (`make screenshots`)
 """
@@ -15,12 +15,13 @@ from tests.cluster.tools import Cluster, cluster_in, free_port, free_port_offset
 from tests.monitoring.work import at_work
 
 FOLDER = Path(__file__).parent
-#: What is seen, and which part of it passes before the leader of the locks is killed, and until it is started again.
+#: Length of the drawn period, the fraction of it before the lock leader is killed, and the fraction that it is
+#: down.
 SECONDS, UNTIL_KILLED, DOWN = 240.0, 0.4, 0.2
-#: A rate needs some values before the first one that is drawn.
+#: Extra time at the start, because a rate needs earlier samples.
 BEFORE_SECONDS = 15.0
 INTERVAL = "2s"
-#: Three nodes, their clients and Prometheus share one machine, so the nodes are more patient than on three.
+#: Longer election timeouts, because three nodes, their clients and Prometheus share one host.
 PATIENT = {"MUFAKAT_ELECTION_TIMEOUT_MIN_MS": "1500", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": "3000"}
 
 

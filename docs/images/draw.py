@@ -1,10 +1,10 @@
-"""Draws the diagrams of the pages as SVG: who tells whom what, and how the states of a cache line change.
+"""Draws the SVG diagrams of the docs: sequence diagrams, and the state diagram of a cache line.
 
     python -m docs.images.draw
 
-The rule of the file: what is drawn stands in `SEQUENCES` as data, or comes from the code; where it is drawn follows.
-A test compares the files with what is drawn here. On the site a drawing has the colours of the page (docs/conf.py);
-alone it goes by what the reader's system prefers.
+The contents come from `SEQUENCES` and from the cache's transition table. A test checks that the committed files are
+up to date. On the site, a diagram uses the page's colours (docs/conf.py). As a separate file, it follows the
+reader's system theme.
 """
 
 from html import escape
@@ -16,7 +16,7 @@ from services.cache.replicated.directory import TRANSITIONS
 
 FOLDER = Path(__file__).parent
 
-#: The variables of the site's theme, and what stands in for them where there is no site.
+#: Uses the CSS variables of the site's theme, with fallback values for use outside the site.
 STYLE = """<style>
 .drawing { --paper: #fff; --text: #1f2328; --faint: #8c959f; --mark: #0b6e78; font: 13px sans-serif; }
 @media (prefers-color-scheme: dark) {
@@ -38,7 +38,7 @@ COLUMN, ROW, TOP, BOX = 190, 36, 44, 26
 
 
 class Tell(NamedTuple):
-    """An arrow from one to another, by their places."""
+    """A message arrow between two participants, given by their column indexes."""
 
     sender: int
     receiver: int
@@ -46,7 +46,7 @@ class Tell(NamedTuple):
 
 
 class Do(NamedTuple):
-    """What some do by themselves at the same time."""
+    """A local action that one or more participants perform at the same time."""
 
     who: tuple[int, ...]
     what: str
@@ -120,13 +120,13 @@ def text(x: float, y: float, what: str, kind: str = "") -> str:
 
 
 def box(x: float, y: float, width: float, what: str, kind: str = "") -> str:
-    """With its middle there."""
+    """Returns a labelled box centred at (x, y)."""
     rect = f'<rect class="box" x="{x - width / 2:g}" y="{y - BOX / 2:g}" width="{width:g}" height="{BOX}" rx="5"/>'
     return rect + text(x, y + 4, what, kind)
 
 
 def sequence(told: Sequence) -> str:
-    """Time runs down."""
+    """Returns a sequence diagram in which time runs downwards."""
     columns = [COLUMN * (place + 0.5) for place in range(len(told.who))]
     bottom = TOP + ROW * len(told.steps) + ROW // 2
     parts = [f'<path class="line" d="M{x:g} {TOP - 20}V{bottom}"/>' for x in columns]
@@ -142,13 +142,13 @@ def sequence(told: Sequence) -> str:
     return svg(told.title, COLUMN * len(told.who), bottom + 4, parts)
 
 
-#: Where each state stands: I in the middle, so that no two arrows cross.
+#: Position of each state. State I is in the middle so that no arrows cross.
 PLACES = {"M": (60, 50), "S": (700, 50), "E": (380, 425), "I": (380, 215)}
 RADIUS, BEND = 20, 36
 
 
 def states() -> str:
-    """Each change of a line's state at one node, with what causes it."""
+    """Returns the diagram of a cache line's state transitions on one node, labelled with their events."""
     changes: dict[tuple[str, str], list[str]] = {}
     for (before, event), after in sorted(TRANSITIONS.items(), key=lambda row: row[0][0]):
         if before != after:
@@ -156,7 +156,7 @@ def states() -> str:
     parts, labels = [], []
     for (before, after), events in changes.items():
         (x1, y1), (x2, y2) = PLACES[before], PLACES[after]
-        # Where there is an arrow back, each bends to its left, and has its label at a third of its way.
+        # If there is also a reverse arrow, bend both arrows apart and put each label at a third of the length.
         bend, part = (BEND / hypot(x2 - x1, y2 - y1), 1 / 3) if (after, before) in changes else (0, 1 / 2)
         x, y = (x1 + x2) / 2 - bend * (y2 - y1), (y1 + y2) / 2 + bend * (x2 - x1)
         start, end = _towards(x1, y1, x, y), _towards(x2, y2, x, y)
@@ -169,18 +169,18 @@ def states() -> str:
 
 
 def _between(start: float, control: float, end: float, part: float) -> float:
-    """A place on a quadratic curve."""
+    """Returns one coordinate of a point on a quadratic Bézier curve."""
     return (1 - part) ** 2 * start + 2 * part * (1 - part) * control + part**2 * end
 
 
 def _towards(x1: float, y1: float, x2: float, y2: float) -> str:
-    """Where the way from the first place to the second leaves the circle around the first."""
+    """Returns the point at which the line from (x1, y1) to (x2, y2) leaves the circle around (x1, y1)."""
     part = RADIUS / hypot(x2 - x1, y2 - y1)
     return f"{x1 + part * (x2 - x1):.0f} {y1 + part * (y2 - y1):.0f}"
 
 
 def drawings() -> dict[str, str]:
-    """All of them, by the names of their files."""
+    """Returns the SVG text of each diagram by file name."""
     return {f"{name}.svg": sequence(told) for name, told in SEQUENCES.items()} | {"states.svg": states()}
 
 

@@ -1,8 +1,8 @@
-"""Takes the pictures of the page that the docs show: of a cluster of its own, with something in it to look at.
+"""Takes the screenshots of the web page for the docs, using a temporary cluster with sample data.
 
     python -m docs.images.photograph [NAME ...]   (`make screenshots`)
 
-The rule of the file: what is seen is real. The leader in `election.png` was killed a moment before.
+Nothing is mocked. For example, a leader is really killed just before `election.png` is taken.
 """
 
 import shutil
@@ -25,15 +25,15 @@ from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset
 
 FOLDER = Path(__file__).parent
 WIDE = (1280, 860)
-#: How long a view may take to be complete.
+#: Time for a view to finish loading.
 SETTLE_MS = 2_500
-#: How long those wait who stand in line for a lock.
+#: Timeout of the sample lock waiters.
 WAIT_SECONDS = 120
 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """What is opened, how large it is, and what is done to the page before."""
+    """One screenshot: the view, the window size, the theme, and an action to run first."""
 
     view: str
     size: tuple[int, int] = WIDE
@@ -48,7 +48,7 @@ def _kill_leader(page: Page, site: Cluster) -> None:
     page.mouse.wheel(0, 1_000)
 
 
-#: The last one ends a node.
+#: "election" must come last because it kills a node.
 PICTURES = {
     "page": Picture("cluster"),
     "locks": Picture("locks?key=nightly-report"),
@@ -84,7 +84,7 @@ def main(names: list[str]) -> None:
 
 
 def fill(site: Cluster) -> None:
-    """Give every view something to show."""
+    """Creates sample data for every view."""
     lock, queue = site.port("node1"), site.port("queue1")
     caches = [site.port(f"cache{number}") for number in (1, 2, 3)]
 
@@ -93,12 +93,12 @@ def fill(site: Cluster) -> None:
 
     def wait(key: str, owner: str) -> None:
         def stand_in_line() -> None:
-            # The site ends before the wait does.
+            # The cluster stops before the wait times out.
             with suppress(OSError, HTTPException):
                 acquire(key, owner, wait=WAIT_SECONDS)
 
         threading.Thread(target=stand_in_line, daemon=True).start()
-        # One after the other, so that the line is the same in each picture.
+        # Add the waiters one at a time, so that their order is the same in every run.
         time.sleep(0.1)
 
     acquire("nightly-report", "cron@host-a", ttl=900)
@@ -112,7 +112,7 @@ def fill(site: Cluster) -> None:
         ("config", "deploy-17"), ("schema-migration", "deploy-18"),
     ):  # fmt: skip
         wait(key, owner)
-    # This would close a circle, and is refused.
+    # This request would cause a deadlock and is rejected.
     acquire("nightly-report", "deploy-17", wait=5)
 
     for number in range(40, 52):

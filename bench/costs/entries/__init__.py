@@ -1,13 +1,13 @@
-"""The most expensive log entry of each command: in the worst state that the default limits allow.
+"""Measures the most expensive log entry of each command, in the worst state that the default limits allow.
 
     python -m bench.costs.entries [--only release]          (`make bench-entries`)
 
-A node applies an entry in one go, so nothing else happens on any replica meanwhile. `CASES` has at least one case for
-each class of commands. `Case.measure` gives CPU time for people; `Case.count` gives the executed instructions, which
-are the same in each run: `tests/services/test_entry_costs.py` holds them against `INSTRUCTIONS_MAX`.
+A node applies an entry without yielding, so an expensive entry blocks every replica. `CASES` has at least one case
+for each command class. `Case.measure` reports CPU time. `Case.count` reports executed bytecode instructions, which
+are deterministic; `tests/services/test_entry_costs.py` checks them against `INSTRUCTIONS_MAX`.
 
-How to write a case: a function without arguments that builds the state with `Group.apply` and returns `Ready`, and a
-row of `CASES` in the module of the service. Entries that have to follow until nothing is due are measured as well.
+To add a case, write a function without arguments that builds the state with `Group.apply` and returns `Ready`. Then
+add it to `CASES` in the module of the service. Follow-up entries that finish deferred work are also measured.
 """
 
 from bench.costs.entries import caches, locks, queues, schedules
@@ -15,5 +15,6 @@ from bench.costs.entries.case import Case
 
 CASES: tuple[Case, ...] = (*locks.CASES, *queues.CASES, *schedules.CASES, *caches.CASES)
 
-#: What one entry may execute: some 25 ms. An entry that does what it should leave to later ones executes far more.
+#: Instruction limit for one entry, about 25 ms. An entry that fails to defer its excess work is far above the
+#: limit.
 INSTRUCTIONS_MAX = 2_500_000

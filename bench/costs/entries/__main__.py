@@ -1,4 +1,4 @@
-"""See the package."""
+"""Prints the CPU time of the most expensive log entries. The package docstring describes the cases."""
 
 import argparse
 import gc
@@ -6,14 +6,14 @@ import sys
 
 from bench.costs.entries import CASES
 
-#: No entry may take longer than this on the machine that the docs name.
+#: Time limit for one entry on the reference host that the docs describe.
 SECONDS_MAX = 0.025
 
 
 def main() -> int:
-    """Exit status: 1 if an entry takes too long."""
+    """Returns exit status 1 if an entry exceeds the time limit."""
     parser = argparse.ArgumentParser(description="CPU time of the most expensive log entry of each command")
-    parser.add_argument("--only", default="", metavar="TEXT", help="cases whose description has this text")
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only cases that contain this text")
     only = parser.parse_args().only
     print(f"{'CPU ms':>8} {'following':>9} {'work':>7}  entry")
     is_slow = False

@@ -1,4 +1,4 @@
-"""The most expensive entries of the caches."""
+"""Worst-case log entries of the cache."""
 
 from functools import partial
 
@@ -25,12 +25,12 @@ from services.cache.replicated.tags import TAGS_PER_LINE_MAX
 from services.replicated.withdrawals import WITHDRAWN_PER_ENTRY_MAX
 
 MINUTE_MS = 60_000
-#: Lines with as many tags as they may have, each of its own.
+#: Number of cache lines in a case. Each line has the maximum number of tags, and no two lines share a tag.
 TAGGED = 20_000
 KEYS = tuple(f"key-{number}" for number in range(KEYS_MAX))
-#: So many fill a cache. A dict of them moves them all when it grows by one.
+#: At this size, one more key makes a dict resize and copy all of its items.
 LINES = 699_050
-#: As large as a value may be.
+#: A value close to the maximum size.
 VALUE = b'"%b"' % (b"x" * 1_000_000)
 
 
@@ -39,13 +39,13 @@ def tags_of(key: str) -> tuple[str, ...]:
 
 
 def tagged(first: int, count: int = KEYS_MAX, *, tag: str = "", ttl_ms: int | None = None) -> tuple[PutItem, ...]:
-    """Lines with 16 tags each, one of which is `tag` if that is given."""
+    """Returns cache lines with 16 tags each. If `tag` is given, it replaces the first tag of every line."""
     keys = [f"key-{number}" for number in range(first, first + count)]
     return tuple((key, b"1", ttl_ms, None, (tag, *tags_of(key)[1:]) if tag else tags_of(key)) for key in keys)
 
 
 def full(count: int = TAGGED, *, tag: str = "") -> Group:
-    """A cache with so many lines of 16 tags."""
+    """Returns a cache with `count` lines of 16 tags each."""
     group = Group(CacheMachine)
     for first in range(0, count, KEYS_MAX):
         group.apply(PutMany(tagged(first, tag=tag), "n1"))
@@ -53,8 +53,10 @@ def full(count: int = TAGGED, *, tag: str = "") -> Group:
 
 
 def gone() -> Group:
-    """A cache in which one half of the lines and all leases to fill end a minute later. The other lines carry a tag
-    that was invalidated."""
+    """Returns a cache in which half of the lines and all fill leases expire in one minute.
+
+    The other lines have a tag that was invalidated.
+    """
     group = Group(CacheMachine)
     half = TAGGED // 2
     for first in range(0, half, KEYS_MAX):
@@ -68,14 +70,14 @@ def gone() -> Group:
 
 
 def evict(command: Put | Incr | PutMany | Commit) -> Ready:
-    """The bound was lowered: the cache holds far more than it may."""
+    """The size limit was lowered, so the cache is far above the limit."""
     group = full()
     group.machine.limits.set((("bytes_max", 1 << 20),))
     return Ready(group, (command,))
 
 
 def write_where_evicted() -> Ready:
-    """The cache is full, and takes as many new lines."""
+    """The cache is full, so every new line evicts an old line."""
     group = full()
     group.machine.limits.set((("lines_max", TAGGED),))
     return Ready(group, (PutMany(tagged(TAGGED), "n1"),))
@@ -94,7 +96,7 @@ def grow() -> Ready:
 
 
 def fill_many() -> Ready:
-    """Another node comes to hold the lines."""
+    """A second node becomes a holder of the lines."""
     return Ready(full(), (FillMany(KEYS, "n2"),))
 
 
@@ -117,7 +119,7 @@ def changes() -> tuple[Change, ...]:
 
 
 def load_scripts() -> Ready:
-    """Large scripts take the place of many small ones."""
+    """Large scripts evict many small scripts."""
     group = Group(CacheMachine)
     for first in range(0, 16 * KEYS_MAX, KEYS_MAX):
         scripts = tuple(b"return %d" % number for number in range(first, first + KEYS_MAX))

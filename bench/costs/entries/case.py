@@ -1,4 +1,4 @@
-"""One case: a state that is as bad as the default limits allow, and the command that is expensive in it."""
+"""Defines and measures a case, which is an expensive command together with its worst-case state."""
 
 import sys
 import time
@@ -14,38 +14,40 @@ from services.replicated.envelope import Command, encode_command, join_commands
 from services.replicated.machine import ReplicatedMachine, ServiceMachine
 from services.replicated.versions import KNOWN
 
-#: Entries that may follow one until nothing is due any more: far more than any case needs.
+#: Limit on the follow-up entries that finish deferred work. No case comes close to it.
 FOLLOWING_MAX = 100_000
-#: Those whose instructions are counted, which takes long: the others do the same.
+#: Instructions are counted only for this many follow-up entries. Counting is slow, and later entries do the same
+#: work.
 COUNTED_MAX = 10
 
 
 class Group:
-    """The machine of one group, which is fed entries without a log or a network."""
+    """The state machine of one Raft group, driven directly without a log or a network."""
 
     def __init__(self, make_inner: Callable[[], ServiceMachine]) -> None:
         self.machine = ReplicatedMachine(make_inner)
         self.machine.version = KNOWN
         self.index = 0
         self.time_ms = 1
-        #: What the last entry brought along.
+        #: Context of the last applied entry.
         self.context = ApplyContext(0, 0)
 
     def apply(self, *commands: Command, after_ms: int = 0, key: str | None = None) -> Any:
-        """Apply one entry and return its answer. Several commands share the entry. `key`: the `Idempotency-Key`, to
-        which the number of the command is added where there are several."""
+        """Applies one entry with all `commands` and returns its result.
+
+        `key` is the `Idempotency-Key`. With several commands, each command's index is appended to it.
+        """
         return self.apply_bytes(encode_entry(commands, key), after_ms)
 
     def apply_bytes(self, entry: bytes, after_ms: int = 0) -> Any:
-        """Apply one encoded entry and return its answer."""
         return self.machine.apply(self._next(after_ms), entry)
 
     def advance(self, after_ms: int = 0) -> None:
-        """Apply an entry that carries only the time."""
+        """Applies an entry that only advances the time."""
         self.machine.advance(self._next(after_ms))
 
     def settle(self) -> None:
-        """Apply entries until nothing is due."""
+        """Applies entries until no deferred work is due."""
         for _ in range(FOLLOWING_MAX):
             if not self.is_behind:
                 return
@@ -54,7 +56,7 @@ class Group:
 
     @property
     def is_behind(self) -> bool:
-        """Whether something is due that no entry has done yet."""
+        """True if deferred work is due and no entry has done it yet."""
         due_ms = self.machine.next_due_ms()
         return due_ms is not None and due_ms <= self.time_ms
 
@@ -66,7 +68,6 @@ class Group:
 
 
 def encode_entry(commands: Sequence[Command], key: str | None = None) -> bytes:
-    """The bytes of the entry that carries these commands."""
     if len(commands) == 1:
         return encode_command(commands[0], idempotency_key=key, fingerprint=b"" if key else None)
     assert len(commands) <= SHARING_MAX, "more commands than may share an entry"
@@ -80,12 +81,12 @@ def encode_entry(commands: Sequence[Command], key: str | None = None) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """A group in its worst state, and what is to be applied next."""
+    """A state machine in its worst-case state, and the entry to apply next."""
 
     group: Group
-    #: Several commands share the entry. None: the entry carries only the time.
+    #: Commands of the entry. If empty, the entry only advances the time.
     commands: tuple[Command, ...] = ()
-    #: Cluster time that passes before the entry, milliseconds.
+    #: Cluster time that passes before the entry.
     after_ms: int = 0
     #: The `Idempotency-Key` of the request.
     key: str | None = None
@@ -93,13 +94,13 @@ class Ready:
 
 @dataclass(slots=True)
 class Cost:
-    """The most expensive of the entries of a case: the one with the command, and those that had to follow."""
+    """The maximum cost over the entries of a case, including the follow-up entries."""
 
     seconds: float = 0.0
     instructions: int = 0
-    #: Entries that followed until nothing was due.
+    #: Number of follow-up entries that were needed to finish all deferred work.
     following: int = 0
-    #: The work that the machine counted for the most expensive entry, its events included.
+    #: Work units, including events, that the state machine counted for the most expensive entry.
     work: int = 0
 
 
@@ -107,16 +108,16 @@ class Cost:
 class Case:
     """A command, and the state in which it is most expensive."""
 
-    #: What happens, in a few words for a table.
+    #: Short description for the result table.
     what: str
-    #: The classes of commands that this is the worst case of. Empty: the entry carries only the time.
+    #: Command classes that this case covers. Empty if the entry only advances the time.
     of: tuple[type[Command], ...]
     build: Callable[[], Ready] = field(repr=False)
-    #: False: what takes time is one call of Python's own, such as a table that grows, so only `measure` shows it.
+    #: False if the cost lies in a single C call, such as a dict resize. Only `measure` shows such a cost.
     is_counted: bool = True
 
     def measure(self) -> Cost:
-        """CPU seconds of the entry, and of each that follows."""
+        """Measures the CPU time of the entry and of all follow-up entries."""
         cost = Cost()
 
         def timed(apply: Callable[[], object]) -> None:
@@ -128,7 +129,8 @@ class Case:
         return cost
 
     def count(self) -> Cost:
-        """Instructions of Python code of the entry, and of the first that follow: the same in each run."""
+        """Counts the bytecode instructions of the entry and of the first follow-up entries. The count is
+        deterministic."""
         cost = Cost()
 
         def counted(apply: Callable[[], object]) -> None:
@@ -142,7 +144,7 @@ class Case:
     ) -> None:
         ready = self.build()
         group = ready.group
-        # As at a node, which looks for garbage among what is new.
+        # Like a real node, let the garbage collector scan only new objects.
         freeze_garbage()
         if ready.commands:
             assert len(ready.commands) == 1 or all(map(group.machine.inner.may_share, ready.commands)), self.what
@@ -158,7 +160,7 @@ class Case:
 
 
 def count_instructions(call: Callable[[], object]) -> int:
-    """How many instructions of Python code `call` executes. What a C function does counts as one."""
+    """Returns the number of bytecode instructions that `call` executes. A call of a C function counts as 1."""
     count = 0
 
     def on_event(frame: FrameType, event: str, argument: object) -> Any:

@@ -1,4 +1,4 @@
-"""The locks' most expensive entries."""
+"""Worst-case log entries of the lock manager."""
 
 from functools import partial
 
@@ -16,10 +16,10 @@ from services.lock.replicated.commands import (
 from services.lock.replicated.machine import LockMachine
 from services.replicated.withdrawals import WITHDRAWN_PER_ENTRY_MAX
 
-#: Owners that wait for one lock, and shared holders of one.
+#: Number of waiters for one lock, and number of shared holders of one lock.
 LINE = 9_999
 HOLDERS = 10_000
-#: Locks that one request may ask for.
+#: Maximum number of locks in one request.
 SEVERAL = 32
 HOUR_MS = 3_600_000
 MINUTE_MS = 60_000
@@ -33,7 +33,7 @@ def waiting(
     wait_ms: int = HOUR_MS,
     first: str = "holder",
 ) -> Group:
-    """A group in which `first` holds the lock `key`, and so many others wait for it."""
+    """Returns a state in which `first` holds the lock `key` and `count` other owners wait for it."""
     group = Group(LockMachine)
     group.apply(Acquire("key", first, period=period))
     for number in range(count):
@@ -43,7 +43,7 @@ def waiting(
 
 
 def waiting_for_several(count: int, *, exclusive: bool, wait_ms: int = HOUR_MS) -> Group:
-    """A group in which so many owners wait for 32 locks each, of which `holder` has the first."""
+    """Returns a state in which `count` owners each wait for the same 32 locks. `holder` holds the first lock."""
     group = Group(LockMachine)
     locks = tuple((f"key-{number}", exclusive) for number in range(SEVERAL))
     group.apply(Acquire("key-0", "holder"))
@@ -74,12 +74,12 @@ def waits_for_several_end() -> Ready:
 
 
 def acquire_after_waits_end() -> Ready:
-    """The command looks at the line before the sweep has come to its end."""
+    """The command reads the wait list before the sweep has removed all expired waiters."""
     return Ready(waiting(wait_ms=MINUTE_MS), (Acquire("key", "late"),), after_ms=2 * MINUTE_MS)
 
 
 def engaged_behind_a_line() -> Ready:
-    """Each of 9,999 owners may be one that waits for who asks."""
+    """The deadlock check must consider 9,999 waiters, because any of them might be waiting for the requester."""
     group = waiting()
     group.apply(Acquire("own", "asks"))
     for number in range(LINE):
@@ -89,7 +89,7 @@ def engaged_behind_a_line() -> Ready:
 
 
 def engaged_behind_readers() -> Ready:
-    """The same where as many hold the lock in shared mode."""
+    """Like `engaged_behind_a_line`, but 10,000 readers hold the lock."""
     group = Group(LockMachine)
     for number in range(HOLDERS):
         group.apply(Acquire("key", f"reader-{number}", exclusive=False))
@@ -112,8 +112,11 @@ def several_behind_lines() -> Ready:
 
 
 def passing(count: int, width: int = 1) -> Ready:
-    """The owner holds a lock for which `count` others wait, each for `width` locks. It passes the first of them.
-    The cases have nearly as many as the step limit of the search allows."""
+    """The requester overtakes the first of the waiters for a lock that it holds.
+
+    `count` other owners wait for that lock, each requesting `width` locks. The cases choose `count` just below the
+    step limit of the deadlock search.
+    """
     group = Group(LockMachine)
     group.apply(Acquire("key-0", "asks"))
     group.apply(AcquireMany((("key-0", True), ("free", True)), "first", None, HOUR_MS, "first", "n1", "boot"))
@@ -125,7 +128,8 @@ def passing(count: int, width: int = 1) -> Ready:
 
 
 def passing_with_readers(count: int) -> Ready:
-    """Readers hold the lock that the owner needs. Each of them waits behind a request that waits for the owner."""
+    """Readers hold the lock that the requester needs. Each reader is queued behind a waiter that the requester
+    blocks."""
     group = Group(LockMachine)
     group.apply(Acquire("own", "asks"))
     group.apply(AcquireMany((("own", True), ("free", True)), "first", None, HOUR_MS, "first", "n1", "boot"))
@@ -144,7 +148,7 @@ def force_release() -> Ready:
 
 
 def cancel_first_writer() -> Ready:
-    """A writer at the head of the line keeps 9,998 readers from the lock, which readers hold."""
+    """Readers hold the lock, and a writer at the head of the wait list blocks 9,998 more readers."""
     group = Group(LockMachine)
     group.apply(Acquire("key", "reader", exclusive=False))
     group.apply(Acquire("key", "writer", True, None, HOUR_MS, "writer", "n1", "boot"))
@@ -155,14 +159,14 @@ def cancel_first_writer() -> Ready:
 
 
 def cancel_many() -> Ready:
-    """A request for several locks is withdrawn by each of their names."""
+    """Each multi-lock request is cancelled once for each of its keys."""
     group = waiting_for_several(LINE, exclusive=True)
     waits = [(f"key-{key}", f"owner-{number}", f"owner-{number}") for number in range(LINE) for key in range(SEVERAL)]
     return Ready(group, (CancelWaits(tuple(waits[:WITHDRAWN_PER_ENTRY_MAX])),))
 
 
 def cancel_granted() -> Ready:
-    """Each withdrawn hold belongs to an owner with other holds, and has an owner in its line."""
+    """Each cancelled hold has a waiter and belongs to an owner with other holds."""
     group = Group(LockMachine)
     names = [f"name-{number}" for number in range(WITHDRAWN_PER_ENTRY_MAX)]
     for name in names:
@@ -180,7 +184,7 @@ def drop_node_of_several() -> Ready:
 
 
 def holds_end() -> Ready:
-    """Time ends all holds of 10,000 readers, and a command looks at their lock."""
+    """The holds of 10,000 readers expire, and then a command accesses their lock."""
     group = Group(LockMachine)
     for number in range(HOLDERS):
         group.apply(Acquire("key", f"reader-{number}", exclusive=False, ttl_ms=MINUTE_MS, slots=HOLDERS, take=1))
@@ -188,7 +192,7 @@ def holds_end() -> Ready:
 
 
 def one_more() -> Ready:
-    """A dict of so many items moves all of them when the next one comes."""
+    """At this size, one more lock makes a dict resize and copy all of its items."""
     group = Group(LockMachine)
     for number in range(699_050):
         group.apply(Acquire(f"key-{number}", f"owner-{number}", ttl_ms=HOUR_MS))

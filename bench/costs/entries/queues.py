@@ -1,4 +1,4 @@
-"""The most expensive entries of the queues."""
+"""Worst-case log entries of the queue."""
 
 from collections.abc import Callable
 from typing import Any
@@ -34,14 +34,14 @@ from services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
 from services.queue.replicated.move_commands import CancelMove, Move, MoveOn, Step
 from services.replicated.withdrawals import WITHDRAWN_PER_ENTRY_MAX
 
-#: Messages in a queue: more than any entry may handle, so more of them would change nothing.
+#: Messages per queue. This exceeds the work limit of one entry, so a larger queue would cost no more.
 MANY = 5_000
 MINUTE_MS = 60_000
 DAY_MS = 1440 * MINUTE_MS
-#: A date, in milliseconds since 1970.
+#: A Unix time in milliseconds.
 DATE_MS = 1_797_796_800_000
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
-#: Messages that one step of all moves takes (`services.queue.node.moving.COUNT_MAX`).
+#: Messages that one step takes over all moves (`services.queue.node.moving.COUNT_MAX`).
 MOVED = 250
 
 
@@ -50,7 +50,7 @@ def nothing(number: int) -> More:
 
 
 def own_group(number: int) -> More:
-    """All that a message can have, and a group of its own."""
+    """Sets every optional message field, and gives each message its own message group."""
     return f"group-{number}", f"id-{number}", True, b'{"to":"all"}'
 
 
@@ -69,7 +69,7 @@ def for_window(number: int) -> More:
 def batch(
     start: int, more: Callable[[int], More] = nothing, *, queue: str = "q", delay_ms: int = 0, ttl_ms: int = 0
 ) -> EnqueueBatch:
-    """As many messages as one request puts in."""
+    """Returns a batch of the maximum size."""
     numbers = range(start, start + BATCH_MAX)
     return EnqueueBatch(
         tuple((queue, b"%d" % number, 0, delay_ms, ttl_ms) for number in numbers),
@@ -80,7 +80,7 @@ def batch(
 def filled(
     more: Callable[[int], More] = nothing, *, count: int = MANY, delay_ms: int = 0, ttl_ms: int = 0, **settings: Any
 ) -> Group:
-    """A group with so many messages in the queue `q`, which has these settings."""
+    """Returns a state with `count` messages in the queue `q`, which is configured with `settings`."""
     group = Group(QueueMachine)
     group.apply(Configure("q", **settings))
     for start in range(0, count, BATCH_MAX):
@@ -89,7 +89,7 @@ def filled(
 
 
 def deliver(group: Group, count: int = MANY, visibility_ms: int = MINUTE_MS) -> list[tuple[int, str]]:
-    """Deliver so many messages; their ids and receipts."""
+    """Delivers `count` messages and returns their ids and receipts."""
     taken: list[tuple[int, str]] = []
     while len(taken) < count:
         command = Dequeue("q", min(BATCH_MAX, count - len(taken)), visibility_ms, False, "consumer", "n1", True, 1)
@@ -98,12 +98,12 @@ def deliver(group: Group, count: int = MANY, visibility_ms: int = MINUTE_MS) -> 
 
 
 def failing(more: Callable[[int], More] = own_group) -> Group:
-    """A group in which the next failure of each message makes it a dead letter, which goes to another queue."""
+    """Returns a state in which the next failed delivery moves each message to a dead-letter queue."""
     return filled(more, max_deliveries=1, dead_letter_queue="failed")
 
 
 def dead(more: Callable[[int], More] = own_group) -> Group:
-    """A group in which all messages are dead letters."""
+    """Returns a state in which all messages are dead letters."""
     group = filled(more)
     for message_id, receipt in deliver(group):
         group.apply(Reject(message_id, receipt, "no such address"))
@@ -115,7 +115,7 @@ def put_in_many() -> Ready:
 
 
 def put_into_many_queues() -> Ready:
-    """They come into being, and each is to forget an id later."""
+    """Each message creates a queue, and each queue schedules the expiry of a deduplication id."""
     group = Group(QueueMachine)
     messages = tuple((f"queue-{number}", b"1", 0, 0, MINUTE_MS) for number in range(BATCH_MAX))
     more = tuple(("", f"id-{number}", False, b"") for number in range(BATCH_MAX))
@@ -123,14 +123,14 @@ def put_into_many_queues() -> Ready:
 
 
 def put_in_many_again() -> Ready:
-    """Their ids belong to messages that are too old, which have to go first."""
+    """The deduplication ids belong to expired messages, which must be removed first."""
     group = filled(only_id)
     group.apply(Configure("q", message_ttl_ms=MINUTE_MS))
     return Ready(group, (batch(MANY - BATCH_MAX, only_id),), after_ms=2 * MINUTE_MS)
 
 
 def put_in_many_after_redrives() -> Ready:
-    """Several expired messages have each of their ids."""
+    """Each deduplication id belongs to several expired messages."""
     group = Group(QueueMachine)
     for _ in range(DEDUP_HOLDERS_CHECKED_MAX + 1):
         group.apply(batch(0, only_id))
@@ -143,7 +143,7 @@ def put_in_many_after_redrives() -> Ready:
 
 
 def put_in_behind_old_ones() -> Ready:
-    """Time and the message both find a group whose 5,000 messages are too old."""
+    """Both the expiry sweep and the enqueue find a message group with 5,000 expired messages."""
     group = filled(one_group, message_ttl_ms=MINUTE_MS)
     return Ready(group, (Enqueue("q", b"1", group="group"),), after_ms=2 * MINUTE_MS)
 
@@ -159,7 +159,7 @@ def take_many_of_one_group() -> Ready:
 
 
 def take_in_one_entry() -> Ready:
-    """As many as may share the entry."""
+    """The entry has the maximum number of dequeues, each of the largest size that may share an entry."""
     group = filled(own_group)
     most = max(count for count in range(1, BATCH_MAX + 1) if group.machine.inner.may_share(Dequeue("q", count)))
     return Ready(group, (Dequeue("q", most, 0, False, "consumer", "n1", True, 1),) * SHARING_MAX, key="key")
@@ -177,7 +177,7 @@ def pop_where_all_are_too_old() -> Ready:
 
 
 def take_after_a_purge() -> Ready:
-    """Messages that came back, of which the first half was purged."""
+    """All messages were requeued, and then the first half was purged."""
     group = filled()
     for message_id, receipt in deliver(group):
         group.apply(Nack(message_id, receipt))
@@ -186,7 +186,8 @@ def take_after_a_purge() -> Ready:
 
 
 def old_ones_behind() -> tuple[Group, tuple[int, str]]:
-    """A group of 5,000 messages that are too old, and the delivery that holds them up."""
+    """Returns a state with a message group of 5,000 expired messages, and the delivery that blocks the message
+    group."""
     group = filled(one_group)
     (taken,) = deliver(group, 1, DAY_MS)
     group.apply(Configure("q", message_ttl_ms=MINUTE_MS))
@@ -211,14 +212,14 @@ def reject() -> Ready:
 
 
 def extend() -> Ready:
-    """With as many deliveries that end at the same time."""
+    """All 5,000 deliveries time out at the same time."""
     group = filled()
     taken = deliver(group)
     return Ready(group, (Extend(*taken[-1]),), after_ms=2 * MINUTE_MS)
 
 
 def ack_many() -> Ready:
-    """Of each group, the next message comes into line."""
+    """Each acknowledgement unblocks the next message of its message group."""
     group = filled(own_group)
     for start in range(0, MANY, BATCH_MAX):
         group.apply(batch(start, for_window))
@@ -287,7 +288,7 @@ def purge() -> Ready:
 
 
 def purge_another_queue() -> Ready:
-    """All that is looked at belongs to another queue, apart from the last."""
+    """The purge scans 5,000 messages of another queue before it finds its only message."""
     group = filled()
     group.apply(Enqueue("other", b"1"))
     return Ready(group, (Purge("other", ALL_STATES),))
@@ -302,7 +303,7 @@ def delete() -> Ready:
 
 
 def delete_after_many_ids() -> Ready:
-    """The queue holds one message, and the ids of 5,000 that are gone."""
+    """The queue still remembers the deduplication ids of 5,000 purged messages."""
     group = filled(for_window)
     while group.apply(Purge("q", ALL_STATES))["more"]:
         pass
@@ -310,7 +311,7 @@ def delete_after_many_ids() -> Ready:
 
 
 def moving(more: Callable[[int], More] = own_group) -> tuple[Group, int]:
-    """A group with a move that has just begun, and its id."""
+    """Returns a state with a newly started move, and the id of the move."""
     group = filled(more)
     return group, int(group.apply(Move("q", "to", 0, 1))["move_id"])
 
@@ -359,7 +360,7 @@ def windows_end() -> Ready:
 
 
 def queues_are_idle() -> Ready:
-    """As many as there may be were used once."""
+    """The maximum number of queues were each used once and then left idle."""
     group = Group(QueueMachine)
     for number in range(10_000):
         group.apply(Enqueue(f"queue-{number}", b"1"))

@@ -1,4 +1,4 @@
-"""The most expensive entries of the schedules."""
+"""Worst-case log entries of the queue's schedules."""
 
 from bench.costs.entries.case import Case, Group, Ready
 from services.queue.due_times import SharedTimes
@@ -11,12 +11,12 @@ from services.queue.replicated.schedules import SCHEDULES_MAX
 #: Monday, 2026-12-21T06:30:00Z
 NOW_MS = 1_797_834_600_000
 MINUTE_MS = 60_000
-#: As large as the value of a request may be.
+#: A payload close to the maximum size.
 PAYLOAD = b'"%b"' % (b"x" * 1_000_000)
 
 
 def schedule_of(number: int, queue: str, every_ms: int = MINUTE_MS, payload: bytes = b"1") -> Schedule:
-    """A schedule whose messages have a delay and a time to live."""
+    """Returns a schedule whose messages have a delay and a time to live."""
     name = f"schedule-{number}"
     return Schedule(
         name, queue, payload, 0, 1_000, MINUTE_MS, "", "UTC", every_ms, "all", NOW_MS, NOW_MS + every_ms
@@ -24,7 +24,7 @@ def schedule_of(number: int, queue: str, every_ms: int = MINUTE_MS, payload: byt
 
 
 def full(queues: int, every_ms: int = MINUTE_MS) -> Group:
-    """A group with as many schedules as it may have, for so many queues."""
+    """Returns a state with the maximum number of schedules, spread over `queues` queues."""
     group = Group(QueueMachine)
     for number in range(SCHEDULES_MAX):
         group.apply(schedule_of(number, f"queue-{number % queues}", every_ms))
@@ -32,7 +32,7 @@ def full(queues: int, every_ms: int = MINUTE_MS) -> Group:
 
 
 def firing(group: Group) -> Ready:
-    """What a leader says first when all schedules are due."""
+    """Builds the first `Fire` command that a leader proposes when all schedules are due."""
     now_ms, machine = NOW_MS + MINUTE_MS, group.machine.inner
     assert isinstance(machine, QueueMachine)
     firings = tuple(what_has_come(machine.store.schedules.due(now_ms), now_ms, now_ms, SharedTimes()))
@@ -40,7 +40,7 @@ def firing(group: Group) -> Ready:
 
 
 def say_again() -> Ready:
-    """All of the payload is compared."""
+    """The new payload differs only in its last character, so the comparison reads the whole payload."""
     group = full(1)
     group.apply(schedule_of(0, "queue-0", payload=PAYLOAD))
     return Ready(group, (schedule_of(0, "queue-0", payload=PAYLOAD[:-2] + b'y"'),))

@@ -1,5 +1,5 @@
-# The pods with their volumes and their settings, but without their nodes: to restore or examine what is stored there
-# (docs/kubernetes.md).
+# Runs the pods with their volumes and settings, but does not start the nodes. Use it to restore or inspect the stored
+# data (docs/kubernetes.md).
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

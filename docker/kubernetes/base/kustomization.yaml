@@ -1,4 +1,5 @@
-# One set of nodes, and what belongs to it. The folders beside this one say how many sets there are.
+# One StatefulSet of nodes and its related resources. The overlays in the sibling folders use it once or several
+# times.
 resources:
   - nodes.yaml
   - services.yaml

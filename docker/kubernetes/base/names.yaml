@@ -1,4 +1,4 @@
-# Where else kustomize changes a name by namePrefix or nameSuffix: in variables whose whole value is that name.
+# Makes kustomize also apply namePrefix and nameSuffix to environment variables whose whole value is a resource name.
 nameReference:
   - kind: StatefulSet
     group: apps

@@ -1,4 +1,4 @@
-# The nodes of one set of groups: a pod each, with a name and a volume that it keeps.
+# The nodes that host one set of Raft groups. Each node is a pod with a stable name and a persistent volume.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,9 +6,9 @@ metadata:
 spec:
   serviceName: mufakat-peers
   replicas: 3
-  # A new cluster begins when a majority of its nodes runs, so no pod may wait until the one before is ready.
+  # A new cluster needs a majority of its nodes to become ready, so the pods must start in parallel.
   podManagementPolicy: Parallel
-  # A new release, or a new setting, reaches one pod after the other; the next one waits for the last to be ready.
+  # Updates restart one pod at a time, and wait until that pod is ready.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: 5
@@ -20,10 +20,11 @@ spec:
       labels:
         app.kubernetes.io/name: mufakat
     spec:
-      # A node needs nothing of Kubernetes. The variables of Services would be MUFAKAT_..., which no setting is called.
+      # A node does not use the Kubernetes API. Service links would add MUFAKAT_... variables that are not valid
+      # settings.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # It hands over what it leads and answers whoever waits.
+      # Time for the node to transfer leadership and respond to waiting clients.
       terminationGracePeriodSeconds: 20
       securityContext:
         runAsNonRoot: true
@@ -33,8 +34,8 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # Never two on one machine where there are others, and in different zones as far as there are any. Machines that
-      # take none of our pods do not count, such as those of the control plane: else each would have to get one first.
+      # Spread the pods over hosts and zones as far as possible. Hosts that cannot run these pods, such as control
+      # plane hosts, are ignored. Otherwise the scheduler would wait for each of them to get a pod first.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -53,7 +54,7 @@ spec:
         - name: mufakat
           image: mufakat:local
           command: ["mufakat", "serve"]
-          # Until nobody is sent here any more: a node that stops takes no new connections.
+          # Wait until the Service stops routing to this pod, because a stopping node accepts no new connections.
           lifecycle:
             preStop:
               exec:
@@ -69,17 +70,18 @@ spec:
             # MUFAKAT_CLUSTER_SECRET and MUFAKAT_AUTH_TOKENS.
             - secretRef:
                 name: mufakat-secrets
-            # Any other setting.
+            # All other settings.
             - configMapRef:
                 name: mufakat-settings
                 optional: true
-          # $(NAME) is a variable that stands further up.
+          # $(NAME) refers to a variable that is defined earlier in this list.
           env:
             - name: NAMESPACE
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # The names of this set and of the Service for its pods. Kustomize changes them here, too (names.yaml).
+            # The names of this StatefulSet and of its headless Service. Kustomize also renames them here
+            # (names.yaml).
             - name: SET
               value: mufakat
             - name: PEERS
@@ -90,14 +92,15 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # With whom the cluster began. Further pods join by themselves, under the address below.
+            # The initial members of the cluster. Additional pods join automatically, with the address below.
             - name: MUFAKAT_CLUSTER
               value: "$(SET)-0=$(SET)-0.$(PEERS).$(NAMESPACE).svc:8000,\
                 $(SET)-1=$(SET)-1.$(PEERS).$(NAMESPACE).svc:8000,\
                 $(SET)-2=$(SET)-2.$(PEERS).$(NAMESPACE).svc:8000"
             - name: MUFAKAT_JOIN_AS
               value: $(MUFAKAT_NODE_ID).$(PEERS).$(NAMESPACE).svc:8000
-            # Further names by which clients ask for it: those of the Service, and shorter and longer ones of the pod.
+            # Other host names that clients may use: the names of the Service, and the short and long names of the
+            # pod.
             - name: MUFAKAT_ALLOWED_HOSTS
               value: "$(SET),$(SET).$(NAMESPACE),$(SET).$(NAMESPACE).svc,\
                 $(SET).$(NAMESPACE).svc.cluster.local,\
@@ -105,19 +108,20 @@ spec:
                 $(MUFAKAT_NODE_ID).$(PEERS).$(NAMESPACE).svc.cluster.local"
             - name: MUFAKAT_LISTEN_HOST
               value: 0.0.0.0
-            # For Redis's clients. A node without the cache does not listen there.
+            # Port for Redis clients. Only nodes that host the cache listen on it.
             - name: MUFAKAT_REDIS_PORT
               value: "6380"
             - name: MUFAKAT_DATA_DIR
               value: /var/lib/mufakat
-          # A node reads its log before it listens, which takes as long as the log is large: five minutes at most.
+          # A node reads its log before it listens, and a large log takes longer. The probe allows five minutes.
           startupProbe:
             httpGet:
               path: /livez
               port: http
             periodSeconds: 2
             failureThreshold: 150
-          # Whether it goes on at all. It does not ask for a leader: no restart would bring one.
+          # Checks only that the process responds. It does not require a leader, because a restart would not help to
+          # elect one.
           livenessProbe:
             httpGet:
               path: /livez
@@ -132,8 +136,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          # No limit of the processor: a node that is held up misses heartbeats, and the others elect another leader. The
-          # memory is what the limits of all three groups allow together (docs/limits.md), with room for a snapshot.
+          # There is no CPU limit, because a throttled node misses heartbeats and causes elections. The memory covers
+          # the limits of all three groups (docs/limits.md), plus space for a snapshot.
           resources:
             requests:
               cpu: 500m
@@ -151,7 +155,7 @@ spec:
             - name: certs
               mountPath: /certs
               readOnly: true
-      # Certificates, where there are any (docs/tls.md).
+      # Optional certificates (docs/tls.md).
       volumes:
         - name: certs
           secret:

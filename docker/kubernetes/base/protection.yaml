@@ -1,4 +1,4 @@
-# Whoever empties a machine waits until the node that it took away is back elsewhere.
+# A drain must wait until the previously evicted pod is ready again.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -9,7 +9,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: mufakat
 ---
-# Clients reach port 8000, and those of Redis port 6380. Port 18000 is for the nodes of the same groups.
+# HTTP clients use port 8000 and Redis clients use port 6380. Port 18000 is only for nodes of the same groups.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

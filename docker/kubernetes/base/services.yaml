@@ -1,4 +1,4 @@
-# For clients: any node that is ready.
+# The Service for clients. It routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +14,7 @@ spec:
       port: 6380
       targetPort: redis
 ---
-# Gives each pod a name of its own. The nodes need it before they are ready, to become ready.
+# Gives each pod its own DNS name, even before it is ready. The nodes must reach each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# Three nodes that carry all three services each: kubectl apply -k docker/kubernetes/combined
+# Three nodes that each run all three services: kubectl apply -k docker/kubernetes/combined
 resources:
   - ../base
 labels:

@@ -16,7 +16,7 @@ spec:
             description: Its groups go on as long as a majority of their nodes runs.
             runbook_url: docs/monitoring.md#mufakatnodedown
 
-        # All other rules are silent then: the nodes are gone from what Prometheus looks at, or have another job there.
+        # No other rule can fire if the nodes are missing from the scrape targets or have a different job name.
         - alert: MufakatNotWatched
           expr: absent(up{job="mufakat"})
           for: 5m
@@ -26,8 +26,8 @@ spec:
             description: So no other alert of Mufakat fires, whatever happens.
             runbook_url: docs/monitoring.md#mufakatnotwatched
 
-        # A group counts for a day after it was seen last, as long as one of its nodes is to be scraped: a group whose
-        # nodes are all down says nothing itself.
+        # A group whose nodes are all down reports no metrics. The rule therefore remembers a group for one day, as long
+        # as one of its nodes is still a scrape target.
         - alert: MufakatNoLeader
           expr: |
             max by (cluster, group) (
@@ -52,7 +52,7 @@ spec:
             description: Other nodes do. Clients of this node are refused.
             runbook_url: docs/monitoring.md#mufakatnodewithoutleader
 
-        # Five nodes that are restarted one after the other change the leader five times at most.
+        # A rolling restart of five nodes changes the leader at most five times.
         - alert: MufakatLeaderChanges
           expr: max by (cluster, group) (increase(raft_leader_changes_total[15m])) >= 6
           labels: {severity: warning}
@@ -91,7 +91,7 @@ spec:
             description: "{{ $value }} committed entries wait there, and with them its clients."
             runbook_url: docs/monitoring.md#mufakatapplybehind
 
-        # A node that is down is reached by nobody, and has its own alert.
+        # Peers that are down are excluded, because they have their own alert.
         - alert: MufakatPeerUnreachable
           expr: |
             mufakat_peer_connected == 0
@@ -130,7 +130,7 @@ spec:
             description: That follows from how its free room shrank in the last six hours.
             runbook_url: docs/monitoring.md#mufakatdiskfilling
 
-        # Half of the shortest election timeout.
+        # The threshold is half of the minimum election timeout.
         - alert: MufakatFsyncSlow
           expr: |
             histogram_quantile(0.99, sum by (cluster, instance, group, le) (rate(raft_fsync_seconds_bucket[5m]))) > 0.2
@@ -143,7 +143,8 @@ spec:
 
     - name: mufakat-clients
       rules:
-        # What fails while nodes are replaced is seen for three minutes more, and so is over before the alert fires.
+        # Failures during a node replacement stay in the rate for three more minutes, so they end before the alert
+        # fires.
         - alert: MufakatRequestsFail
           expr: |
             sum by (cluster, operation) (rate(mufakat_requests_total{outcome="failed"}[3m]))
@@ -174,8 +175,8 @@ spec:
             description: "In {{ $value | humanizeDuration }}. Whoever looks at it refuses the node from then on."
             runbook_url: docs/monitoring.md#mufakatcertificateends
 
-        # Beyond these limits a group refuses what is new. At others it drops what is oldest, and they are full as a
-        # rule.
+        # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
+        # normal.
         - alert: MufakatLimitNear
           expr: |
             max by (cluster, group, limit) (

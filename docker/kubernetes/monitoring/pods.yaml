@@ -1,4 +1,4 @@
-# Lets Prometheus fetch the numbers of each pod, in whichever topology.
+# Makes Prometheus scrape every pod, in either topology.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -7,13 +7,13 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: mufakat
-  # The rules and the dashboards know the nodes by this label, `job`, and tell them apart by the two below.
+  # The rules and dashboards select the nodes by the `job` label, and distinguish them by the two labels below.
   jobLabel: app.kubernetes.io/name
   podMetricsEndpoints:
     - port: http
       path: /metrics
       interval: 15s
-      # A token with the right `reader`, or any text where the nodes ask for none.
+      # A token with the role `reader`. Any text works if the nodes do not require tokens.
       authorization:
         credentials:
           name: mufakat-scrape

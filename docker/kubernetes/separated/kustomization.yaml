@@ -1,4 +1,4 @@
-# Each service on three nodes of its own: kubectl apply -k docker/kubernetes/separated
+# Three nodes per service: kubectl apply -k docker/kubernetes/separated
 resources:
   - lock
   - queue

@@ -1,4 +1,4 @@
-# The nodes of docker/docker-compose.combined.yml, as their containers know each other.
+# The nodes of docker/docker-compose.combined.yml, with their addresses in the container network.
 - labels: {cluster: mufakat}
   targets:
     - node1:8001

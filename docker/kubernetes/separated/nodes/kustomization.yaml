@@ -1,4 +1,4 @@
-# Nodes of which each knows where the other services are.
+# The base nodes, patched with the addresses of the other services.
 resources:
   - ../../base
 patches:

@@ -8,12 +8,13 @@ spec:
       containers:
         - name: mufakat
           env:
-            # Here, too: what a patch names comes first, and a variable must stand above its use.
+            # Repeated here because the variables of a patch come first, and a variable must be defined before its
+            # use.
             - name: NAMESPACE
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # The names of the three sets, as in ../../base/nodes.yaml.
+            # The names of the three StatefulSets, as in ../../base/nodes.yaml.
             - name: LOCK
               value: mufakat-lock
             - name: LOCK_PEERS
@@ -26,7 +27,8 @@ spec:
               value: mufakat-cache
             - name: CACHE_PEERS
               value: mufakat-peers-cache
-            # Where clients reach each service, told to whoever asks a node for another one's.
+            # The client addresses of each service. A node returns them when it gets a request for a service that it
+            # does not host.
             - name: MUFAKAT_SITE
               value: "lock=$(LOCK)-0.$(LOCK_PEERS).$(NAMESPACE).svc:8000,\
                 $(LOCK)-1.$(LOCK_PEERS).$(NAMESPACE).svc:8000,\
@@ -37,7 +39,7 @@ spec:
                 cache=$(CACHE)-0.$(CACHE_PEERS).$(NAMESPACE).svc:8000,\
                 $(CACHE)-1.$(CACHE_PEERS).$(NAMESPACE).svc:8000,\
                 $(CACHE)-2.$(CACHE_PEERS).$(NAMESPACE).svc:8000"
-            # The same for the nodes, so that the page of one shows all.
+            # The addresses at which the nodes reach each other, so that the web page of any node can show all nodes.
             - name: MUFAKAT_SITE_NODES
               value: "$(LOCK)-0=$(LOCK)-0.$(LOCK_PEERS).$(NAMESPACE).svc:8000,\
                 $(LOCK)-1=$(LOCK)-1.$(LOCK_PEERS).$(NAMESPACE).svc:8000,\

@@ -8,6 +8,6 @@ datasources:
     isDefault: true
     editable: false
     jsonData:
-      # As in prometheus.yml: the shortest time over which a rate has a meaning follows from it.
+      # Must match the scrape interval in prometheus.yml. Grafana derives $__rate_interval from it.
       timeInterval: 15s
       httpMethod: POST
