@@ -27,7 +27,6 @@ class Faults:
         self._nodes = nodes
         self._networks = networks
         self._random = chance
-        #: The number of injected faults of each kind.
         self.counts: Counter[str] = Counter()
 
     def sentence(self) -> str:

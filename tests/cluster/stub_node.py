@@ -1,8 +1,7 @@
 """A stub node for testing the code that starts and stops nodes.
 
 Like a real node, the stub reads the environment, locks its data directory and serves status requests. The "leader"
-is the first node of the cluster that accepts connections. Its term is its position in the node list, counted from
-1.
+is the first node of the cluster that accepts connections. Its term is its 1-based position in the node list.
 
 Marker files next to the data directory change the stub's behaviour:
 - `unready`: it reports that it is not ready.

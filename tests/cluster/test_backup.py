@@ -72,10 +72,7 @@ def check_refusals(cluster: Cluster, file: Path) -> None:
 
 
 def test_second_restore_reuses_no_numbers_and_rejects_an_old_disk(combined, tmp_path):
-    """Each restore creates a new group identity, with different tokens, message ids and versions.
-
-    A node that has data from the first restore reports the mismatch after the second restore.
-    """
+    """Tokens, message ids and versions differ between restores. A node with data of the first restore reports it."""
     surroundings = combined.surroundings
     files = {group: tmp_path / f"{group}.backup" for group in ("lock", "queue", "cache")}
     for group, file in files.items():
@@ -145,7 +142,6 @@ def numbers_given(cluster: Cluster) -> dict[str, int]:
 
 
 def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):
-    """Operators need this if they run nodes in their own containers or under their own supervisor."""
     file, cluster = backup_in(tmp_path, "lock"), "n1=127.0.0.1:8001,n2=127.0.0.1:8002"
 
     restore_node(file, tmp_path / "n1", cluster)

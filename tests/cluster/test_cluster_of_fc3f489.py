@@ -93,11 +93,7 @@ def test_commands_that_need_streams_report_that_old_nodes_lack_them(surroundings
 
 
 def test_down_stops_the_old_cluster_and_up_resumes_it(surroundings, offset, capsys):
-    """The cluster keeps its ports, topology and data.
-
-    Release fc3f489 read settings from the environment of each command. The first `up` of the current release stores
-    them.
-    """
+    """Ports, topology and data are kept. fc3f489 stored no settings, so the first new `up` stores them."""
     home = surroundings.home
     down(surroundings, wipe=False)
     assert f"The cluster is down (combined, local mode, ports moved by {offset})." in capsys.readouterr().out
@@ -117,7 +113,6 @@ def test_down_stops_the_old_cluster_and_up_resumes_it(surroundings, offset, caps
 
 
 def test_old_cluster_can_be_upgraded_node_by_node(surroundings, offset):
-    """During the upgrade, nodes of both releases form one cluster."""
     for node_id in NODES:
         stop_nodes(surroundings, [node_id])
         assert states(surroundings) == {**dict.fromkeys(NODES, "running"), node_id: "stopped"}

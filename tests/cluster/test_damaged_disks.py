@@ -143,8 +143,7 @@ def test_repair_is_rejected_without_a_majority_of_healthy_voters(combined):
 
 
 def hashes_at_one_index(cluster: Cluster, group: str) -> list[str]:
-    """Returns the state hashes of all nodes at the same applied index. Retries, because the leader may append
-    entries at any time."""
+    """Waits until all nodes have the same applied index, and returns their state hashes."""
 
     def told() -> list[str]:
         answers = [ask(port, f"/admin/hash?group={group}")[1] for port in cluster.ports()]

@@ -151,10 +151,7 @@ def test_failed_compose_shows_its_last_lines_and_the_log_path(backend, docker, t
 
 
 def test_new_cluster_rejects_the_volumes_of_another_cluster(backend, docker):
-    """The volumes store their cluster id, so the new nodes would exit at once.
-
-    Volumes of fc3f489 have no cluster id and are accepted. The `down` of that release leaves no cluster record.
-    """
+    """The volumes store their cluster id, so new nodes would exit. Volumes of fc3f489 have no id and are accepted."""
     (docker / "ps").write_text("")
     (docker / "volume").write_text("mufakat_node1\nmufakat_node2\n")
     backend.prepare()

@@ -20,7 +20,6 @@ FIRST_WRITE_SECONDS_MAX = 10.0
 
 
 def test_killing_the_leader_under_load_loses_no_acknowledged_write(combined):
-    """An `ok` response means that a majority has the write on disk."""
     victim = combined.leader("cache")
     with writers(combined.ports()) as done:
         wait_until(lambda: len(done.times) >= 50)

@@ -28,7 +28,7 @@ def compose_services(text: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
 def test_compose_file_has_the_nodes_of_its_topology(topology):
-    """The YAML repeats the table in `topology.py` for users who run compose directly."""
+    """The YAML repeats the table in `topology.py`, so that compose can be used directly."""
     text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
 
     services = compose_services(text)
@@ -83,7 +83,6 @@ def test_container_log_size_is_limited(topology):
 
 @pytest.mark.parametrize("name", COMPOSE_FILES.values())
 def test_compose_file_passes_on_every_cluster_setting(name):
-    """Every setting given to `mufakat up` must reach the containers."""
     environment = (ROOT / "docker" / name).read_text().partition("x-environment:")[2].partition("\n\n")[0]
 
     handed_on = set(re.findall(r"^  (MUFAKAT_\w+):", environment, flags=re.MULTILINE))

@@ -35,10 +35,7 @@ def change(port: int, **body: dict[str, str]) -> tuple[int, Any]:
 
 
 def is_bound(port: int, node_id: str) -> bool:
-    """Returns True if every group has recorded the incarnation of the node's data directory.
-
-    Until then, a wiped node is accepted like a node that starts late.
-    """
+    """Returns True if every group knows the node's data directory. Until then, a wipe is not detected."""
     _, answer = call(port, "/admin/members")
     listed = [member for group in answer["groups"].values() for member in group["members"]]
     return all(member["bound"] for member in listed if member["id"] == node_id)

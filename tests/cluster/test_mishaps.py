@@ -267,7 +267,7 @@ def test_write_error_names_the_file(stubs, monkeypatch):
 
 
 def test_unreadable_data_directory_does_not_affect_other_nodes(stubs):
-    """An example is a dead mount. The other nodes are shown and stopped, and the error names the directory."""
+    """The other nodes are shown and stopped, and the error names the directory (a dead mount, for example)."""
     backend, data = stubs.require_backend(), folder_of(stubs, "node1") / "data"
     kill_nodes(stubs, ["node1"])
     shutil.rmtree(data)
@@ -311,7 +311,6 @@ def test_wipe_follows_only_links_to_topology_and_data_directories(
 
 
 def test_incomplete_wipe_reports_the_remaining_file(stubs, monkeypatch):
-    """An example is an immutable file."""
     stays = folder_of(stubs, "node1") / "data" / "stays"
     stays.touch()
     real = os.unlink

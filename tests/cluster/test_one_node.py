@@ -139,7 +139,6 @@ def test_sighup_reopens_the_log_file(tmp_path):
 
 
 def test_sighup_stops_a_node_only_if_its_terminal_was_closed(tmp_path):
-    """Closing a terminal window must not leave a node running."""
     ours, its = os.openpty()
     node = Node(tmp_path, lambda: os.dup2(its, 0))
     os.close(its)

@@ -15,8 +15,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
-    """A shell with a running cluster. Three nodes replace the documented nine, because they start faster and return
-    the same responses."""
+    """A shell with a running cluster. Three nodes start faster than the documented nine, and respond the same."""
     home, offset = tmp_path_factory.mktemp("home"), free_port_offset("combined")
     environ = {"MUFAKAT_HOME": str(home), "TOPOLOGY": "combined", "MODE": "local", "PORT_OFFSET": str(offset)}
     nodes = TOPOLOGIES["combined"].shifted(offset).nodes

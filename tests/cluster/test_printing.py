@@ -6,7 +6,6 @@ from services.cluster.printing import ProgressLine
 
 
 def test_without_a_terminal_only_long_waits_print_progress(capsys, monkeypatch):
-    """This keeps the logs of scripts short."""
     progress = ProgressLine()
     progress.update("1 of 3 nodes ready", share=1 / 3)
     assert "" == capsys.readouterr().out

@@ -64,7 +64,6 @@ def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatc
 
 
 def test_reused_pid_is_not_mistaken_for_the_node(stubs):
-    """`kill` must never signal an unrelated process."""
     backend = stubs.require_backend()
     kill_nodes(stubs, ["node1"])
     path = data_of(stubs, "node1") / PROCESS_NAME
@@ -84,10 +83,7 @@ def test_node_that_exits_before_writing_its_process_file_is_dead_not_stopped(stu
 
 
 def test_start_mark_is_stable_and_exists_only_for_a_live_process(monkeypatch):
-    """An exited process has no start mark, even as a zombie.
-
-    Without /proc, the mark is the start time from `ps`. It must not depend on the caller's time zone or locale.
-    """
+    """A zombie has no mark. Without /proc, the mark comes from `ps` and must not depend on time zone or locale."""
     child = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     mark = start_mark(child.pid)
     assert mark and start_mark(child.pid) == mark

@@ -115,12 +115,10 @@ AFTER_NODE2_IS_BACK = [
 
 
 def test_recorded_session_works_on_the_separated_topology(separated):
-    """The session uses a lock, a message and a cache line, and reads the metrics that a dashboard needs."""
     play(SEPARATED_USE, port_offset=separated.port_offset)
 
 
 def test_recorded_session_works_on_the_combined_topology(combined):
-    """The session uses all three nodes, and one node is stopped and restarted."""
     play(COMBINED_USE, port_offset=combined.port_offset)
     stop_nodes(combined.surroundings, ["node2"])
     play(WHILE_NODE2_IS_AWAY, port_offset=combined.port_offset)

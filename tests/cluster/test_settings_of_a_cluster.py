@@ -172,10 +172,7 @@ def test_invalid_settings_are_not_stored(shell, assignments, sentence):
 
 
 def test_secret_and_cluster_id_can_only_change_while_the_cluster_is_down(shell, request_combined):
-    """Setting them is needed if the home directory is lost but container volumes still hold the data.
-
-    The nodes would refuse to start with a new cluster id.
-    """
+    """If the home is lost but container volumes remain, the nodes refuse to start without their old cluster id."""
     up(shell(), request_combined)
     for assignment in ("CLUSTER_SECRET=another secret of the cluster", "CLUSTER_ID=the-one-of-before"):
         with pytest.raises(InTheWay, match="mufakat down"):

@@ -245,7 +245,6 @@ def following(surroundings) -> "subprocess.Popen[str]":
 
 
 def test_logs_follow_survives_rotation_and_exits_quietly_on_interrupt(stubs):
-    """Ctrl-C is the normal way to end this command."""
     log = stubs.home.root / "combined" / "node2" / "node.log"
 
     with following(stubs) as process:
@@ -292,10 +291,7 @@ def test_explicit_mode_is_required_and_default_mode_is_detected(surroundings, ca
 
 
 def test_failed_image_build_falls_back_to_local_mode(surroundings, request_combined, capsys, monkeypatch):
-    """The first README command must work on a host that has an engine but cannot build the image.
-
-    There is no fallback if the user explicitly requested Docker.
-    """
+    """The README's first command must work without the image. An explicit request for Docker has no fallback."""
 
     def prepare(self: DockerBackend) -> None:
         raise ImageNotBuilt("The image could not be built.")

@@ -48,10 +48,7 @@ ASK_AGAIN_SECONDS = 0.05
 
 
 def free_port_offset(topology: str) -> int:
-    """Returns an offset at which all ports of the topology are free.
-
-    Up to ten xdist workers use separate ports, so another worker cannot take the port of a stopped node.
-    """
+    """Returns an offset at which all ports of the topology are free. Up to ten xdist workers get disjoint ports."""
     worker = int(os.environ.get(WORKER_VARIABLE, "gw0").removeprefix("gw")) % 10
     for _ in range(100):
         # The ports of one cluster differ by less than ten, or by 100 to 400 more than a multiple of 500.
@@ -113,11 +110,9 @@ class Cluster:
     port_offset: int
 
     def port(self, node_id: str) -> int:
-        """Returns the client port of a node."""
         return self.backend.topology.node(node_id).client_port
 
     def ports(self, *, without: str = "") -> list[int]:
-        """Returns the client ports of all nodes except `without`."""
         return [node.client_port for node in self.backend.topology.nodes if node.id != without]
 
     def leader(self, group: str) -> str:
@@ -144,7 +139,6 @@ def running_cluster(
 
 
 def is_ready(port: int) -> bool:
-    """Returns True if the node responds to `/readyz` with 200."""
     try:
         return call(port, "/readyz")[0] == 200
     except (OSError, http.client.HTTPException):
@@ -205,10 +199,7 @@ def ask(
 
 
 def wait_raised(port: int) -> None:
-    """Waits until all groups of the node use the newest log version that the node supports.
-
-    A node becomes ready slightly earlier, and its responses omit the newer fields until then.
-    """
+    """Waits until the node uses its newest log version. Before that, a ready node omits newer response fields."""
 
     def is_raised() -> bool:
         groups = call(port, "/status")[1]["groups"].values()

@@ -1,6 +1,6 @@
-"""Checks of libraries that count by scripts of their own, with several clients of one key.
+"""Checks for libraries that count with their own Lua scripts, while several clients use the same key.
 
-Each function calls `halfway` once, when a part of the work is done.
+Each check calls `halfway` once in the middle of the work.
 """
 
 import threading
@@ -19,23 +19,22 @@ from tests.cluster.tools import wait_until
 from tests.languages import Program, make_program
 from tests.redis_clients.work import ROUNDS, judge
 
-#: How often a key is allowed.
+#: The number of calls that the rate limit allows for each key.
 LIMIT = 20
-#: Keys that are used up in each half.
+#: The number of keys that are exhausted before `halfway`, and again after it.
 KEYS = 5
 
-#: Nothing is sent again, so that no error is hidden. An election may take longer than the usual 5 s.
+#: Disable retries, so that no error is hidden. An election may take longer than the default timeout of 5 s.
 ONCE = {"retry": Retry(NoBackoff(), 0), "socket_timeout": 30}
 
 
 def make_limiter(language: str, folder: Path) -> Program:
-    """A program with the rate limiters of this language."""
     return make_program(Path(__file__).parent / "limits" / language, folder)
 
 
 def check_limits(program: Program, ports: Sequence[int], halfway: Callable[[], object]) -> None:
-    """All clients ask for one key until it is refused to them, then for the next. So each key was allowed exactly as
-    often as the limit says. The program in Go also holds a lock by redislock."""
+    """Checks that each key allows exactly `LIMIT` calls from concurrent clients. The Go program also tests
+    redislock."""
     told = program.work([str(LIMIT), str(KEYS), *(f"127.0.0.1:{port}" for port in (*ports, *ports))], halfway)
 
     assert dict.fromkeys(told["allowed"], LIMIT) == told["allowed"]
@@ -44,7 +43,7 @@ def check_limits(program: Program, ports: Sequence[int], halfway: Callable[[], o
 
 
 def check_django_redis(ports: Sequence[int], halfway: Callable[[], object]) -> None:
-    """`incr` returns each number once."""
+    """Checks that concurrent `incr` calls return each number exactly once."""
     if not settings.configured:
         settings.configure()
     options = {"OPTIONS": {"CONNECTION_POOL_KWARGS": ONCE}}

@@ -1,4 +1,4 @@
-"""Django's own cache for Redis and django-redis, set up as their docs tell."""
+"""Tests Django's built-in Redis cache and django-redis, configured as in their docs."""
 
 from contextlib import contextmanager
 
@@ -16,13 +16,13 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 @pytest.fixture(autouse=True, scope="module")
 def django():
-    """Caches ask for its settings, and find the defaults."""
+    """Configures Django with its default settings, which the cache backends read."""
     if not settings.configured:
         settings.configure()
 
 
 class LockedByAdd(RedisCache):
-    """What programs do without a lock in their cache."""
+    """Django's cache has no lock, so this class builds one from `add`, as applications do."""
 
     @contextmanager
     def lock(self, name, timeout):
@@ -36,7 +36,7 @@ def url(port):
 
 
 @pytest.mark.parametrize("kind", [RedisCache, RedisCacheWithLocks])
-def test_all_that_a_cache_of_django_does(combined, kind):
+def test_django_cache_api_works(combined, kind):
     cache = kind(url(redis_ports(combined)["node2"]), {})
 
     cache.set("user", {"name": "Arya"}, timeout=60)
@@ -59,7 +59,7 @@ def test_all_that_a_cache_of_django_does(combined, kind):
     assert {} == cache.get_many(["visits", "c"])
 
 
-def test_what_only_django_redis_has(combined):
+def test_django_redis_extensions_work(combined):
     cache = RedisCacheWithLocks(url(redis_ports(combined)["node2"]), {})
     cache.set_many({"page:1": 1, "page:2": 2, "user:1": 3}, timeout=60)
 
@@ -70,14 +70,14 @@ def test_what_only_django_redis_has(combined):
         assert not cache.lock("lock", timeout=5).acquire(blocking=False)
 
 
-def test_the_cache_of_django_goes_on_at_another_node(combined):
+def test_django_cache_on_a_follower_survives_a_leader_failure(combined):
     victim = combined.leader("cache")
     ports = [port for node, port in redis_ports(combined).items() if node != victim]
 
     work_while_a_node_dies(combined, victim, [LockedByAdd(url(port), {}) for port in ports], RedisError)
 
 
-def test_django_redis_finds_another_node_by_sentinel(combined):
+def test_django_redis_fails_over_with_sentinel(combined):
     victim = combined.leader("cache")
     options = {
         "CLIENT_CLASS": "django_redis.client.SentinelClient",

@@ -1,5 +1,7 @@
-"""Rate limiters, locks and counters of well-known libraries, at nodes that live on while the leader dies. No call may
-fail. `tests/test_installed.py` runs them on an installed wheel."""
+"""Tests the rate limiters, locks and counters of popular libraries on followers while the leader is killed.
+
+No call may fail. `tests/test_installed.py` runs the same checks on an installed wheel.
+"""
 
 from functools import partial
 
@@ -24,10 +26,10 @@ def kill_leader(combined):
 
 
 @pytest.mark.parametrize("language", ["node", "go", "java"])
-def test_no_limit_is_exceeded_or_missed(language, tmp_path, survivors, kill_leader):
-    """By redis_rate, rate-limit-redis, rate-limiter-flexible and Bucket4j. redislock lets one in at a time."""
+def test_rate_limiters_allow_exactly_the_limit(language, tmp_path, survivors, kill_leader):
+    """Covers redis_rate, rate-limit-redis, rate-limiter-flexible, Bucket4j, and the mutual exclusion of redislock."""
     check_limits(make_limiter(language, tmp_path / "program"), survivors, kill_leader)
 
 
-def test_django_redis_gives_each_number_once(survivors, kill_leader):
+def test_django_redis_incr_returns_each_number_once(survivors, kill_leader):
     check_django_redis(survivors, kill_leader)

@@ -1,7 +1,8 @@
-"""Clients of other languages, each in a small program that works while a leader dies: see `tests/languages.py`.
+"""Tests Redis clients of other languages while the leader is killed. See `tests/languages.py`.
 
-A program is called with a name that Sentinels know, how many lines it has to write, for how many ms it may hold a
-lock, and the addresses of the Sentinels. It says what was acknowledged and who held the lock when.
+Each client is a small program with these arguments: the Sentinel master name, the number of keys to write, the lock
+timeout in ms, and the Sentinel addresses. It prints the acknowledged writes and the intervals in which it held the
+lock.
 """
 
 from pathlib import Path
@@ -20,7 +21,7 @@ def program(request: pytest.FixtureRequest, tmp_path: Path) -> Program:
     return make_program(Path(__file__).parent / request.param, tmp_path / "program")
 
 
-def test_clients_of_other_languages_find_another_node(program, combined):
+def test_clients_of_other_languages_fail_over_with_sentinel(program, combined):
     victim, ports = combined.leader("cache"), redis_ports(combined)
     given = [victim, str(ROUNDS), str(LOCK_SECONDS * 1000), *(f"127.0.0.1:{port}" for port in ports.values())]
 

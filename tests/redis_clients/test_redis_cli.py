@@ -1,4 +1,4 @@
-"""redis-cli, as people and scripts of the shell use it."""
+"""Tests redis-cli, as it is used interactively and in shell scripts."""
 
 import shutil
 import subprocess
@@ -15,7 +15,7 @@ pytestmark = [
 ]
 
 
-def test_the_command_of_redis_goes_on_when_the_leader_dies(combined):
+def test_redis_cli_keeps_working_after_a_leader_failure(combined):
     victim = combined.leader("cache")
     port = next(port for node, port in redis_ports(combined).items() if node != victim)
 

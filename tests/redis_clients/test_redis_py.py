@@ -1,4 +1,4 @@
-"""redis-py, as its users set it up, on a cluster whose leader dies."""
+"""Tests common redis-py setups on a cluster whose leader is killed."""
 
 import asyncio
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ WORKERS = 3
 
 
 class Awaited:
-    """The client for asyncio, used by one thread."""
+    """A blocking wrapper for the asyncio client. Only one thread may use it."""
 
     def __init__(self, client: aioredis.Redis) -> None:
         self._client = client
@@ -49,7 +49,7 @@ class Awaited:
 
 
 async def test_values_and_locks():
-    """All that most programs ask for, at a node without processes."""
+    """Covers the most common calls on an in-process cluster."""
     async with redis_cluster() as cluster, aioredis.Redis(port=cluster.ports["node1"]) as client:
         assert await client.set("greeting", "halo dunia")
         assert b"halo dunia" == await client.get("greeting")
@@ -67,8 +67,8 @@ def sentinels(combined):
 
 @pytest.mark.cluster
 @pytest.mark.long
-def test_clients_of_the_other_nodes_go_on(combined):
-    """Who connects to one node, as most do, notices no election."""
+def test_clients_of_followers_survive_a_leader_failure(combined):
+    """Most clients connect to a single node. They keep working across an election."""
     victim = combined.leader("cache")
     ports = [port for node, port in redis_ports(combined).items() if node != victim]
 
@@ -77,8 +77,8 @@ def test_clients_of_the_other_nodes_go_on(combined):
 
 @pytest.mark.cluster
 @pytest.mark.long
-def test_clients_find_another_node_by_sentinel(combined, sentinels):
-    """They are connected to the node that dies."""
+def test_clients_fail_over_with_sentinel(combined, sentinels):
+    """The clients are connected to the node that is killed."""
     victim = combined.leader("cache")
     clients = [Sentinel(sentinels).master_for(victim) for _ in range(WORKERS)]
 
@@ -87,7 +87,7 @@ def test_clients_find_another_node_by_sentinel(combined, sentinels):
 
 @pytest.mark.cluster
 @pytest.mark.long
-def test_clients_for_asyncio_find_another_node_by_sentinel(combined, sentinels):
+def test_asyncio_clients_fail_over_with_sentinel(combined, sentinels):
     victim = combined.leader("cache")
     clients = [Awaited(aioredis.Sentinel(sentinels).master_for(victim)) for _ in range(WORKERS)]
 
@@ -96,8 +96,8 @@ def test_clients_for_asyncio_find_another_node_by_sentinel(combined, sentinels):
 
 @pytest.mark.cluster
 @pytest.mark.long
-def test_what_a_client_keeps_is_never_old_for_long(combined):
-    """Its own memory answers, until another client has written; also once the leader has gone."""
+def test_client_side_cache_is_invalidated_by_writes(combined):
+    """Invalidation must also work after the leader was killed."""
     victim = combined.leader("cache")
     port, other = (port for node, port in redis_ports(combined).items() if node != victim)
     reader, writer = Redis(port=port, protocol=3, cache_config=CacheConfig()), Redis(port=other)

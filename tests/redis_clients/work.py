@@ -1,7 +1,7 @@
-"""Work that goes on while the leader of the cache dies, for every client of Redis that has `get`, `set` and locks.
+"""A workload that runs while the cache leader is killed, for any Redis client with `get`, `set` and locks.
 
-Each worker takes a lock, writes a line of its own and gives the lock back, again and again. The rule of this file: it
-does nothing about a call that fails, but makes the next one. So whatever finds another node, the client does.
+Each worker repeatedly acquires a lock, writes a new key and releases the lock. After an error, it simply continues
+with the next round. So any failover to another node is done by the client library.
 """
 
 import threading
@@ -16,15 +16,15 @@ from typing import Any, Protocol
 from services.cluster.redis_ports import redis_port
 from tests.cluster.tools import Cluster, kill_process_of, wait_until
 
-#: What is done before the leader dies, and once more after it.
+#: The number of writes before the leader is killed, and again after that.
 ROUNDS = 30
 
-#: A lock that was taken by a call whose answer got lost is free after this.
+#: The lock timeout. It frees a lock whose acquire response was lost.
 LOCK_SECONDS = 5
 
 
 class Client(Protocol):
-    """What a worker asks of a client."""
+    """The client methods that a worker uses."""
 
     def set(self, key: str, value: Any) -> Any: ...
 
@@ -35,17 +35,17 @@ class Client(Protocol):
 
 @dataclass(slots=True)
 class Work:
-    """What was acknowledged, and who held the lock when."""
+    """The acknowledged writes and the lock intervals of all workers."""
 
-    #: What a client may raise while a leader dies.
+    #: The exception that a client may raise during a leader failure.
     errors: type[Exception]
     lines: dict[str, int] = field(default_factory=dict)
-    #: From when to when somebody could count on the lock.
+    #: The intervals in which a worker could rely on holding the lock.
     held: list[tuple[float, float]] = field(default_factory=list)
     is_over: threading.Event = field(default_factory=threading.Event)
 
     def work(self, client: Client, name: str) -> None:
-        """One worker, until the work is over."""
+        """Runs one worker until `is_over` is set."""
         for number in count():
             if self.is_over.is_set():
                 return
@@ -59,18 +59,17 @@ class Work:
                     finally:
                         self.held.append((taken, min(time.monotonic(), asked + LOCK_SECONDS)))
             except self.errors:
-                # Else it would do nothing but fail until there is a leader.
+                # Avoid a busy loop while there is no leader.
                 self.is_over.wait(0.05)
 
 
 def redis_ports(cluster: Cluster) -> dict[str, int]:
-    """By node, where it serves Redis's clients."""
     made = cluster.surroundings.home.require_cluster()
     return {node.id: redis_port(made, node) for node in cluster.backend.topology.nodes}
 
 
 def judge(client: Client, lines: Mapping[str, int], held: Iterable[Sequence[float]]) -> None:
-    """What was acknowledged is there, and one held the lock at a time."""
+    """Checks that all acknowledged writes exist and that no lock intervals overlap."""
     found = {key: int(client.get(key) or 0) for key in lines}
     assert lines == found
     assert [] == [(one, other) for one, other in pairwise(sorted(held)) if other[0] < one[1]]
@@ -79,7 +78,7 @@ def judge(client: Client, lines: Mapping[str, int], held: Iterable[Sequence[floa
 def work_while_a_node_dies(
     cluster: Cluster, victim: str, clients: Sequence[Client], errors: type[Exception]
 ) -> None:
-    """Fails if the clients do not go on, if something acknowledged is lost, or if two held the lock at once."""
+    """Kills `victim` under load. Fails if the clients stall, a write is lost, or two clients held the lock."""
     work = Work(errors)
     with ThreadPoolExecutor(len(clients)) as workers:
         running = [

@@ -1,4 +1,4 @@
-"""A cluster for each test: they end nodes."""
+"""Provides a new cluster for each test, because the tests kill nodes."""
 
 from tests.redis_clients.conftest import combined
 

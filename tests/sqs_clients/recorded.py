@@ -1,7 +1,8 @@
-"""What frameworks of Ruby and PHP send to SQS, byte for byte, and what they look for in the answers.
+"""The exact SQS requests of Ruby and PHP frameworks, and the parts of the responses that they need.
 
-`{url}` stands for the queue's URL, and `{receipt}` for the last receipt handle; in a request as this SDK escapes it.
-The SDKs for these languages send what concerns a queue to the path of its URL, in both protocols.
+`{url}` is replaced with the queue URL and `{receipt}` with the latest receipt handle. In requests, both are escaped
+in the same way as by the SDK. These SDKs send queue operations to the path of the queue URL, in both the JSON
+protocol and the query protocol.
 """
 
 import json
@@ -12,11 +13,11 @@ from urllib.parse import quote
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """The requests of one framework by one version of its SDK."""
+    """The requests that one framework sends with one version of its SDK."""
 
     head: str
     escape: Callable[[str], str]
-    #: Operation, body, and pieces of the answer.
+    #: The operation, the request body, and the expected substrings of the response.
     requests: Sequence[tuple[str, str, Sequence[str]]]
 
 
@@ -160,7 +161,7 @@ LARAVEL = Recording(
                 '"Attributes":{"ApproximateReceiveCount":"1"}',
             ],
         ),
-        # A job that is released, to be tried again at once.
+        # Release the job for an immediate retry.
         (
             "ChangeMessageVisibility",
             '{"QueueUrl":"{url}","ReceiptHandle":"{receipt}","VisibilityTimeout":0}',

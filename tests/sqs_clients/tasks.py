@@ -1,4 +1,4 @@
-"""What the worker of test_celery.py does. `CELERY_BROKER_URL` says where its queue is."""
+"""The Celery application of test_celery.py. `CELERY_BROKER_URL` has the address of its broker."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ from celery import Celery
 from tests.sqs_clients.work import VISIBILITY_SECONDS
 
 app = Celery("tasks", set_as_current=False)
-# A task whose end could not be told comes again.
+# If the acknowledgement of a task is lost, the task is redelivered.
 app.conf.task_acks_late = True
 app.conf.broker_transport_options = {
     "region": "us-east-1",
@@ -17,5 +17,5 @@ app.conf.broker_transport_options = {
 
 @app.task
 def note(number: int) -> None:
-    """Say in the folder of the worker that it was done."""
+    """Creates a marker file in the worker's directory to show that the task ran."""
     Path(f"{number}.done").touch()

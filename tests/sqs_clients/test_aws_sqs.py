@@ -1,6 +1,6 @@
-"""`aws sqs`, as people and scripts of the shell use it.
+"""Tests `aws sqs`, as it is used interactively and in shell scripts.
 
-They say `--endpoint-url`: for regions of Amazon's, version 1 of this command does not look at the variable.
+The test passes `--endpoint-url`, because version 1 of the CLI ignores the endpoint variable for AWS regions.
 """
 
 import json
@@ -24,12 +24,11 @@ def awscli(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return fetch_python("awscli==1.46.3", tmp_path_factory.mktemp("awscli"))
 
 
-def test_the_command_of_amazon_goes_on_when_the_leader_dies(awscli, combined):
+def test_aws_cli_keeps_working_after_a_leader_failure(awscli, combined):
     victim = combined.leader("queue")
     port = combined.ports(without=victim)[0]
 
     def aws(*words: str) -> Any:
-        """What it prints."""
         done = subprocess.run(
             [sys.executable, "-m", "awscli", "--endpoint-url", f"http://127.0.0.1:{port}", "sqs", *words],
             env={**os.environ, **settings_for(port), "PYTHONPATH": str(awscli)},

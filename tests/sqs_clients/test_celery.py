@@ -1,4 +1,4 @@
-"""Celery over SQS, by kombu's own transport."""
+"""Tests Celery with kombu's SQS transport."""
 
 import os
 from pathlib import Path
@@ -19,11 +19,11 @@ TASKS = 50
 
 @pytest.fixture(scope="module")
 def curl(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Workers of kombu ask SQS by this package, which is made for each system."""
+    """Installs pycurl, a platform-specific package that kombu's workers need for SQS."""
     return fetch_python("pycurl==7.49.1", tmp_path_factory.mktemp("curl"))
 
 
-def test_each_task_is_done_while_the_leader_dies(curl, combined, tmp_path, monkeypatch):
+def test_all_tasks_run_despite_a_leader_failure(curl, combined, tmp_path, monkeypatch):
     victim = combined.leader("queue")
     port = combined.ports(without=victim)[0]
     environ = {

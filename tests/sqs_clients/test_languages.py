@@ -1,10 +1,11 @@
-"""Amazon's SDKs, each in a small program that works while a leader dies: see `tests/languages.py`.
+"""Tests the AWS SDKs of several languages while the leader is killed. See `tests/languages.py`.
 
-A program is called with the URL of a queue, and how many messages it has to delete. It does nothing about a call that
-fails, but makes the next one: whatever tries again, the SDK does. It says what it sent, received and deleted.
+Each SDK runs in a small program that gets a queue URL and the number of messages to delete. After an error, the
+program simply continues, so all retries are done by the SDK. It prints the messages that it sent, received and
+deleted.
 
-An SDK knows one address. So the node that it asks is one that lives; when that one dies, it can only wait until the
-node is back.
+An SDK uses a single address, so the test connects it to a follower. If that node failed, the SDK could only wait
+for its restart.
 """
 
 from pathlib import Path
@@ -22,7 +23,7 @@ def program(request: pytest.FixtureRequest, tmp_path: Path) -> Program:
     return make_program(Path(__file__).parent / request.param, tmp_path / "program")
 
 
-def test_nothing_acknowledged_is_lost_when_the_leader_dies(program, combined):
+def test_leader_failure_loses_no_acknowledged_message(program, combined):
     victim = combined.leader("queue")
     port = combined.ports(without=victim)[0]
     sqs = client_of(port)

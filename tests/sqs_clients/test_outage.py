@@ -1,4 +1,4 @@
-"""What a consumer notices of the time without a leader."""
+"""Tests the behaviour of an SQS consumer while there is no leader."""
 
 import pytest
 from botocore.exceptions import ClientError
@@ -7,8 +7,8 @@ from raft.errors import NoLeader, OutcomeUnknown
 from tests.services.sqs.hosting import serving_sqs
 
 
-async def test_a_long_poll_outlasts_the_time_without_a_leader():
-    """An SDK would try again, but Celery's workers end at any 5xx."""
+async def test_long_poll_survives_the_loss_of_the_leader():
+    """An SDK would retry, but Celery workers exit on any 5xx response."""
 
     async def lose_the_leader(*_, **__):
         del sqs.node.propose
@@ -22,7 +22,7 @@ async def test_a_long_poll_outlasts_the_time_without_a_leader():
         assert ["1"] == [message["Body"] for message in await sqs.received(url, WaitTimeSeconds=20)]
 
 
-async def test_who_does_not_wait_is_told_that_there_is_no_leader():
+async def test_short_poll_without_a_leader_fails_with_service_unavailable():
     async with serving_sqs() as sqs:
         url = await sqs.queue()
         sqs.node.unreadable = NoLeader()

@@ -1,4 +1,4 @@
-"""The programs of docs/sqs.md put their message in, each by its language's SDK."""
+"""Tests that the example programs in docs/sqs.md send their message with the SDK of each language."""
 
 import asyncio
 import os
@@ -15,7 +15,7 @@ from tests.sqs_clients.work import settings_for
 
 pytestmark = pytest.mark.long
 
-#: By the name of the language on the page: its folder here, the file, and what stands around the lines of the page.
+#: For each language of the page: the project directory, the source file, and a template for the example code.
 AROUND = {
     "python": ("python", "work.py", "{}"),
     "js": ("node", "work.js", "{}"),
@@ -47,7 +47,7 @@ public class Work {{ public static void main(String[] arguments) {{
 
 
 @pytest.mark.parametrize("language", AROUND)
-async def test_a_program_of_the_page_puts_its_message_in(language, tmp_path):
+async def test_documented_example_sends_its_message(language, tmp_path):
     folder, file, around = AROUND[language]
     source = shutil.copytree(Path(__file__).parent / folder, tmp_path / folder)
     (source / file).write_text(around.format("".join(programs_of("sqs.md", language))))

@@ -1,4 +1,4 @@
-"""Frameworks of Ruby and PHP, by what they send: `recorded.py`."""
+"""Replays the requests of Ruby and PHP frameworks from `recorded.py`."""
 
 import asyncio
 import re
@@ -11,7 +11,7 @@ from tests.sqs_clients.recorded import RECORDINGS
 
 
 class Connection:
-    """One that is kept open, as by these SDKs."""
+    """A keep-alive connection, as these SDKs use."""
 
     def __init__(self, reader, writer, url):
         self.url = url
@@ -20,7 +20,7 @@ class Connection:
         self._receipt = ""
 
     async def ask(self, recording, operation, body, call):
-        """What is answered. The next request may name its receipt handle."""
+        """Sends a request and returns the response body. Stores its receipt handle for later requests."""
         url = urlsplit(self.url)
         path = url.path if "{url}" in body else "/"
         for name, value in (("{url}", self.url), ("{receipt}", self._receipt)):
@@ -38,7 +38,7 @@ class Connection:
 
 @pytest.fixture
 async def connection():
-    """To a node with the queue `jobs`."""
+    """A connection to a node that has the queue `jobs`."""
     async with serving_sqs() as sqs:
         url = await sqs.queue("jobs")
         reader, writer = await asyncio.open_connection("127.0.0.1", sqs.port)
@@ -47,7 +47,7 @@ async def connection():
 
 
 @pytest.mark.parametrize("name", RECORDINGS)
-async def test_each_request_has_the_answer_that_the_framework_needs(name, connection):
+async def test_each_request_gets_the_response_that_the_framework_needs(name, connection):
     for number, (operation, body, wanted) in enumerate(RECORDINGS[name].requests):
         answer = await connection.ask(RECORDINGS[name], operation, body, f"call {number}")
 
@@ -55,8 +55,8 @@ async def test_each_request_has_the_answer_that_the_framework_needs(name, connec
 
 
 @pytest.mark.parametrize("name", RECORDINGS)
-async def test_a_job_that_is_sent_again_is_put_in_once(name, connection):
-    """Each SDK has a header by which its tries are known for one call."""
+async def test_retried_job_is_enqueued_once(name, connection):
+    """Each SDK sends an invocation id header that is the same for all attempts of a call."""
     (sent,) = (each for each in RECORDINGS[name].requests if each[0] == "SendMessage")
 
     answers = [await connection.ask(RECORDINGS[name], *sent[:2], "one call") for _ in range(2)]

@@ -1,4 +1,4 @@
-"""What the clients of SQS are told, and what must hold for the messages that they had while a leader died."""
+"""Settings for SQS clients, and checks for the messages that they handled during a leader failure."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -8,15 +8,15 @@ import boto3
 
 from tests.cluster.tools import wait_until
 
-#: How many messages are deleted before the leader dies, and once more after it.
+#: The number of messages to delete before the leader is killed, and again after that.
 ROUNDS = 30
 
-#: A message that was given to a call whose answer got lost comes again after this.
+#: A message in a lost response is redelivered after this time.
 VISIBILITY_SECONDS = 5
 
 
 def settings_for(port: int) -> dict[str, str]:
-    """The variables by which every SDK finds this node. It then looks for keys and settings nowhere else."""
+    """Returns environment variables that point every SDK at this node and disable other sources of credentials."""
     return {
         "AWS_ENDPOINT_URL_SQS": f"http://127.0.0.1:{port}",
         "AWS_REGION": "us-east-1",
@@ -30,7 +30,6 @@ def settings_for(port: int) -> dict[str, str]:
 
 
 def client_of(port: int) -> Any:
-    """boto3's."""
     return boto3.client(
         "sqs",
         endpoint_url=f"http://127.0.0.1:{port}",
@@ -41,13 +40,12 @@ def client_of(port: int) -> Any:
 
 
 def create_queue(sqs: Any, name: str) -> str:
-    """Its URL."""
     answer = sqs.create_queue(QueueName=name, Attributes={"VisibilityTimeout": str(VISIBILITY_SECONDS)})
     return str(answer["QueueUrl"])
 
 
 def take_all(sqs: Any, queue: str) -> dict[str, str]:
-    """What is left, by id, also what somebody has received and not deleted."""
+    """Drains the queue, including in-flight messages, and returns the bodies by message id."""
     taken = {}
     counts = ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible"]
 
@@ -63,16 +61,16 @@ def take_all(sqs: Any, queue: str) -> dict[str, str]:
 
 
 def judge(told: Mapping[str, Sequence[Sequence[Any]]], left: Mapping[str, str]) -> None:
-    """What was acknowledged is there, once, and what was deleted never came again.
+    """Checks that each acknowledged message was enqueued exactly once, and that no deleted message was redelivered.
 
     Args:
-        told: by a program. `sent` has ids and bodies; `received` also when it was asked for; `deleted` has ids and
-            when that was acknowledged.
-        left: by `take_all`, after it.
+        told: a program's output. `sent` has `[id, body]`, `received` adds the request time, and `deleted` has `[id,
+            acknowledgement time]`.
+        left: the result of `take_all` after the program has exited.
     """
     found = {**{each: body for each, body, _ in told["received"]}, **left}
     assert {} == {each: body for each, body in told["sent"] if found.get(each) != body}
-    assert len(found) == len(set(found.values())), "a message was put in twice"
+    assert len(found) == len(set(found.values())), "a message was enqueued twice"
     deleted = {each: when for each, when in reversed(told["deleted"])}
     assert [] == [each for each, _, asked in told["received"] if asked > deleted.get(each, asked)]
     assert not deleted.keys() & left.keys()

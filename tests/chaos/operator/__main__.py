@@ -101,7 +101,6 @@ def table(world: World) -> str:
 
 
 def never_tried(world: World) -> list[str]:
-    """Returns the names of the actions that did not run."""
     names = [action.name for action in (*ACTIONS, *DISASTERS, *MORE_ACTIONS)]
     return [name for name in names if not world.counts[name] and (world.small_disk or name != "full disk")]
 

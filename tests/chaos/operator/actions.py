@@ -23,8 +23,6 @@ FREEZE_SECONDS_MAX = 3.0
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """An action that the random operator can choose."""
-
     name: str
     do: Callable[[World, random.Random], bool | None]
     #: The relative probability of choosing this action.
@@ -292,7 +290,6 @@ def several_at_once(world: World, chance: random.Random) -> None:
 
 
 def look_around(world: World, chance: random.Random) -> None:
-    """Runs a read-only command."""
     command = chance.choice((("status",), ("config", "show"), ("logs", "--lines", "5"), ("member", "list")))
     world.mufakat(*command)
 

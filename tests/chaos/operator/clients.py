@@ -69,7 +69,6 @@ class Clients:
             self._may_write.set()
 
     def acknowledged(self) -> Ledger:
-        """Returns a copy of the ledger."""
         with self._lock:
             return {kind: set(keys) for kind, keys in self._acknowledged.items()}
 

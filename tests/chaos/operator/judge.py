@@ -115,8 +115,7 @@ def _restored(world: World, _: Command, found: re.Match[str]) -> str:
     return f"{', '.join(missing)} holds nothing" if missing else ""
 
 
-#: Patterns of command output and their checks. A check returns "" if the output is true, or else describes the
-#: actual state.
+#: Output patterns and their checks. A check returns "" if the output is true, or else the actual state.
 STATEMENTS: tuple[tuple[str, Callable[[World, Command, re.Match[str]], str]], ...] = (
     (NODE + r" (was stopped|was killed|did not stop in time and was killed)\.", _is_gone),
     (NODE + r" \(pid \d+\) led .* and was killed\.", _is_gone),

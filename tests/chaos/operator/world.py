@@ -37,8 +37,6 @@ class Fault(AssertionError):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """The result of a finished command."""
-
     arguments: tuple[str, ...]
     #: Negative if a signal ended the command.
     exit_code: int
@@ -113,7 +111,6 @@ class World:
             print(f"[{time.strftime('%H:%M:%S')}] {self.history[-1]}", flush=True)
 
     def fault(self, what: str) -> Fault:
-        """Returns a `Fault` that includes the seed and the recent actions."""
         history = "\n  ".join(self.history[-60:])
         return Fault(f"seed {self.seed}: {what}\nActions so far (the last 60):\n  {history}")
 

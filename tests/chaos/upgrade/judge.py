@@ -101,7 +101,6 @@ class Judge:
                 await asyncio.sleep(LOOK_SECONDS)
 
     def on_noted(self, what: str, job: Job, at_s: float) -> None:
-        """Handles one journal record."""
         if what == "done":
             job.done.set()
         elif what == "began":

@@ -200,7 +200,6 @@ async def taskiq_worker(run: Run) -> None:
 
 
 def broker_of(run: Run) -> str:
-    """Returns the Celery broker URL of the nodes."""
     return f"mufakat://{run.nodes.replace('http://', '')}//"
 
 

@@ -50,8 +50,6 @@ async def by_taskiq(run: Run, queue: str) -> AsyncIterator[Send]:
 
 @dataclass(frozen=True, slots=True)
 class Staffed:
-    """A queue with its consumers."""
-
     queue: str
     consumers: tuple[Program, ...]
     #: The durations of the jobs. Each entry has its own sender.

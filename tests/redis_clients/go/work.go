@@ -1,4 +1,4 @@
-// The work of ../work.py by go-redis and redsync: see ../test_other_languages.py for what is said to it and what it prints.
+// The workload of ../work.py, using go-redis and redsync. See ../test_other_languages.py for arguments and output.
 package main
 
 import (
@@ -16,7 +16,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// What was acknowledged, and from when to when somebody could count on the lock, in ms.
+// The acknowledged writes, and the intervals (in ms) in which a worker could rely on holding the lock.
 type work struct {
 	mutex  sync.Mutex
 	isOver bool

@@ -1,5 +1,5 @@
-// The work of ../work.py by Jedis: see ../test_other_languages.py for what is said to it and what it prints.
-// Jedis has no locks, so they are held as the docs of Redis tell: SET with NX, and a script that gives back.
+// The workload of ../work.py, using Jedis. See ../test_other_languages.py for arguments and output.
+// Jedis has no locks, so this follows the Redis docs: SET with NX to acquire, and a script to release.
 
 import java.util.ArrayList;
 import java.util.Arrays;

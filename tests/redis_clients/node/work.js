@@ -1,4 +1,4 @@
-// The work of ../work.py by ioredis and redlock: see ../test_other_languages.py for what is said to it and what it prints.
+// The workload of ../work.py, using ioredis and redlock. See ../test_other_languages.py for arguments and output.
 const Redis = require("ioredis");
 const Redlock = require("redlock");
 

@@ -1,16 +1,16 @@
-"""Programs that were written against a release, and what that release told them.
+"""Backward compatibility tests: client programs written against a release, with the results that they got.
 
     a6f0564/
-        locks.py      asks a node for all that this release offers for locks
-        locks.json    what the release told it
-        lists.json    all that the release offers: requests, names in Python, commands, settings, compose files
+        locks.py      uses all lock features of this release
+        locks.json    the results that the program got from the release
+        lists.json    the public interface of the release: requests, Python names, commands, settings, compose files
 
-Today's version tells them the same: `test_programs` plays them, most of them in a simulated world. What is new does
-not count. `corrected` says where something is another way on purpose.
+`test_programs` runs the programs against the current version, mostly in a simulation, and expects the same results.
+New fields are ignored. `corrected` lists the intentional differences.
 
-The rule of the folder: nobody changes a program of a release, because somebody has such a program. A release that is
-made gets a folder of its own, with programs for what is new in it, and a place in `RELEASES`. Then `record` lets them
-run beside a checkout of it, and writes down what they are told::
+Never change the behaviour of a program: it represents code that users have. For a new release, add a directory with
+programs for its new features, and add the release to `RELEASES`. Then record the results with a checkout of that
+release::
 
     python -m tests.released.programs.record a6f0564 CHECKOUT
 """

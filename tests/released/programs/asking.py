@@ -1,4 +1,4 @@
-"""How the programs ask a node over HTTP."""
+"""The HTTP client of the compatibility programs."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ import aiohttp
 
 from tests.released.programs.told import Told, kinds_of
 
-#: Headers that programs look at.
+#: The response headers that are recorded.
 HEADERS = ("Allow", "Retry-After")
 
 
 class Asking:
-    """A client of one node, which tells what it answers.
+    """An HTTP client for one node that records the responses in `told`.
 
         await ask("POST /lock/acquire", key="A", client_id="me")
         await ask("GET /lock/status", key="A")
 
-    The fields are those of the body, or of the query of a GET.
+    The keyword arguments become the JSON body of a POST or the query of a GET.
     """
 
     def __init__(self, addresses: Sequence[str], told: Told, node: int = 0) -> None:
@@ -32,7 +32,7 @@ class Asking:
         self._tells_at_end: Told | None = None
 
     def at(self, node: int) -> Asking:
-        """Another client, of the node with this number. What it is told stands where it ends."""
+        """Returns a client for the node with this index. Its records are appended to `told` when it is closed."""
         other = Asking(self.addresses, Told(), node)
         other._tells_at_end = self.told
         return other
@@ -50,10 +50,10 @@ class Asking:
     async def __call__(
         self, request: str, /, *, headers: dict[str, str] | None = None, is_of_moment: bool = False, **fields: Any
     ) -> Any:
-        """The answer, whatever its status.
+        """Sends a request and returns the response body, even for an error status.
 
         Args:
-            is_of_moment: it tells how the cluster is, so that only its fields and kinds of values are kept.
+            is_of_moment: the values depend on timing, so only the field names and value types are recorded.
         """
         method, path = request.split()
         data = json.dumps(fields) if method == "POST" else None
@@ -63,12 +63,12 @@ class Asking:
         return await self.send(what, method, path, data, headers, query, is_of_moment=is_of_moment)
 
     async def post(self, path: str, /, **fields: Any) -> Any:
-        """For a body with a field `headers`, which a call would take for the HTTP headers."""
+        """Sends a POST whose body may have a field `headers`. `__call__` would treat that field as HTTP headers."""
         what = said(f"POST {path}", {}, fields)
         return await self.send(what, "POST", path, json.dumps(fields), {"Content-Type": "application/json"})
 
     async def wait(self, path: str, is_so: Callable[[Any], Any]) -> None:
-        """Look there until it is so. Nobody is told."""
+        """Polls `path` until `is_so` accepts the response. The responses are not recorded."""
         while True:
             async with self.session.get(path) as answer:
                 if is_so(await answer.json()):
@@ -86,7 +86,7 @@ class Asking:
         *,
         is_of_moment: bool = False,
     ) -> Any:
-        """Any request; `what` says which, in the list of what was told."""
+        """Sends an arbitrary request and records the response under the label `what`."""
         async with self.session.request(method, path, data=data, headers=headers, params=query) as answer:
             text = await answer.text("utf-8", "replace")
             shown = {name: answer.headers[name] for name in HEADERS if name in answer.headers}
@@ -97,13 +97,13 @@ class Asking:
 
 
 def said(request: str, headers: dict[str, str], fields: dict[str, Any]) -> str:
-    """A request with the names of all that it says."""
+    """Returns the label of a request: its method and path, followed by the names of its fields and headers."""
     names = [*names_in(fields), *(name for name in headers if name != "Content-Type")]
     return " ".join((request, *dict.fromkeys(names)))
 
 
 def names_in(value: Any, before: str = "") -> Iterator[str]:
-    """The names of all fields, those within others behind a dot."""
+    """Yields the names of all fields, with dotted names for nested fields."""
     for each in value if isinstance(value, list) else ():
         yield from names_in(each, before)
     for name, each in value.items() if isinstance(value, dict) else ():

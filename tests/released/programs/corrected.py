@@ -1,13 +1,13 @@
-"""Where today's version answers a program in another way because what it got was wrong, and what no program can use.
+"""Lists the intentional differences from earlier releases, and the public names that no program can use.
 
-Both are to stay short.
+Keep both lists short.
 """
 
 _REMEMBERED = "`up` after `down` began with no data where it was not told the same again. It goes on as it was."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
-#: By the difference, or how it begins, as the test tells it: why no program breaks by it.
+#: Maps a difference, or a prefix of it as the test prints it, to the reason why the change is acceptable.
 CORRECTED: dict[str, str] = {
     "fc3f489.requests: GET /queue/peek queue state: .answer.messages[0].expires_in_s was null": (
         "Dead letters lay there for ever and filled the disk. They go after `dead_ttl`, and say when."
@@ -30,7 +30,7 @@ CORRECTED: dict[str, str] = {
 
 _OWN = "The library calls it itself."
 
-#: Of `a6f0564`, as the test tells it.
+#: Names of `a6f0564` that no program can use, as the test prints them, with the reason.
 UNUSED: dict[str, str] = {
     "POST /admin/repair answers node": "It needs damaged data: tests/cluster/test_damaged_disks.py.",
     "POST /admin/repair answers put_aside": "It needs damaged data: tests/cluster/test_damaged_disks.py.",

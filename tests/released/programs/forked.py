@@ -1,4 +1,4 @@
-"""`mufakat` without its start, which takes longer than most commands: each is forked from a process that has all."""
+"""Runs `mufakat` commands in forks of a preloaded process, because startup takes longer than most commands."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ from pathlib import Path
 from mufakat_cli import COMMANDS
 from tests.released.programs.shell import MUFAKAT
 
-#: What commands import.
 IMPORTED = ["aiohttp", "services.cli.main", *(f"mufakat_cli.{name}" for name in COMMANDS)]
 SECONDS_MAX = 120
 
 
 class Forked:
-    """A `shell.Run`."""
+    """Implements `shell.Run` with a fork server."""
 
     def __init__(self) -> None:
         self._context = multiprocessing.get_context("forkserver")
@@ -46,7 +45,7 @@ def _be_mufakat(arguments: list[str], environ: dict[str, str], folder: Path) -> 
         file = os.open(name, flags, 0o600)
         os.dup2(file, stream)
         os.close(file)
-    # A forked process has others, which read and write nothing.
+    # Replace the inherited stream objects, which are not connected to these files.
     sys.stdin, sys.stdout = os.fdopen(0, closefd=False), os.fdopen(1, "w", closefd=False)
     sys.argv = [MUFAKAT[-1], *arguments]
     runpy.run_module(MUFAKAT[-1], run_name="__main__", alter_sys=False)

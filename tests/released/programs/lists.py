@@ -1,5 +1,6 @@
-"""What a release offers, by its own lists: its OpenAPI document, the signatures of its library, its `--help`, its
-compose files. Each list is made of dictionaries, so that what is gone can be named.
+"""Extracts the public interface of a release from its OpenAPI document, library, `--help` and compose files.
+
+The results are nested dicts, so that a comparison can name each missing item.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any
 
 import yaml
 
-#: By command, such as `lock acquire`: its flags, each with its default.
+#: Maps a command, such as `lock acquire`, to its flags and their defaults.
 Commands = dict[str, dict[str, str]]
 
 ADAPTERS = ("mufakat.taskiq", "mufakat.dogpile")
@@ -29,12 +30,14 @@ _DEFAULT = re.compile(r"default:\s+([^\];]+)")
 _VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
 
 
-# Over HTTP
+# HTTP
 
 
 def requests_of(document: Mapping[str, Any]) -> dict[str, dict[str, dict[str, str]]]:
-    """By request, such as `POST /lock/acquire`, what it takes and what it answers: names, those within others behind
-    a dot. An operation of the stream alone stands by its name."""
+    """Returns the request and response field names of each route, such as `POST /lock/acquire`.
+
+    Nested fields have dotted names. An operation that only exists on the stream is listed under its own name.
+    """
     found = {}
     schemas = document["components"]["schemas"]
     for path, methods in document["paths"].items():
@@ -59,7 +62,7 @@ def _parameters(described: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _content(described: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The schema of a body. Events are fields, with what each of them tells."""
+    """Returns the schema of a body. For an event stream, each event type becomes a field with the event's data."""
     content = described.get("content", {})
     if "text/event-stream" in content:
         kinds = [kind["properties"] for kind in content["text/event-stream"]["schema"]["oneOf"]]
@@ -81,16 +84,19 @@ def _fields(schema: Mapping[str, Any], schemas: Mapping[str, Any], before: str =
     if "items" in schema:
         yield from _fields(schema["items"], schemas, before)
     if isinstance(schema.get("additionalProperties"), dict):
-        # By names that the cluster has.
+        # `*` represents keys that depend on the cluster.
         yield from _fields(schema["additionalProperties"], schemas, f"{before}*.")
 
 
-# In Python
+# Python
 
 
 def public_names() -> Iterator[str]:
-    """Of the library that can be imported here: classes, functions and what classes have. `mufakat.sync` has what
-    `mufakat` has, too. What adapters have is for their frameworks."""
+    """Yields the public classes, functions and class members of the library that is on `sys.path`.
+
+    `mufakat.sync` also exports the names of `mufakat`. Members of adapters are skipped, because only their
+    frameworks use them.
+    """
     import mufakat
 
     for module in map(import_module, LIBRARY):
@@ -109,7 +115,7 @@ def _public(module: ModuleType) -> Iterator[tuple[str, Any]]:
 
 
 def signatures_of(names: Iterable[str]) -> dict[str, dict[str, str]]:
-    """By name the parameters of what there is, each with its default."""
+    """Returns the parameters and defaults for each name. Skips names that do not exist."""
     found = {}
     for name in names:
         module = max((each for each in LIBRARY if name.startswith(f"{each}.")), key=len)
@@ -122,7 +128,7 @@ def _parameters_of(value: Any) -> dict[str, str]:
     try:
         parameters = inspect.signature(value).parameters
     except (TypeError, ValueError):
-        # An attribute, or an exception without any of its own.
+        # The value is a plain attribute, or an exception class without its own signature.
         return {}
     return {name: _said(parameter) for name, parameter in parameters.items() if name != "self"}
 
@@ -132,11 +138,11 @@ def _said(parameter: inspect.Parameter) -> str:
     return f"{parameter.kind.description}{default}"
 
 
-# On the command line
+# Command line
 
 
 def commands_of(help_of: Callable[[str], str], command: str = "") -> Commands:
-    """This command and all below it; `help_of` gives what `--help` prints of one."""
+    """Returns the flags of a command and all its subcommands. `help_of` returns the `--help` text of a command."""
     text = help_of(command)
     options, *below = re.split(r"^Commands.*$", text[text.index("\nOptions:") :], flags=re.MULTILINE)
     found = {command: {flags: _default(described) for flags, described in _FLAGS.findall(options)}}
@@ -150,11 +156,11 @@ def _default(described: str) -> str:
     return " ".join(default[1].split()) if default else ""
 
 
-# With containers
+# Containers
 
 
 def compose_files(checkout: Path) -> dict[str, Any]:
-    """What people name who use them: services, volumes, and variables with their defaults."""
+    """Returns the names in each compose file that users depend on: services, volumes, variables and defaults."""
     found = {}
     for path in sorted((checkout / "docker").glob("docker-compose*.yml")):
         text = path.read_text("utf-8")

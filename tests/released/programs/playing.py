@@ -1,6 +1,6 @@
-"""Finds the programs, and plays them.
+"""Finds and runs the compatibility programs.
 
-The rule of the file: it imports nothing that a release may not have, since programs are played by releases, too.
+This module also runs with the code of earlier releases, so it may only import modules that every release has.
 """
 
 from __future__ import annotations
@@ -20,28 +20,28 @@ FOLDER = Path(__file__).parent
 
 
 def programs_of(release: str) -> list[ModuleType]:
-    """All that were written against this release, in the order in which they share a cluster."""
+    """Returns the programs of a release, in the order in which they run on a shared cluster."""
     package = import_module(f"tests.released.programs.{release}")
     return [import_module(f"{package.__name__}.{name}") for name in package.PROGRAMS]
 
 
 def name_of(program: ModuleType) -> str:
-    """Such as `a6f0564.locks`."""
+    """Returns a name such as `a6f0564.locks`."""
     return ".".join(program.__name__.split(".")[-2:])
 
 
 def recording_of(program: ModuleType) -> Path:
-    """What its release told it."""
+    """Returns the path of the program's recorded results."""
     return FOLDER / Path(*name_of(program).split(".")).with_suffix(".json")
 
 
 def needs_only_a_loop(program: ModuleType) -> bool:
-    """Whether it runs in a simulated world."""
+    """Returns True if the program is a coroutine, which can run in a simulation."""
     return iscoroutinefunction(program.program)
 
 
 async def play_alone(program: ModuleType, addresses: list[str]) -> list[Line]:
-    """What a program is told that needs only a loop."""
+    """Runs an async program and returns its results."""
     await _wait_settled(addresses)
     told = Told()
     await program.program(addresses, told)
@@ -49,7 +49,7 @@ async def play_alone(program: ModuleType, addresses: list[str]) -> list[Line]:
 
 
 async def _wait_settled(addresses: list[str]) -> None:
-    """All nodes are ready, and have agreed on what they know."""
+    """Waits until all nodes are ready and use the newest log version that they support."""
     async with aiohttp.ClientSession() as session:
         for address in addresses:
             while True:
@@ -61,7 +61,7 @@ async def _wait_settled(addresses: list[str]) -> None:
 
 
 def play(program: ModuleType, shell: Shell) -> list[Line]:
-    """What any program is told beside the cluster that the shell has."""
+    """Runs a sync or async program against the shell's cluster, and returns its results."""
     if needs_only_a_loop(program):
         return asyncio.run(play_alone(program, shell.addresses))
     asyncio.run(_wait_settled(shell.addresses))

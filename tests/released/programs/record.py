@@ -1,8 +1,8 @@
-"""Records what the programs of a release are told by that release, and what it offers::
+"""Records the public interface of a release, and the results of its programs on that release::
 
     python -m tests.released.programs.record a6f0564 CHECKOUT [PROGRAM...]
 
-A checkout is enough; nothing is installed from it. It takes five minutes, and the ports from 16001 on.
+The checkout does not need to be installed. Recording takes five minutes and uses the ports from 16001 upwards.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ PORT_OFFSET = 8_000
 def main(release: str, checkout: Path, *only: str) -> None:
     sources = f"{checkout / 'clients' / 'python'}{os.pathsep}{checkout}"
     if os.environ.get("PYTHONPATH") != sources:
-        # From the beginning on, what is imported of the library is the release's.
+        # Restart the interpreter, so that every import of the library uses the release.
         os.environ["PYTHONPATH"] = sources
         os.execv(sys.executable, [sys.executable, "-m", "tests.released.programs.record", *sys.argv[1:]])
     programs = [each for each in programs_of(release) if not only or name_of(each).endswith(only)]
@@ -50,7 +50,7 @@ def main(release: str, checkout: Path, *only: str) -> None:
 
 
 def lists_of(checkout: Path) -> Iterator[Line]:
-    """As far as the release has them."""
+    """Yields the parts of the public interface that the release has."""
     with TemporaryDirectory() as folder:
         shell = Shell(Path(folder), PORT_OFFSET)
         with shell.cluster(), suppress(urllib.error.HTTPError):

@@ -1,4 +1,4 @@
-"""How the programs call `mufakat`, beside a cluster of their own."""
+"""Runs `mufakat` commands for the compatibility programs, and starts their cluster."""
 
 from __future__ import annotations
 
@@ -17,32 +17,33 @@ from typing import Any
 
 from tests.released.programs.told import Told, kinds_of
 
-#: The program without its script, so that a checkout of a release can be run as it is.
+#: Run the module instead of the installed script, so that an uninstalled checkout of a release works.
 MUFAKAT = (sys.executable, "-m", "services.cli")
-#: Runs it with these arguments, in this environment and folder, with a text as its standard input: the exit code, and
-#: what it prints.
+#: A function that runs `mufakat`: `(arguments, environment, directory, stdin) -> (exit code, stdout)`.
 Run = Callable[[Sequence[str], Mapping[str, str], Path, str], tuple[int, str]]
 
 _NUMBERS = re.compile(r"\d+(\.\d+)?")
 
 
 def run_process(arguments: Sequence[str], environ: Mapping[str, str], folder: Path, stdin: str) -> tuple[int, str]:
-    """See `Run`."""
     command = [*MUFAKAT, *arguments]
     ended = subprocess.run(command, env=environ, cwd=folder, input=stdin, stdout=subprocess.PIPE, text=True)
     return ended.returncode, ended.stdout
 
 
 class Shell:
-    """Calls `mufakat`, and tells how that ends::
+    """Runs `mufakat` commands and records their results in `told`::
 
         token = shell("lock acquire A --ttl 60", prints=True)
         shell("lock release A $token", token=token)
 
+    In a command, `$folder` is the working directory, `$data` is the data directory of the first node, and `$node`
+    is the address of that node.
+
     Attributes:
-        folder: where it does so. `$folder` names it, `$data` the data of the first node, `$node` where that is asked.
-        addresses: of the nodes of `cluster`.
-        environ: to be changed by programs.
+        folder: the working directory.
+        addresses: the URLs of the nodes that `cluster` starts.
+        environ: the environment of the commands. Programs may change it.
     """
 
     def __init__(self, folder: Path, port_offset: int, run: Run = run_process) -> None:
@@ -61,7 +62,7 @@ class Shell:
 
     @contextmanager
     def cluster(self) -> Iterator[None]:
-        """Three nodes that carry everything."""
+        """Runs three nodes that host all groups."""
         up = self.run("up --topology combined --mode local --port-offset $port_offset")
         assert up[0] == 0, up
         try:
@@ -70,15 +71,15 @@ class Shell:
             self.run("down --wipe")
 
     def run(self, line: str, stdin: str = "", **named: object) -> tuple[int, str]:
-        """Call it, and tell nobody."""
+        """Runs a command without recording it. Returns the exit code and the output."""
         return self._run(self._arguments(line, named), self.environ, self.folder, stdin)
 
     def __call__(self, line: str, *, stdin: str = "", prints: bool = False, **named: object) -> str:
-        """What it prints.
+        """Runs a command, records its result, and returns its output.
 
         Args:
-            prints: scripts read what it prints, which is no JSON.
-            named: what differs each time.
+            prints: also record the plain text output, because scripts depend on it.
+            named: placeholder values, which may differ between runs.
         """
         code, printed = self.run(line, stdin, **named)
         self._tell(line, code, printed, prints)
@@ -86,7 +87,8 @@ class Shell:
 
     @contextmanager
     def until_interrupted(self, line: str) -> Iterator[Callable[[], None]]:
-        """Call what goes on until it is interrupted, which is behind the body. Yields what waits for a line."""
+        """Runs a command until the block ends, then interrupts it. Yields a function that waits for an output line.
+        """
         command = [*MUFAKAT, *self._arguments(line, {})]
         with subprocess.Popen(
             command, env=self.environ, cwd=self.folder, stdout=subprocess.PIPE, text=True
@@ -105,7 +107,7 @@ class Shell:
     def _tell(self, line: str, code: int, printed: str, prints: bool) -> None:
         said: dict[str, Any] = {"code": code}
         if "--json" in line and printed:
-            # Which node was asked is chance, and the values are those that nodes give over HTTP.
+            # Record only the types, because any node may respond. The HTTP programs check the values.
             said["json"] = kinds_of(_document(printed))
         elif prints:
             said["text"] = _NUMBERS.sub("#", printed)
@@ -113,7 +115,7 @@ class Shell:
 
 
 def _document(printed: str) -> Any:
-    """JSON, or the first line of several documents."""
+    """Parses the output as JSON. For JSON Lines, parses only the first line."""
     try:
         return json.loads(printed)
     except ValueError:

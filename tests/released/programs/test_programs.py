@@ -1,4 +1,4 @@
-"""Programs written against a release get from today's version what they got from that."""
+"""Tests that programs written against earlier releases get the same results from the current version."""
 
 import json
 import logging
@@ -47,7 +47,7 @@ ROOT = Path(__file__).parents[3]
 
 
 def check(found: Iterable[str], known: Iterable[str]) -> None:
-    """What is found is what is known, and no less: a list of exceptions is to stay short."""
+    """Checks that `found` matches the `known` exceptions. An obsolete exception also fails the check."""
     there, listed = tuple(found), tuple(known)
     new = [each for each in there if not each.startswith(listed)]
     over = [f"It is no longer so: {each}" for each in listed if not any(one.startswith(each) for one in there)]
@@ -56,12 +56,12 @@ def check(found: Iterable[str], known: Iterable[str]) -> None:
 
 
 def corrected(name: str) -> list[str]:
-    """What is known of this program, or of what this release offers."""
+    """Returns the intentional differences of a program or a release."""
     return [each for each in CORRECTED if each.startswith(f"{name}: ")]
 
 
 def compare(program: ModuleType, told: list[Line]) -> None:
-    """Nothing that its release told it is gone, or means something else."""
+    """Checks that no result in the program's recording is missing or has changed."""
     found = []
     then, now = read(recording_of(program)), json.loads(json.dumps(told))
     for (what, value), (did, present) in zip_longest(then, now, fillvalue=("nothing", None)):
@@ -72,7 +72,7 @@ def compare(program: ModuleType, told: list[Line]) -> None:
 
 @pytest.fixture(autouse=True)
 def logging_as_before() -> Iterator[None]:
-    """A Celery worker takes over the logging of its whole process."""
+    """Restores the root logger, because a Celery worker reconfigures logging for the whole process."""
     root = logging.getLogger()
     level, handlers = root.level, list(root.handlers)
     yield
@@ -81,14 +81,14 @@ def logging_as_before() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("program", ALONE, ids=name_of)
-def test_a_program_gets_what_it_got(program: ModuleType) -> None:
+def test_async_program_gets_the_recorded_results(program: ModuleType) -> None:
     with simulated_cluster() as nodes:
         compare(program, nodes.run(play_alone(program, nodes.addresses)))
 
 
 @pytest.fixture(scope="module")
 def make_shell(release: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], Shell]]:
-    """The programs of one release share a cluster, as they did when they were recorded."""
+    """The programs of one release share a cluster, as they did during the recording."""
     make = partial(Shell, tmp_path_factory.mktemp(release), free_port_offset("combined"), Forked())
     with make().cluster():
         yield make
@@ -97,12 +97,12 @@ def make_shell(release: str, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 @pytest.mark.cluster
 @pytest.mark.parametrize(("release", "program"), BESIDE_PROCESSES, scope="module")
 @pytest.mark.long
-def test_a_program_with_processes_gets_what_it_got(program: ModuleType, make_shell: Callable[[], Shell]) -> None:
+def test_program_on_real_nodes_gets_recorded_results(program: ModuleType, make_shell: Callable[[], Shell]) -> None:
     compare(program, play(program, make_shell()))
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_nothing_is_gone_that_a_release_offers(release: str) -> None:
+def test_public_interface_of_each_release_still_exists(release: str) -> None:
     then = dict(read(FOLDER / release / "lists.json"))
     commands = All(installed_server())
 
@@ -119,8 +119,8 @@ def test_nothing_is_gone_that_a_release_offers(release: str) -> None:
     check((f"{release}: {difference}" for difference in differences(then, now)), corrected(release))
 
 
-def test_programs_use_all_that_is_offered() -> None:
-    """The lists of the newest release say what there is. Its programs use only what was new in it."""
+def test_programs_cover_the_whole_public_interface() -> None:
+    """The newest release defines the interface. Its programs only use new features, so older programs count too."""
     releases = RELEASES[RELEASES.index("a6f0564") :]
     offered = dict(read(FOLDER / releases[-1] / "lists.json"))
     lines = [line for each in releases for program in programs_of(each) for line in read(recording_of(program))]
@@ -130,7 +130,7 @@ def test_programs_use_all_that_is_offered() -> None:
 
 
 def test_the_redis_program_sends_every_command_of_its_release() -> None:
-    """Its first line has the names that `COMMAND` listed."""
+    """The first record has the command names that `COMMAND` returned."""
     (_, listed), *sent = read(FOLDER / "34a1b20" / "redis_protocol.json")
 
     assert set() == {name[1:].upper() for name in listed} - {what.removeprefix("~").split()[0] for what, _ in sent}

@@ -1,7 +1,8 @@
-"""What programs were told, in a form that can be compared: fields, kinds of values, and words that mean something.
+"""Records the results of a program in a normalized form, and compares recordings.
 
-The rule of the file: texts, truth values and counts stand as they are, since programs look at them. What differs from
-cluster to cluster, such as an id or a time, stands as its kind.
+Strings, booleans and counts are kept exactly, because programs depend on them. A value that differs between
+clusters, such as an id or a time, is replaced with its type: `{"ok": true, "token": 17}` becomes `{"ok": true,
+"token": "(number)"}`.
 """
 
 from __future__ import annotations
@@ -12,23 +13,23 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-#: What a program did, and what came of it.
+#: One record: the label of an action and its result.
 Line = tuple[str, Any]
 
 KINDS = ANY, NUMBER, TEXT, TRUTH = "(any)", "(number)", "(text)", "(truth)"
 
-#: Fields that differ from cluster to cluster.
+#: Fields that differ between clusters.
 VARY = {
     "began", "bytes", "cluster", "detail", "duplicates", "hash", "highest_token", "last_due", "leader", "lease",
     "move_id", "msg_id", "msg_ids", "next_due", "position", "previous_version", "receipt", "token", "version",
 }  # fmt: skip
-#: Ends of the names of others.
+#: Fields with these suffixes also differ between clusters.
 VARYING_ENDS = ("_s", "_ms", "_index")
 _ADDRESS = re.compile(r"(http://)?[\d.]+:\d+")
 
 
 def meaning_of(value: Any, name: str = "") -> Any:
-    """A value without what differs from cluster to cluster."""
+    """Returns the value with all cluster-specific parts replaced by their types."""
     if isinstance(value, dict):
         return {key: meaning_of(each, key) for key, each in value.items()}
     if isinstance(value, list | tuple):
@@ -41,7 +42,7 @@ def meaning_of(value: Any, name: str = "") -> Any:
 
 
 def kinds_of(value: Any) -> Any:
-    """Only fields, and the kinds of their values: where all else depends on the moment."""
+    """Returns only the field names and value types, for results whose values depend on timing."""
     if isinstance(value, dict):
         return {key: kinds_of(each) for key, each in value.items()}
     if isinstance(value, list):
@@ -58,7 +59,7 @@ def _kind_of(value: Any) -> str:
 
 
 def differences(then: Any, now: Any, where: str = "") -> Iterator[str]:
-    """What was there then, and is gone or means something else now."""
+    """Yields a description of each part of `then` that is missing or different in `now`."""
     if isinstance(then, dict) and isinstance(now, dict):
         for name, value in then.items():
             if name in now:
@@ -69,7 +70,7 @@ def differences(then: Any, now: Any, where: str = "") -> Iterator[str]:
         for number, (value, present) in enumerate(zip(then, now, strict=True)):
             yield from differences(value, present, f"{where}[{number}]")
     elif isinstance(then, list) and isinstance(now, list):
-        # What is new may stand between what there was.
+        # New items may appear between the old items.
         rest = iter(now)
         for number, value in enumerate(then):
             if all(any(differences(value, present)) for present in rest):
@@ -80,18 +81,18 @@ def differences(then: Any, now: Any, where: str = "") -> Iterator[str]:
 
 
 class Told:
-    """What one program was told, in order."""
+    """The recorded results of one program, in order."""
 
     def __init__(self) -> None:
         self.lines: list[Line] = []
 
     def __call__(self, what: str, value: Any) -> None:
-        """`what` says what was done; the same each time."""
+        """Records a result. The label `what` describes the action, and must be the same in every run."""
         self.lines.append((what, meaning_of(value)))
 
 
 def write(path: Path, lines: list[Line]) -> None:
-    """One line for each, so that a difference can be read."""
+    """Writes one record per line, so that diffs are readable."""
     told = ",\n".join(json.dumps(line, ensure_ascii=False) for line in lines)
     path.write_text(f"[\n{told}\n]\n", "utf-8")
 

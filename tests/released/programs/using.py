@@ -1,4 +1,4 @@
-"""What programs leave unused of what their release offers, by what they said and by their source."""
+"""Finds the parts of the public interface that no program uses, from the recordings and the program source."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from typing import Any
 from tests.released.programs.asking import names_in
 from tests.released.programs.told import Line
 
-#: Fields that any answer may have.
+#: Fields that any response may have.
 OF_EVERY_ANSWER = {"ok", "reason", "detail", "replayed", "answer"}
-#: Classes that programs make themselves. All others are given to them.
+#: Classes that programs instantiate. The library creates the instances of all other classes.
 MADE = {"Backoff", "Client", "MufakatBroker", "MufakatResultBackend"}
-#: Flags that nearly all commands share: one of them uses each.
+#: Flags that nearly all commands have. One use with any command is enough.
 SHARED = {"--json", "--node", "--nodes", "--token", "--ca", "--help", "-h"}
 
 
 def unused(offered: Mapping[str, Any], lines: Iterable[Line], folders: Sequence[Path]) -> Iterator[str]:
-    """Names, each with what it belongs to. `folders` have the source of the programs."""
+    """Yields a description of each unused item. `folders` contain the source of the programs."""
     by_kind = defaultdict[str, dict[str, Any]](dict)
     for name, each in offered.items():
         by_kind[_kind_of(name, each)][name] = each
@@ -47,7 +47,7 @@ def _unused_requests(requests: Mapping[str, Any], lines: Iterable[Line]) -> Iter
     for request, each in requests.items():
         yield from (f"{request} takes {name}" for name in each["takes"] if name not in said[request])
         for name in set(each["answers"]) - OF_EVERY_ANSWER:
-            # The cluster's own names stand for `*`.
+            # `*` matches any key that depends on the cluster.
             pattern = re.compile(re.escape(name).replace(r"\*", r"[^.]+"))
             if not any(map(pattern.fullmatch, answered[request])):
                 yield f"{request} answers {name}"
@@ -72,7 +72,7 @@ def _unused_flags(commands: Mapping[str, Mapping[str, str]], lines: Iterable[Lin
 
 
 def _unused_names(signatures: Mapping[str, Mapping[str, str]], files: Iterable[Path]) -> Iterator[str]:
-    """An argument is used by its name or by its place."""
+    """Yields unused library names and parameters. A parameter may be passed by keyword or by position."""
     used = defaultdict[str, set[str]](set)
     for node in (node for file in files for node in ast.walk(ast.parse(file.read_text("utf-8")))):
         if isinstance(node, ast.Attribute):

@@ -1,4 +1,4 @@
-"""How the programs watch the cache by server-sent events."""
+"""A client that watches the cache with server-sent events, for the compatibility programs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.released.programs.asking import Asking
 
 
 class Watching:
-    """A client of server-sent events, which tells each of them."""
+    """A client of `GET /cache/watch` that records each event."""
 
     def __init__(self, ask: Asking, headers: dict[str, str] | None = None, **query: str) -> None:
         self._told = ask.told
@@ -23,7 +23,7 @@ class Watching:
         self._answer.close()
 
     async def next(self) -> str:
-        """Where the next event stands, which the last one does not say."""
+        """Reads and records the next event. Returns its id, or "" for the final event, which has no id."""
         event: dict[str, str] = {}
         while "event" not in event:
             event = {}

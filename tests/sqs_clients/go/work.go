@@ -1,4 +1,4 @@
-// The work of ../test_languages.py by the SDK for Go.
+// The workload of ../test_languages.py, using the AWS SDK for Go.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// The work of ../test_languages.py by the SDK for Java.
+// The workload of ../test_languages.py, using the AWS SDK for Java.
 
 import java.util.ArrayList;
 import java.util.Collections;
@@ -10,7 +10,7 @@ import software.amazon.awssdk.services.sqs.model.Message;
 import software.amazon.awssdk.services.sqs.model.MessageAttributeValue;
 
 public class Work {
-    // Each is a list of JSON.
+    // Each element is a JSON array.
     static final List<String> sent = Collections.synchronizedList(new ArrayList<>());
     static final List<String> received = Collections.synchronizedList(new ArrayList<>());
     static final List<String> deleted = Collections.synchronizedList(new ArrayList<>());

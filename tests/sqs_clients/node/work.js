@@ -1,4 +1,4 @@
-// The work of ../test_languages.py by the SDK for JavaScript.
+// The workload of ../test_languages.py, using the AWS SDK for JavaScript.
 const { SQS } = require("@aws-sdk/client-sqs");
 
 const QueueUrl = process.argv[2];

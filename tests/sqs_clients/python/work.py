@@ -1,4 +1,4 @@
-"""The work of ../test_languages.py by boto3."""
+"""The workload of ../test_languages.py, using boto3."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-// redis_rate and redislock, as ../../test_limits.py asks for them. An error of any call ends the program.
+// Runs redis_rate and redislock for ../../test_limits.py. The program exits if any call fails.
 package main
 
 import (
@@ -16,7 +16,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// What was allowed, what was written under the lock, and from when to when it was held, in ms.
+// The allowed calls, the writes made under the lock, and the intervals (in ms) in which the lock was held.
 type work struct {
 	isOver  atomic.Bool
 	mutex   sync.Mutex
@@ -84,7 +84,7 @@ func main() {
 		})
 	}
 	for worker, address := range os.Args[3:] {
-		// Nothing is sent again, so that no error is hidden. An election may take longer than the usual 3 s.
+		// Disable retries, so that no error is hidden. An election may exceed the default timeout of 3 s.
 		client := redis.NewClient(&redis.Options{Addr: address, MaxRetries: -1, ReadTimeout: 30 * time.Second})
 		repeat(func(number int) { w.useUp(client, fmt.Sprintf("redis_rate:%d", number), limit) })
 		repeat(func(number int) { w.writeAlone(client, fmt.Sprintf("worker%d:%d", worker, number), number) })

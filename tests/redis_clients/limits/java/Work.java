@@ -1,5 +1,4 @@
-// Bucket4j by Lettuce: see ../../test_limits.py for what is said to it and what it prints. An error of any call ends
-// the program.
+// Runs Bucket4j with Lettuce for ../../test_limits.py. The program exits if any call fails.
 
 import io.github.bucket4j.BucketConfiguration;
 import io.github.bucket4j.distributed.ExpirationAfterWriteStrategy;
@@ -20,7 +19,7 @@ public class Work {
 
     static void work(String address, int limit) {
         var client = RedisClient.create("redis://" + address);
-        // Nothing is sent again, so that no error is hidden.
+        // Disable retries, so that no error is hidden.
         client.setOptions(ClientOptions.builder().autoReconnect(false).build());
         var buckets = Bucket4jLettuce.casBasedBuilder(client)
             .expirationAfterWrite(

@@ -1,5 +1,4 @@
-// rate-limit-redis and rate-limiter-flexible: see ../../test_limits.py for what is said to it and what it prints.
-// An error of any call ends the program.
+// Runs rate-limit-redis and rate-limiter-flexible for ../../test_limits.py. The program exits if any call fails.
 const { rateLimit } = require("express-rate-limit");
 const Redis = require("ioredis");
 const { RedisStore } = require("rate-limit-redis");
@@ -10,7 +9,7 @@ const HOUR_SECONDS = 3600;
 const allowed = {};
 let isOver = false;
 
-// For each library, what tells whether a call is allowed.
+// For each library, a function that checks whether a call is allowed.
 const LIMITERS = {
   "rate-limit-redis": (client) => {
     const middleware = rateLimit({
@@ -43,7 +42,7 @@ const LIMITERS = {
 
 async function work(library, address) {
   const [host, port] = address.split(":");
-  // Nothing is sent again, so that no error is hidden.
+  // Disable retries, so that no error is hidden.
   const client = new Redis({ host, port, retryStrategy: null, maxRetriesPerRequest: 0 });
   const isAllowed = LIMITERS[library](client);
   for (let round = 0; !isOver; round++) {

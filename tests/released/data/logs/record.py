@@ -2,7 +2,7 @@
 
     python -m tests.released.data.logs.record RELEASE CHECKOUT
 
-A checkout is enough; nothing is installed from it. The product is imported only after the checkout is on the path.
+The checkout does not need to be installed. Product code is imported only after the checkout is on `sys.path`.
 """
 
 import sys
@@ -61,11 +61,7 @@ class Recorder:
                 self.take_snapshot()
 
     def add_script(self) -> None:
-        """Appends the workload's script.
-
-        Takes a snapshot after the first two time jumps of a second or more, because they leave work for later
-        entries.
-        """
+        """Appends the script. Snapshots follow the first two jumps of 1 s or more, which leave work unfinished."""
         previous_op, run = "", 0
         for step in self._workload.script():
             if isinstance(step, int):

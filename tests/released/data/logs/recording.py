@@ -18,8 +18,7 @@ LATE_ANSWER_TOPIC = "lock.told"
 class Result(Struct, array_like=True):
     """The effect of one entry."""
 
-    #: A list if the entry has several commands, and None if it has no command. The field `detail` is omitted,
-    #: because its wording may change.
+    #: A list for several commands, or None for no command. `detail` is omitted, because its wording may change.
     answer: Any
     #: `[waiter, answer]` for each waiting lock request that the entry decided.
     late_answers: list[Any]

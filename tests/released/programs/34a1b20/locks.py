@@ -1,4 +1,4 @@
-"""A program that uses periods, slots and several locks at once, over HTTP."""
+"""Uses lock periods, slots and multi-key locks over HTTP."""
 
 import asyncio
 from operator import itemgetter

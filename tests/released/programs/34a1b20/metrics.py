@@ -1,4 +1,4 @@
-"""A monitoring system that knows the names and types of the metrics."""
+"""Reads the names and types of the metrics, like a monitoring system."""
 
 from tests.released.programs.a6f0564.nodes import reads_metrics
 from tests.released.programs.asking import Asking

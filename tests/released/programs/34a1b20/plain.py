@@ -1,4 +1,4 @@
-"""A program that uses the library for Python, without asyncio."""
+"""Uses the synchronous interface of the Python library."""
 
 from datetime import UTC, datetime, timedelta
 

@@ -1,4 +1,4 @@
-"""A program that uses groups, `dedup_id`s, headers, retries and dead-letter queues, over HTTP."""
+"""Uses message groups, `dedup_id`s, headers, retries and dead-letter queues over HTTP."""
 
 from operator import itemgetter
 from typing import Any
@@ -52,7 +52,7 @@ async def sends_once(ask: Asking) -> None:
 
 
 async def in_an_hour(ask: Asking) -> str:
-    """By the clock of the cluster, which is not this machine's in a simulation."""
+    """Returns the time in one hour by the cluster's clock, which differs from the host's clock in a simulation."""
     answer = await ask("POST /queue/schedule", name="clock", queue="clock", payload=0, every=3600)
     await ask("POST /queue/unschedule", name="clock")
     return str(answer["next_due"])
@@ -118,5 +118,5 @@ async def consumes(ask: Asking) -> None:
         message = (await stream.next("queue.consume queue"))["data"]
         await stream.ask([2, "queue.extend", {**delivery(message), "visibility": 600, "consumed": True}])
         await stream.next("POST /queue/extend consumed over /stream")
-    # The message returns when the connection closes, long before its visibility ends.
+    # The message is requeued when the connection closes, long before its visibility timeout.
     await ask.wait("/queue/stats?queue=streamed", itemgetter("ready"))

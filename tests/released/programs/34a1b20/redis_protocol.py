@@ -1,4 +1,4 @@
-"""A client of Redis's protocol that sends every command of the release."""
+"""A Redis client that sends every command that the release supports."""
 
 import shlex
 import socket
@@ -7,11 +7,11 @@ from typing import Any
 from tests.released.programs.shell import Shell
 from tests.released.programs.told import Told
 
-#: The Redis port of a node is this much below its HTTP port.
+#: A node's Redis port is its HTTP port minus this number.
 PORT_DISTANCE = 8_001 - 6_380
 RELEASE_LOCK = 'if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end'
 
-#: One command per line or between semicolons. With `~` before it, only the types in the reply are recorded.
+#: Commands are separated by newlines or semicolons. With the prefix `~`, only the reply's types are recorded.
 STRINGS = """
 FLUSHALL; SET s hello; GET s; GET none; SET s other NX; SET none 1 XX; SET s halo XX GET; SET s x EX 0; SET s
 SET e 1 EX 600; SET e 2 KEEPTTL; ~TTL e; SET e 3 PX 600000 NX; SETNX n 1; SETNX n 2; SETEX e 600 4; PSETEX e 600000 5
@@ -65,7 +65,7 @@ class Connection:
         return self.read()
 
     def read(self) -> Any:
-        """An aggregate is a list that begins with its type and length. Of an error only the code is kept."""
+        """Reads one reply. An aggregate becomes a list that starts with its header, and an error becomes its code."""
         line = self.file.readline().decode().removesuffix("\r\n")
         kind, rest = line[0], line[1:]
         if kind in "$=" and rest != "-1":

@@ -1,4 +1,4 @@
-"""A program that uses schedules and moves, over HTTP."""
+"""Uses queue schedules and moves over HTTP."""
 
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told

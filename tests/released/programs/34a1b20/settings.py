@@ -1,4 +1,4 @@
-"""A node that takes its settings from a file, and serves Redis's clients with a password."""
+"""Starts a node with a settings file, and connects Redis clients that need a password."""
 
 import json
 import subprocess
@@ -17,7 +17,7 @@ TOKEN = "an-admins-token"
 
 
 def program(shell: Shell) -> None:
-    # Between the ports of the cluster and those of the next one.
+    # Use a port between the ports of this cluster and those of the next cluster.
     port = int(shell.addresses[-1].rpartition(":")[2]) + 5
     path = shell.folder / "mufakat.env"
     text = SETTINGS.read_text("utf-8")

@@ -1,6 +1,6 @@
-"""A test of an application in `mufakat.testing.simulated_cluster`.
+"""An application test that uses `mufakat.testing.simulated_cluster`.
 
-It runs in its own process, so that a recording uses the nodes of the release.
+The test runs in a subprocess, so that a recording uses the node code of the release.
 """
 
 from __future__ import annotations

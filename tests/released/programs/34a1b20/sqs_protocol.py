@@ -1,4 +1,4 @@
-"""A client of SQS's protocol that calls every operation of the release."""
+"""An SQS client that calls every operation that the release supports."""
 
 import json
 from typing import Any
@@ -10,7 +10,7 @@ import aiohttp
 from tests.released.programs.told import Told, kinds_of
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
-#: Fields that differ from run to run, and the text of errors.
+#: Fields that differ between runs, and error messages.
 VARY = {
     "ApproximateFirstReceiveTimestamp", "CreatedTimestamp", "LastModifiedTimestamp", "Message", "MessageId",
     "NextToken", "ReceiptHandle", "RequestId", "SentTimestamp", "SequenceNumber", "StartedTimestamp", "TaskHandle",
@@ -24,7 +24,7 @@ ATTRIBUTES = {
 
 
 class Sqs:
-    """Sends the JSON protocol of today's SDKs, or the query protocol of earlier ones, and records each answer."""
+    """Sends requests in the JSON protocol of current SDKs or the older query protocol, and records the responses."""
 
     def __init__(self, session: aiohttp.ClientSession, told: Told) -> None:
         self._session = session

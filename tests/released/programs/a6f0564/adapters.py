@@ -1,4 +1,4 @@
-"""Programs for dogpile.cache, taskiq and Celery that use a cluster."""
+"""Uses the adapters for dogpile.cache, taskiq and Celery."""
 
 import asyncio
 from typing import Any
@@ -23,7 +23,6 @@ def program(shell: Shell) -> None:
 
 
 def caches(addresses: list[str], told: Told) -> None:
-    """With dogpile.cache."""
     arguments = {"addresses": ",".join(addresses), "token": None, "ttl": 3600, "lock_ttl": 30}
     region = make_region().configure("mufakat", expiration_time=60, arguments=arguments)
     loaded = []

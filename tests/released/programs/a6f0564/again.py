@@ -1,11 +1,11 @@
-"""A program whose answers are lost: it sends each request again under the same `Idempotency-Key`."""
+"""Sends each request twice with the same `Idempotency-Key`, as a client does after a lost response."""
 
 from typing import Any
 
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told
 
-#: In an order in which each finds something to do.
+#: The requests are ordered so that each one has data to work on.
 REQUESTS: tuple[tuple[str, dict[str, Any]], ...] = (
     ("POST /lock/acquire", {"key": "a", "client_id": "me"}),
     ("POST /lock/renew", {"key": "a", "client_id": "me", "ttl": 60}),

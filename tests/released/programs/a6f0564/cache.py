@@ -1,4 +1,4 @@
-"""A program with the cache, over HTTP."""
+"""Uses the cache over HTTP."""
 
 from operator import itemgetter
 

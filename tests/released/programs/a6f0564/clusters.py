@@ -1,4 +1,4 @@
-"""Tests of an application, which start clusters of their own by `mufakat.testing`."""
+"""Application tests that start their own clusters with `mufakat.testing`."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A script that works with data by `mufakat`."""
+"""Uses the `mufakat` commands for locks, queues, the cache and monitoring."""
 
 from contextlib import ExitStack
 

@@ -1,4 +1,4 @@
-"""A program that uses the library for Python, with asyncio."""
+"""Uses the asyncio interface of the Python library."""
 
 import asyncio
 import contextlib
@@ -35,7 +35,7 @@ async def program(addresses: list[str], told: Told) -> None:
 
 
 async def error_of(work: Awaitable[Any]) -> list[Any]:
-    """What a call raises, as programs see it."""
+    """Returns the class name, reason and facts of the call's exception, or `["returned", result]`."""
     try:
         return ["returned", await work]
     except (

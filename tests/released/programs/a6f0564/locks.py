@@ -1,4 +1,4 @@
-"""A program with locks, over HTTP."""
+"""Uses locks over HTTP."""
 
 import asyncio
 from operator import itemgetter
@@ -30,7 +30,7 @@ async def takes_a_lock(ask: Asking) -> None:
     await ask("POST /lock/release", key="a", client_id="me", token=held["token"] + 1)
     await ask("POST /lock/release", key="a", client_id="me", token=held["token"], mode="X")
     await ask("POST /lock/release", name="a", owner="me")
-    # The answer was lost on the way.
+    # Repeat a request, as after a lost response.
     for _ in range(2):
         await ask("POST /lock/acquire", key="again", client_id="me", headers=AGAIN)
     await ask("POST /lock/acquire", key="other", client_id="me", headers=AGAIN)

@@ -1,4 +1,4 @@
-"""What operators ask of nodes, over HTTP, and how nodes refuse."""
+"""Uses the monitoring and admin routes over HTTP, and sends invalid requests."""
 
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told
@@ -28,7 +28,7 @@ async def watches_over_nodes(ask: Asking) -> None:
 
 
 async def reads_metrics(ask: Asking) -> None:
-    """By their names, which stand in rules and dashboards."""
+    """Records the names and types of the metrics, because alert rules and dashboards depend on them."""
     for query in ([], [("format", "text")], [("format", "openmetrics")], [("queue", "orders"), ("queue", "mail")]):
         async with ask.session.get("/metrics", params=query) as answer:
             lines = (await answer.text()).splitlines()

@@ -1,4 +1,4 @@
-"""A script that runs a cluster by `mufakat`. The cluster is up, and is down in the end."""
+"""Operates a cluster with the `mufakat` commands. The cluster must be running, and is stopped at the end."""
 
 import json
 from shutil import copytree
@@ -21,7 +21,7 @@ def looks(shell: Shell) -> None:
     shell("up --topology combined --mode local --port-offset $port_offset")
     shell("member list")
     shell("member list --group lock --node $node")
-    # Each line has what its event tells, and these.
+    # Every log record has these fields in addition to the fields of its event.
     code, line = shell.run("logs --lines 1 --json node1")
     fields = [name in json.loads(line) for name in ("node", "event", "level", "logger", "timestamp")]
     shell.told("mufakat logs --lines 1 --json node1", [code, fields])

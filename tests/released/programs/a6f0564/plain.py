@@ -1,4 +1,4 @@
-"""A program that uses the library for Python, without asyncio."""
+"""Uses the synchronous interface of the Python library."""
 
 import threading
 from collections.abc import Callable
@@ -29,7 +29,7 @@ def program(shell: Shell) -> None:
 
 
 def error_of(call: Callable[[], Any]) -> list[Any]:
-    """What a call raises, as programs see it."""
+    """Returns the class name and the reason of the call's exception, or `["returned", result]`."""
     try:
         return ["returned", call()]
     except mufakat.MufakatError as error:

@@ -1,4 +1,4 @@
-"""A program with queues, over HTTP."""
+"""Uses queues over HTTP."""
 
 from tests.released.programs.asking import Asking
 from tests.released.programs.told import Told

@@ -1,4 +1,4 @@
-"""Nodes that are started by `mufakat serve`, once with all settings in the environment, and once as flags."""
+"""Starts `mufakat serve` twice: with all settings as environment variables, and with all settings as flags."""
 
 import json
 import ssl
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from tests.released.programs.shell import MUFAKAT, Shell
 
-#: As in `/etc/mufakat.env`.
+#: The file has the format of `/etc/mufakat.env`.
 SETTINGS = Path(__file__).with_name("mufakat.env")
 SECONDS_MAX = 30
 
@@ -19,7 +19,7 @@ SECONDS_MAX = 30
 def program(shell: Shell) -> None:
     shell.run("certs --folder $folder/served node1=127.0.0.1")
     certs = shell.folder / "served"
-    # Between those of the cluster and those of the next one.
+    # Use a port between the ports of this cluster and those of the next cluster.
     port = int(shell.addresses[-1].rpartition(":")[2]) + 5
     text = SETTINGS.read_text("utf-8").replace("$folder", str(shell.folder)).replace("$certs", str(certs))
     text = text.replace("$port", str(port))
@@ -33,7 +33,7 @@ def program(shell: Shell) -> None:
 
 
 def serves(shell: Shell, environ: Mapping[str, str], flags: Sequence[str], port: int) -> list[object]:
-    """What a node of these settings says, and how it ends."""
+    """Starts and stops a node. Returns some fields of its `/status` response and its exit code."""
     trust = ssl.create_default_context(cafile=str(shell.folder / "served" / "ca.pem"))
     authorized = {"Authorization": "Bearer a-token-to-read"}
     request = urllib.request.Request(f"https://127.0.0.1:{port}/status", headers=authorized)

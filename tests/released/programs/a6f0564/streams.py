@@ -1,4 +1,4 @@
-"""Programs that are told what happens: server-sent events, and the WebSocket `/stream`."""
+"""Uses server-sent events and the WebSocket `/stream`."""
 
 from operator import itemgetter
 from typing import Any
@@ -60,7 +60,7 @@ async def change(ask: Asking) -> None:
 
 
 class Stream:
-    """A client of the stream, which tells each answer."""
+    """A client of `/stream` that records the responses."""
 
     def __init__(self, ask: Asking, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._told = ask.told
@@ -68,7 +68,7 @@ class Stream:
         self._came: list[list[Any]] = []
 
     async def next(self, what: str, *, is_told: bool = True) -> Any:
-        """The next answer, of whatever request."""
+        """Returns the body of the next response to any request, and records it unless `is_told` is False."""
         while not self._came:
             self._came = await self._socket.receive_json()
         id, status, body = self._came.pop(0)
@@ -131,6 +131,6 @@ async def subscribes_to_a_queue(ask: Asking) -> None:
         await stream.ask([3, "$credit", {"of": 1, "count": 1}])
         answers = [await stream.next("", is_told=False) for _ in range(2)]
         ask.told("queue.consume after $credit over /stream", sorted(answers, key=lambda each: "data" not in each))
-    # What it still had goes back when it has gone.
+    # The unacknowledged message is requeued when the consumer disconnects.
     await ask.wait("/queue/stats?queue=jobs", itemgetter("ready"))
     await ask("POST /queue/deq", queue="jobs")

@@ -1,4 +1,4 @@
-"""A script that runs a cluster by `mufakat`. It leaves it as it was."""
+"""Operates a running cluster with the `mufakat` commands, and leaves the cluster running."""
 
 from tests.released.programs.shell import Shell
 

@@ -1,4 +1,4 @@
-"""A program that asks for everything that the nodes of this release do, over HTTP."""
+"""Uses all HTTP operations of this release."""
 
 import asyncio
 from operator import itemgetter
