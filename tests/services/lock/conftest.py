@@ -1,4 +1,4 @@
-"""Two nodes for whoever asks for them."""
+"""Provides a two-node lock cluster as a fixture."""
 
 from collections.abc import AsyncIterator
 

@@ -1,4 +1,4 @@
-"""A hand on the lock machine."""
+"""Test driver and helpers for the lock state machine."""
 
 from itertools import count
 
@@ -16,7 +16,7 @@ from tests.services.log import Log, MachineLog
 
 
 class Driver(MachineLog):
-    """Spells commands briefly."""
+    """Applies lock commands through short helper methods."""
 
     def __init__(self, machine: LockMachine | None = None) -> None:
         super().__init__(machine if machine is not None else LockMachine())
@@ -24,12 +24,12 @@ class Driver(MachineLog):
 
     @property
     def events(self) -> list[tuple[str, Told]]:
-        """What the last entry told requests that wait."""
+        """The notifications that the last entry sent to waiting requests."""
         return [event for event in self.context.events if event[0] == TOLD_TOPIC]
 
     @property
     def decided(self) -> list[tuple[str, dict]]:
-        """What the last entry decided about places in line, by the ids of these."""
+        """The results that the last entry decided for waiters, as (waiter id, result)."""
         return self.context.decided
 
     def advance(self, after_ms: int) -> list[tuple[str, Told]]:
@@ -56,12 +56,12 @@ class Driver(MachineLog):
         return self.apply(Acquire(key, owner, mode == "X", ttl_ms, wait_ms, waiter, node, boot, period, slots, take))
 
     def acquire_many(self, owner: str, keys: str, *, ttl_ms: int | None = None, wait_ms: int = 0) -> dict:
-        """Keys of one letter each; in upper case exclusively. The id of one that waits is its owner."""
+        """Acquires one lock per letter of `keys`, where upper case means exclusive. The waiter id is `owner`."""
         locks = tuple((key.lower(), key.isupper()) for key in keys)
         return self.apply(AcquireMany(locks, owner, ttl_ms, wait_ms, owner if wait_ms else "", "node1", "boot1"))
 
     def wait(self, owner: str, mode: str = "X", *, waiter: str | None = None, wait_ms: int = 60_000, **more):
-        """An acquire that is expected to stand in line; its waiter id is `owner` unless told."""
+        """Acquires a lock and asserts that the request has to wait. The waiter id defaults to `owner`."""
         answer = self.acquire(owner, mode, wait_ms=wait_ms, waiter=waiter or owner, **more)
         assert answer["waiting"] is True
 
@@ -78,7 +78,7 @@ class Driver(MachineLog):
         return self.apply(DropWaiters(node, boot_kept))
 
     def holders(self) -> list[str]:
-        """Who holds `k`, lowest token first; in lower case for a shared hold."""
+        """Returns the holders of `k` in token order, in upper case if exclusive and in lower case if shared."""
         return [
             held["owner"].upper() if held["mode"] == "exclusive" else held["owner"].lower()
             for held in self.machine.status("k")["holders"]
@@ -88,19 +88,19 @@ class Driver(MachineLog):
         return [waiter["owner"] for waiter in self.machine.status(key)["waiters"]]
 
     def told(self) -> dict[str, dict]:
-        """What the last call announced, by waiter id."""
+        """Returns the notifications of the last entry by waiter id."""
         return {told.waiter: told.answer for _, told in self.events}
 
 
 def copied(machine: LockMachine) -> LockMachine:
-    """A machine restored from a snapshot of this one."""
+    """Returns a state machine restored from a snapshot of `machine`."""
     copy = LockMachine()
     copy.restore(list(record) for record in machine.snapshot())
     return copy
 
 
 def everything(machine: LockMachine) -> tuple:
-    """All that replicas have to agree about."""
+    """Returns all state on which replicas must agree."""
     return (
         list(machine.snapshot()),
         machine.next_due_ms(),
@@ -111,7 +111,7 @@ def everything(machine: LockMachine) -> tuple:
 
 
 class LockLog(Log):
-    """With the envelope that keeps answers."""
+    """A lock log that also stores the results of idempotency keys."""
 
     def __init__(self) -> None:
         super().__init__("lock")

@@ -1,4 +1,5 @@
-"""What a refused cycle looks like, and what the search costs. Which requests close one: `test_machine_random`."""
+"""Tests the `deadlock` error and the cost of the cycle search. `test_machine_random` covers which requests
+deadlock."""
 
 import pytest
 
@@ -10,7 +11,7 @@ from tests.services.lock.driving import Driver
 
 @pytest.fixture
 def driver() -> Driver:
-    """`o1` waits for the key of `o2`, who waits for that of `o3`, and so on to `o40`."""
+    """A chain of 40 owners in which `o1` waits for `o2`, `o2` waits for `o3`, and so on."""
     driver = Driver()
     for number in range(1, 41):
         driver.acquire(f"o{number}", key=str(number))
@@ -23,7 +24,7 @@ def step(owner: int, key: int, held_by: int) -> dict:
     return {"owner": f"o{owner}", "waits_for_key": str(key), "held_by": f"o{held_by}"}
 
 
-def test_each_step_names_who_waits_for_what_and_who_has_it(driver):
+def test_each_cycle_step_names_the_owner_key_and_holder(driver):
     driver.release("o4", key="4")
 
     answer = driver.acquire("o3", key="1", wait_ms=1_000)
@@ -32,11 +33,11 @@ def test_each_step_names_who_waits_for_what_and_who_has_it(driver):
         "ok": False, "reason": "deadlock", "cycle": [step(3, 1, 1), step(1, 2, 2), step(2, 3, 3)], "cycle_length": 3
     }  # fmt: skip
     assert driver.line("1") == []
-    assert driver.acquire("o3", key="1")["reason"] == "locked", "who does not wait closes no cycle"
+    assert driver.acquire("o3", key="1")["reason"] == "locked", "a request without a wait cannot deadlock"
 
 
-def test_a_long_cycle_is_shown_in_part_with_its_length(driver):
-    """Ten thousand owners with names of 256 bytes would be an answer that nothing can keep or send."""
+def test_long_cycle_is_truncated_and_reports_its_length(driver):
+    """A cycle of ten thousand owners with 256-byte names would be too large to store or send."""
     answer = driver.acquire("o40", key="1", wait_ms=1_000)
 
     assert (answer["cycle_length"], len(answer["cycle"])) == (40, 16)
@@ -44,8 +45,8 @@ def test_a_long_cycle_is_shown_in_part_with_its_length(driver):
     assert answer["cycle"][-1] == step(15, 16, 16)
 
 
-def test_a_search_that_would_take_too_long_refuses_the_request(driver, monkeypatch):
-    """To let it in could close a cycle that nobody has seen."""
+def test_request_is_rejected_if_the_search_would_take_too_long(driver, monkeypatch):
+    """Accepting the request could create an undetected deadlock."""
     monkeypatch.setattr(graph, "STEPS_MAX", 10)
 
     answer = driver.acquire("o40", key="1", wait_ms=1_000)
@@ -54,9 +55,11 @@ def test_a_search_that_would_take_too_long_refuses_the_request(driver, monkeypat
     assert driver.line("1") == []
 
 
-def test_a_long_line_is_looked_at_once_per_request(monkeypatch):
-    """Many wait for the owner, so it is searched for a cycle: but not along each of the million edges between a
-    thousand waiters. What it costs counts for the turn."""
+def test_long_wait_list_is_scanned_once_per_request(monkeypatch):
+    """The test forces the full search, which is used when many owners wait for the requester.
+
+    The search must be linear, although 1,000 waiters have a million edges. Its cost counts as work of the turn.
+    """
     monkeypatch.setattr(graph, "LOOKED_BACK_MAX", 0)
     driver, line = crowd(300)
     driver.acquire("last", key="own-last")
@@ -68,8 +71,8 @@ def test_a_long_line_is_looked_at_once_per_request(monkeypatch):
     assert driver.context.work >= 300 // STEPS_PER_WORK
 
 
-def test_a_line_is_not_searched_where_few_wait_for_the_owner():
-    """They are looked at instead: none of them is in the owner's way."""
+def test_wait_list_is_not_scanned_if_few_owners_wait_for_the_requester():
+    """The search checks those few owners instead, and finds that they do not block the requester."""
     driver, line = crowd(300)
     driver.acquire("last", key="own-last")
     driver.wait("behind the last", key="own-last")
@@ -79,8 +82,8 @@ def test_a_line_is_not_searched_where_few_wait_for_the_owner():
     assert line.looked_at == 0
 
 
-def test_a_cycle_is_found_on_the_way_back():
-    """The owner waits for one who waits for it through another one."""
+def test_backward_search_finds_a_cycle():
+    """`a` requests the lock of `c`, which waits for `a` through `b`."""
     driver = Driver()
     for owner in "abc":
         driver.acquire(owner, key=owner)
@@ -90,8 +93,8 @@ def test_a_cycle_is_found_on_the_way_back():
     assert driver.acquire("a", key="c", wait_ms=1)["reason"] == "deadlock"
 
 
-def test_nothing_is_searched_where_nobody_waits_for_the_owner():
-    """A crowd whose members each hold a lock of their own: the time for all would grow with its square."""
+def test_no_search_runs_if_no_owner_waits_for_the_requester():
+    """Otherwise the total cost would be quadratic when many waiters each hold a lock of their own."""
     driver, line = crowd(300)
     driver.acquire("last", key="own-last")
 
@@ -100,8 +103,8 @@ def test_nothing_is_searched_where_nobody_waits_for_the_owner():
     assert (line.looked_at, driver.context.work) == (0, 0)
 
 
-def test_who_waits_for_many_locks_is_not_looked_at_whole():
-    """An owner that joins one line after the other: the time for all would grow with their square."""
+def test_search_cost_is_independent_of_the_waits_of_the_requester():
+    """Otherwise the total cost would be quadratic for an owner that joins many wait lists."""
 
     def steps(lines: int) -> int:
         driver = Driver()
@@ -115,7 +118,7 @@ def test_who_waits_for_many_locks_is_not_looked_at_whole():
 
 
 def crowd(count: int) -> tuple[Driver, "CountingValues"]:
-    """They wait for `k`, and each holds a lock of its own."""
+    """Creates `count` owners that wait for `k` and each hold another lock. Returns the driver and the wait list."""
     driver = Driver()
     driver.acquire("holder")
     for number in range(count):
@@ -127,7 +130,7 @@ def crowd(count: int) -> tuple[Driver, "CountingValues"]:
 
 
 class CountingValues(dict):
-    """A line that counts how many of its waiters were handed out."""
+    """A wait list that counts how many waiters were iterated over."""
 
     looked_at = 0
 
@@ -137,8 +140,9 @@ class CountingValues(dict):
             yield value
 
 
-def test_a_hold_that_has_ended_closes_no_cycle_though_it_is_not_swept(monkeypatch):
-    """`c` waits for `k`, whose hold has ended, so `a` may wait for what `c` holds. One entry sweeps one hold."""
+def test_expired_hold_causes_no_deadlock_before_it_is_swept(monkeypatch):
+    """`a` may wait for `c`, because its hold on `k`, which `c` waits for, has expired. An entry sweeps only one
+    hold."""
     monkeypatch.setattr(lines, "SWEPT_PER_COMMAND_MAX", 1)
     driver = Driver()
     driver.acquire("early", key="another", ttl_ms=1_000)

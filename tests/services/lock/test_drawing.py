@@ -1,4 +1,4 @@
-"""The wait-for graph as it is shown: right against the twin, bounded, and told over HTTP."""
+"""Tests the displayed wait-for graph: its agreement with the reference model, its limits and its route."""
 
 import random
 
@@ -24,7 +24,7 @@ def names(shown: dict, kind: str = "lock") -> list[str]:
 
 
 def twin_edges(twin: TwinLocks) -> list[tuple]:
-    """Every edge there is: holds with their tokens, then places in line."""
+    """Returns all edges of the model: first the holds with their tokens, then the waiters with their positions."""
     holds = [(each["owner"], each["key"], each["token"], None) for key in KEYS for each in twin.on(key)]
     waits = []
     for key in KEYS:
@@ -34,7 +34,7 @@ def twin_edges(twin: TwinLocks) -> list[tuple]:
 
 
 def twin_around(twin: TwinLocks, key: str, owner: str) -> set[tuple]:
-    """Go on from what was reached until nothing comes along."""
+    """Returns the edges that are connected to `key` or `owner`, by expanding until no new lock is found."""
     edges = twin_edges(twin)
     waited_for = {edge[1] for edge in edges if edge[3]}
     locks = {key} if key else {edge[1] for edge in edges if edge[0] == owner}
@@ -48,8 +48,8 @@ def twin_around(twin: TwinLocks, key: str, owner: str) -> set[tuple]:
 
 @pytest.mark.parametrize("swept_max", [1, 1_000])
 @pytest.mark.parametrize("seed", range(8))
-def test_all_that_is_connected_is_shown_and_nothing_else(seed, swept_max, monkeypatch):
-    """Also while much that has ended is not swept yet, and by a machine that was restored."""
+def test_graph_shows_exactly_the_connected_edges(seed, swept_max, monkeypatch):
+    """The run includes unswept expired holds and snapshot restores."""
     monkeypatch.setattr(lines, "SWEPT_PER_ENTRY_MAX", swept_max)
     monkeypatch.setattr(lines, "SWEPT_PER_COMMAND_MAX", swept_max)
     choose = random.Random(seed)
@@ -74,8 +74,9 @@ def test_all_that_is_connected_is_shown_and_nothing_else(seed, swept_max, monkey
     assert seen > 0
 
 
-def test_the_nearest_come_first_and_what_is_left_out_is_said():
-    """a waits for b, who waits for c, and so on; what c holds besides is nobody's concern."""
+def test_nearest_locks_come_first_and_truncation_is_reported():
+    """`a` waits for `b`, `b` waits for `c`, and so on. The uncontended locks of `c` appear only in the graph of
+    `c`."""
     driver = Driver()
     for owner in "bcdefg":
         driver.acquire(owner, key=owner)
@@ -93,7 +94,7 @@ def test_the_nearest_come_first_and_what_is_left_out_is_said():
     assert len(names(of_c)) == 56
 
 
-def test_pages_go_through_all_locks_that_somebody_waits_for():
+def test_pages_cover_all_locks_that_have_waiters():
     driver = Driver()
     for number in range(30):
         driver.acquire("a", key=f"k{number:02}")
@@ -109,7 +110,7 @@ def test_pages_go_through_all_locks_that_somebody_waits_for():
     assert pages == [["k00", "k03"], ["k06", "k09"], ["k12", "k15"], ["k18", "k21"], ["k24", "k27"]]
 
 
-def test_of_a_long_line_the_first_are_shown_and_who_led_there():
+def test_long_wait_list_shows_its_head_and_the_queried_owner():
     driver = Driver()
     for number in range(40):
         driver.acquire(f"r{number}", "S")
@@ -128,8 +129,8 @@ def test_of_a_long_line_the_first_are_shown_and_who_led_there():
     assert ("r30", "k", 31, None) in edges_of(around_reader)
 
 
-def test_few_lines_are_found_among_many_holds_of_one_owner():
-    """By the shorter of two ways: the locks that somebody waits for, or those that the owner holds."""
+def test_contended_locks_are_found_among_many_holds_of_one_owner():
+    """The search scans the contended locks or the owner's holds, whichever set is smaller."""
     driver = Driver()
     tables: LockTables = driver.machine._tables
     for number in range(drawing.PASSED_MAX + 10_000):
@@ -143,7 +144,7 @@ def test_few_lines_are_found_among_many_holds_of_one_owner():
     assert not shown["left_out"]
 
 
-def test_a_look_that_passes_too_much_says_that_it_left_something_out(monkeypatch):
+def test_search_that_reaches_its_scan_limit_reports_truncation(monkeypatch):
     monkeypatch.setattr(drawing, "PASSED_MAX", 10)
     driver = Driver()
     for number in range(30):
@@ -157,7 +158,7 @@ def test_a_look_that_passes_too_much_says_that_it_left_something_out(monkeypatch
 
 
 class TestOverHttp:
-    async def test_edges_and_deadlocks_are_told_in_seconds(self, cluster):
+    async def test_edges_and_deadlocks_report_times_in_seconds(self, cluster):
         await cluster.post("/lock/acquire", {"key": "1", "client_id": "a", "ttl": 50})
         await cluster.post("/lock/acquire", {"key": "2", "client_id": "b"})
         waiting = started(cluster.post("/lock/acquire", {"key": "2", "client_id": "a", "wait": 30}, node="node2"))
@@ -191,7 +192,7 @@ class TestOverHttp:
             ("key=a&after=b", "after"),
         ],
     )
-    async def test_a_bad_query_names_what_is_wrong(self, cluster, query, named):
+    async def test_bad_query_names_the_invalid_parameter(self, cluster, query, named):
         answer = await cluster.get(f"/lock/graph?{query}", status=400)
 
         assert f"`{named}`" in answer["detail"]

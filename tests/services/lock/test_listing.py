@@ -1,4 +1,4 @@
-"""The list of locks: those that others wait for, and a search among very many."""
+"""Tests the lock listing: sorting by the number of waiters, and searching among many locks."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ from tests.services.lock.driving import Driver
 
 @pytest.fixture
 async def lined(cluster):
-    """Locks whose names say how many wait for them."""
+    """Creates locks whose names end with their number of waiters."""
     lines = {"invoice-2": 2, "import-1": 1, "report-2": 2, "invoice-0": 0, "report-3": 3}
     for key in lines:
         await cluster.post("/lock/acquire", {"key": key, "client_id": "holder"})
@@ -28,8 +28,8 @@ async def lined(cluster):
     await asyncio.gather(*waits)
 
 
-async def test_the_longest_lines_come_first(lined):
-    """Locks that nobody waits for are left out, and pages go on where one ended."""
+async def test_longest_wait_lists_come_first(lined):
+    """Locks without waiters are omitted. Each page continues where the previous page ended."""
     shown, after = [], ""
     while after is not None:
         page = await lined.get(f"/lock/list?sort=waiting&limit=3&after={after}")
@@ -39,7 +39,7 @@ async def test_the_longest_lines_come_first(lined):
     assert shown == [("report-3", 3), ("invoice-2", 2), ("report-2", 2), ("import-1", 1)]
 
 
-async def test_a_part_of_the_key_finds_locks_in_both_orders(lined):
+async def test_substring_filter_works_with_both_sort_orders(lined):
     by_key = await lined.get("/lock/list?contains=voice&totals=true")
     by_line = await lined.get("/lock/list?contains=o&prefix=r&sort=waiting&limit=1")
 
@@ -49,8 +49,8 @@ async def test_a_part_of_the_key_finds_locks_in_both_orders(lined):
     assert "totals" not in by_line
 
 
-async def test_a_search_ends_after_so_many_keys_and_can_go_on(cluster, monkeypatch):
-    """However many locks there are. A page may have found nothing."""
+async def test_search_scans_a_bounded_number_of_keys_per_page(cluster, monkeypatch):
+    """A page can therefore be empty and still have a cursor."""
     monkeypatch.setattr(listing, "LOOKED_AT_MAX", 30)
     monkeypatch.setattr(listing, "TOGETHER", 7)
     for number in range(100):
@@ -65,15 +65,15 @@ async def test_a_search_ends_after_so_many_keys_and_can_go_on(cluster, monkeypat
     assert pages == [[], [], ["70", "71", "72", "73"], ["74", "75", "76", "77"], ["78", "79"]]
 
 
-async def test_a_page_of_another_order_is_no_beginning(cluster):
+async def test_cursor_of_another_sort_order_is_rejected(cluster):
     answer = await cluster.get("/lock/list?sort=waiting&after=report-3", status=400)
 
     assert "`after`" in answer["detail"]
 
 
 @pytest.mark.parametrize("sort", ["name", "waiting"])
-def test_a_slice_costs_the_same_however_many_locks_there_are(sort):
-    """With 20,000 locks, nobody waits longer for his turn than with 2,000."""
+def test_cost_of_one_listing_step_is_independent_of_the_lock_count(sort):
+    """A step blocks other requests no longer with 20,000 locks than with 2,000."""
 
     def steps(locks):
         driver = Driver()
@@ -87,6 +87,6 @@ def test_a_slice_costs_the_same_however_many_locks_there_are(sort):
 
     few, many = steps(2_000), steps(20_000)
 
-    # It may begin at another place of a chunk.
+    # The margin allows for a different starting offset within a chunk.
     assert many < few + 100
     assert many < listing.TOGETHER * 200

@@ -1,4 +1,5 @@
-"""What locks answer, their limits, and what an entry costs. Who is granted what, and when: `test_machine_random`."""
+"""Tests results, limits and work per entry of the lock state machine. `test_machine_random` covers the grant rules.
+"""
 
 import tracemalloc
 
@@ -24,13 +25,13 @@ def driver() -> Driver:
 
 class TestAnswers:
 
-    def test_who_holds_shared_and_asks_for_the_exclusive_mode_is_told_what_to_do(self, driver):
+    def test_upgrade_from_shared_to_exclusive_is_rejected_with_a_hint(self, driver):
         driver.acquire("a", "S")
 
         assert "release it" in driver.acquire("a", "X")["detail"]
 
-    def test_a_refusal_shows_few_of_many_readers(self, driver):
-        """Refusals are kept with their idempotency keys: ten thousand readers in each would be too much."""
+    def test_rejection_lists_a_bounded_number_of_holders(self, driver):
+        """Rejections are stored with their idempotency keys, so they must not list ten thousand readers."""
         for number in range(50):
             driver.acquire(f"reader{number}", "S")
 
@@ -38,7 +39,7 @@ class TestAnswers:
 
         assert (len(answer["holders"]), answer["holder_count"]) == (16, 50)
 
-    def test_a_token_stands_is_overtaken_or_has_ended(self, driver):
+    def test_validate_reports_a_token_as_valid_fenced_or_not_held(self, driver):
         old = driver.acquire("a")["token"]
         driver.release("a")
         ended = driver.machine.validate("k", old)
@@ -53,7 +54,7 @@ class TestAnswers:
         }  # fmt: skip
         assert not driver.machine.validate("another key", new)["valid"]
 
-    def test_a_forced_release_says_whom_it_took_the_key_from(self, driver):
+    def test_force_release_lists_the_released_holders(self, driver):
         driver.acquire("a", "S")
         driver.acquire("b", "S")
         driver.wait("c")
@@ -68,8 +69,10 @@ class TestAnswers:
 class TestWaiting:
     @pytest.mark.parametrize("late_by_ms", [0, 1, 10_000])
     def test_waiter_whose_deadline_passed_is_never_granted(self, driver, late_by_ms):
-        """The hold ended before the waiter's deadline, but the entry that brings it to light comes later: nobody
-        may be waiting for the answer any more (etcd issue 11456)."""
+        """The hold expires before the waiter's deadline, but the next entry comes after that deadline.
+
+        The client may no longer be waiting for the response (etcd issue 11456).
+        """
         driver.acquire("a", ttl_ms=50)
         driver.wait("b", wait_ms=100)
 
@@ -79,8 +82,8 @@ class TestWaiting:
         assert [body["reason"] for body in driver.told().values()] == ["timeout"]
         assert driver.told()["b"]["current"] is None
 
-    def test_the_same_request_stands_in_line_once(self, driver):
-        """An entry that was proposed twice must not wait twice."""
+    def test_duplicate_request_joins_the_wait_list_once(self, driver):
+        """The same command can be proposed twice."""
         driver.acquire("a")
 
         driver.wait("b", waiter="same")
@@ -89,7 +92,7 @@ class TestWaiting:
         assert [len(place.listeners) for place in driver.machine._tables.waiters.values()] == [1]
 
     def test_one_entry_drops_a_bounded_number_of_waiters(self, driver, monkeypatch):
-        """The first to come go first, on every replica; what is left is told."""
+        """Every replica drops the oldest waiters first. The result reports whether more remain."""
         monkeypatch.setattr(machine_module, "DROPPED_PER_ENTRY_MAX", 2)
         driver.acquire("a")
         driver.wait("stays", node="node2", boot="new")
@@ -119,7 +122,7 @@ class TestLimits:
             ("quota", "bytes_max", 1, {"owner": "waits", "wait_ms": 100}),
         ],
     )
-    def test_what_is_full_takes_nobody_in(self, driver, reason, limit, number, asked):
+    def test_request_over_a_limit_is_rejected(self, driver, reason, limit, number, asked):
         driver.acquire("holds")
         driver.acquire("reads", "S", key="read")
         driver.wait("waits")
@@ -128,10 +131,10 @@ class TestLimits:
         answer = driver.acquire(**{"owner": "asks", **asked})
 
         assert answer == {"ok": False, "reason": reason, "limit": limit, "limit_value": number}
-        assert driver.acquire("holds")["ok"], "it takes nothing more"
+        assert driver.acquire("holds")["ok"], "acquiring a held lock again needs no space"
 
-    def test_bytes_are_counted_with_what_lies_around_the_names(self, driver):
-        """Holds and waiters of tiny names are not free, and every path in and out is counted."""
+    def test_byte_count_includes_the_overhead_per_record(self, driver):
+        """Holds and waiters with tiny names still use memory. Every addition and removal updates the count."""
         driver.acquire("a", ttl_ms=50)
         driver.wait("b")
         driver.wait("é", "S")
@@ -144,7 +147,8 @@ class TestLimits:
         assert driver.machine.used() == {"holds_max": 0, "waiters_max": 0, "bytes_max": 0}
 
     def test_a_lock_costs_less_than_600_bytes(self, driver):
-        """Key, owner, hold, ttl and all indexes together, with a key and an owner of its own for each."""
+        """The measurement includes the key, owner, hold, TTL and all indexes. Every lock has its own key and owner.
+        """
         count = 5_000
         tracemalloc.start()
 
@@ -157,9 +161,9 @@ class TestLimits:
         assert used / count < 600
 
 
-class TestWhatOneEntryDoes:
-    def test_it_ends_a_bounded_number_of_holds(self, driver):
-        """The rest is due at once and goes with the entries that follow."""
+class TestWorkPerEntry:
+    def test_entry_expires_a_bounded_number_of_holds(self, driver):
+        """The remaining holds are due immediately, and the next entries remove them."""
         count = 3 * SWEPT_PER_ENTRY_MAX + 1
         for number in range(count):
             driver.acquire("a", key=f"k{number}", ttl_ms=5_000)
@@ -175,9 +179,11 @@ class TestWhatOneEntryDoes:
         assert driver.machine.statistics().holds == 0
 
     @pytest.mark.parametrize(("key", "advances"), [(None, 1), ("key", 2)])
-    def test_a_command_ends_few_beside_its_own_work(self, key, advances):
-        """So 1,000 clients that ask behind the end of 100,000 holds do not wait for all of that. With an idempotency
-        key, time goes on first, and the machine lets it go on once more."""
+    def test_command_sweeps_only_a_few_expired_holds(self, key, advances):
+        """Requests that follow a mass expiry must not wait for the whole sweep.
+
+        A command with an idempotency key advances the time twice, so it sweeps twice.
+        """
         machine = ReplicatedMachine(LockMachine)
         for number in range(1, 1_001):
             machine.apply(ApplyContext(number, 1_000), encode_command(Acquire(f"k{number}", "a", True, 5_000)))
@@ -187,8 +193,8 @@ class TestWhatOneEntryDoes:
 
         assert machine.inner.statistics().holds == 1_001 - advances * lines.SWEPT_PER_COMMAND_MAX
 
-    def test_who_only_has_to_be_told_keeps_nobody_from_a_free_lock(self, driver):
-        """The work is done for which 1,200 others wait; one entry tells 500 of them."""
+    def test_waiters_of_a_done_period_do_not_block_a_free_lock(self, driver):
+        """1,200 owners wait for a period that is now done, and one entry notifies only 500 of them."""
         driver.acquire("holder", period="today")
         for number in range(1_200):
             driver.wait(f"o{number}", period="today")
@@ -196,7 +202,7 @@ class TestWhatOneEntryDoes:
 
         assert driver.acquire("late")["ok"]
 
-    def test_a_reader_comes_in_with_readers_that_are_let_in(self, driver):
+    def test_new_reader_joins_while_waiting_readers_are_being_granted(self, driver):
         driver.acquire("holder")
         for number in range(1_200):
             driver.wait(f"o{number}", "S")
@@ -205,8 +211,8 @@ class TestWhatOneEntryDoes:
         assert driver.acquire("late", "S")["ok"]
         assert driver.acquire("writer")["reason"] == "locked"
 
-    def test_nothing_is_left_of_a_period_whose_waiters_have_gone(self, driver):
-        """A replica that was restored from a snapshot would not know of it."""
+    def test_dropping_the_waiters_of_a_done_period_leaves_no_state(self, driver):
+        """A replica restored from a snapshot would not have the leftover state, so the replicas would differ."""
         driver.acquire("holder", period="today")
         driver.apply(AcquireMany((("a", True), ("k", True)), "many", None, 60_000, "many", "node1", "boot1"))
         for number in range(2 * STEPS_PER_ENTRY_MAX + 5):
@@ -217,8 +223,8 @@ class TestWhatOneEntryDoes:
         assert driver.machine.statistics().waiters == 0
         assert (driver.machine._tables.unmoved, driver.machine._tables.done) == ({}, {})
 
-    def test_it_grants_a_bounded_number_of_places(self, driver):
-        """10 holds end, and 200 shared waiters stand behind each."""
+    def test_entry_grants_a_bounded_number_of_waiters(self, driver):
+        """10 holds expire, and each has 200 shared waiters."""
         for number in range(10):
             driver.acquire("holder", key=f"k{number}", ttl_ms=5_000)
             for waiter in range(200):
@@ -229,8 +235,8 @@ class TestWhatOneEntryDoes:
         assert told == [STEPS_PER_ENTRY_MAX] * 4 + [0]
 
 
-def test_tokens_go_on_rising_after_a_restore_of_a_machine_that_holds_nothing():
-    """The token counter is state of its own: no hold is left that could tell it."""
+def test_tokens_keep_increasing_after_a_restore_without_holds():
+    """The snapshot must store the token counter, because no hold remains from which to derive it."""
     driver = Driver()
     token = driver.acquire("a")["token"]
     driver.release("a")
@@ -240,8 +246,8 @@ def test_tokens_go_on_rising_after_a_restore_of_a_machine_that_holds_nothing():
     assert driver.acquire("a")["token"] > token
 
 
-def test_a_snapshot_of_the_version_before_is_read():
-    """There each request had a place of its own, and a hold went with the request that it was granted to."""
+def test_snapshot_in_the_previous_format_is_restored():
+    """In that format, each request was a separate waiter, and a hold belonged to the one request that obtained it."""
     driver = Driver()
 
     driver.machine.restore(
@@ -262,6 +268,6 @@ def test_a_snapshot_of_the_version_before_is_read():
 
 
 @pytest.mark.parametrize("record", [["lock", 99, 0], ["semaphore", 1]])
-def test_records_of_another_version_are_refused(record):
+def test_records_of_another_version_are_rejected(record):
     with pytest.raises(ValueError, match="lock snapshot version"):
         LockMachine().restore([record])

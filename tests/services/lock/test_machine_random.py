@@ -1,6 +1,7 @@
-"""Random commands against the dumb twin, with invariants checked after every step.
+"""Compares the lock state machine with a reference model on random commands and checks invariants after every step.
 
-Few owners crowd few keys: lines grow, cycles close, and one owner stands in a line several times.
+A few owners compete for a few keys, so wait lists grow, cycles form, and an owner often has several requests
+waiting for the same lock.
 """
 
 import hashlib
@@ -27,30 +28,30 @@ from tests.services.lock.twin import TwinLocks
 
 @pytest.fixture(autouse=True)
 def periods_end(monkeypatch) -> None:
-    """In the middle of a test, and not after a year."""
+    """Makes done periods expire during a test instead of after a year."""
     monkeypatch.setattr(periods, "KEPT_MS", 300)
 
 
 class Comparison:
-    """Machine and twin side by side."""
+    """Runs the state machine and the reference model side by side."""
 
     def __init__(self, swept_max: int = 1_000, *, joins: bool = False) -> None:
         self.driver = Driver()
         self.driver.joins = joins
         self.twin = TwinLocks(swept_max)
-        #: Steps after which something that had ended was left to be swept.
+        #: Number of steps after which an expired hold or waiter was still unswept.
         self.behind = 0
         self.highest_token: dict[str, int] = {}
         self.tokens_seen: set[int] = set()
-        #: Waiting acquires so far; their count is their waiter id.
+        #: Number of waiting acquires so far. It also serves as the waiter id.
         self.waits = 0
         self.longest_line = 0
-        #: Commands that shared an entry.
+        #: Largest number of commands in one entry.
         self.longest_entry = 0
-        #: Slots of one lock that were taken at one time.
+        #: Largest number of slots of one lock that were in use at once.
         self.most_taken = 0
         self.deadlocks = 0
-        #: The last step.
+        #: The command of the last step.
         self.last: object = None
 
     def step(self, passed_ms: int, command) -> None:
@@ -76,7 +77,7 @@ class Comparison:
         self.check_state()
 
     def named(self, command):
-        """A waiting acquire with an id that `CancelWait` has a fair chance to name."""
+        """Gives a waiting acquire a sequential id, so that a random `CancelWait` can refer to it."""
         if not isinstance(command, Acquire | AcquireMany) or not command.wait_ms:
             return command
         self.waits += 1
@@ -115,7 +116,7 @@ class Comparison:
         kept = {wait["key"] for wait in line if not wait["many"]} - {hold["key"] for hold in self.twin.holds}
         assert all(
             next(wait for wait in self.twin.line if wait["key"] == key)["many"] for key in kept
-        ), "no line without a holder, but for who waits for several locks"
+        ), "a free lock has waiters only if the first needs several locks"
         self.check_shown()
         dues = [hold["expires_ms"] for hold in self.twin.holds if hold["expires_ms"] is not None]
         dues += [request["deadline_ms"] for wait in line for request in wait["requests"]]
@@ -123,7 +124,7 @@ class Comparison:
         assert self.driver.machine.next_due_ms() == min(dues, default=None)
 
     def check_slots(self) -> None:
-        """Who holds a lock at one time agrees about its slots, and has no more of them than there are."""
+        """Asserts that all holders of a lock agree on its number of slots and together do not exceed it."""
         for key in {hold["key"] for hold in self.twin.holds}:
             holds = self.twin.on(key)
             assert len({hold["slots"] for hold in holds}) <= 1
@@ -132,7 +133,7 @@ class Comparison:
             self.most_taken = max(self.most_taken, taken if holds and holds[0]["slots"] else 0)
 
     def check_shown(self) -> None:
-        """Nothing that has ended is shown, swept or not."""
+        """Asserts that queries show no expired hold, whether or not it has been swept."""
         machine = self.driver.machine
         live = {hold["key"] for hold in self.twin.holds if not self.twin.has_ended(hold)}
         self.behind += any(map(self.twin.has_ended, self.twin.holds)) or any(map(self.twin.is_late, self.twin.line))
@@ -152,7 +153,7 @@ class Comparison:
 
 
 def essence(answer: dict) -> dict:
-    """What the twin answers as well."""
+    """Reduces a result to the fields that the reference model also returns."""
     if answer.get("ok") is False:
         return {"ok": False, "reason": answer["reason"]}
     if "locks" in answer:
@@ -164,9 +165,11 @@ def essence(answer: dict) -> dict:
 
 @pytest.mark.parametrize("joins", [False, True])
 @pytest.mark.parametrize("seed", range(30))
-def test_the_machine_agrees_with_its_twin(seed, joins):
-    """Answers, events in order, state, next due time, through snapshots and restores at any moment: never two
-    exclusive holds, never one beside a shared, first come first served, tokens rising per key."""
+def test_state_machine_matches_the_reference_model(seed, joins):
+    """Compares results, event order, state and next due time, with snapshot restores at random points.
+
+    An exclusive hold excludes all other holds, waiters are served in order, and tokens increase per key.
+    """
     choose = random.Random(seed)
     comparison = Comparison(joins=joins)
 
@@ -180,8 +183,8 @@ def test_the_machine_agrees_with_its_twin(seed, joins):
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_what_has_ended_counts_for_nobody_before_it_is_swept(seed, monkeypatch):
-    """One entry sweeps one hold or waiter, and most of a crowd's end by time."""
+def test_expired_holds_and_waiters_have_no_effect_before_the_sweep(seed, monkeypatch):
+    """Each entry sweeps only one hold or waiter, and most holds expire by TTL."""
     monkeypatch.setattr(lines, "SWEPT_PER_ENTRY_MAX", 1)
     monkeypatch.setattr(lines, "SWEPT_PER_COMMAND_MAX", 1)
     choose = random.Random(seed)
@@ -195,15 +198,17 @@ def test_what_has_ended_counts_for_nobody_before_it_is_swept(seed, monkeypatch):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
-    """One entry has steps for one owner. Once the entries have followed that are due, it is as if it had had steps
-    for all. Replicas agree about what is left, also one that was restored meanwhile."""
+    """Limits each entry to one step. After all due entries, the outcome must equal that of an unlimited run.
+
+    A replica that is restored between the entries must agree on the remaining work.
+    """
     choose, comparison = random.Random(seed), Comparison()
     life = []
     for _ in range(250):
         comparison.step(choose.choice([0, 0, 0, 1, 4, 20]), "advance")
         command = crowded(choose, comparison)
         if isinstance(command, Release | Renew):
-            # Tokens may be given in another order.
+            # Tokens may be assigned in a different order.
             command = replace(command, token=None)
         comparison.step(0, command)
         life.append((comparison.driver.time_ms, comparison.last, outcome(comparison.driver.machine)))
@@ -222,7 +227,7 @@ def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
 
 
 def settle(driver: Driver) -> int:
-    """Apply what is due; gives the number of entries."""
+    """Applies entries until nothing is due and returns their number."""
     count = 0
     while (due_ms := driver.machine.next_due_ms()) is not None and due_ms <= driver.time_ms:
         assert everything(copied(driver.machine)) == everything(driver.machine)
@@ -232,14 +237,14 @@ def settle(driver: Driver) -> int:
 
 
 def outcome(machine) -> tuple:
-    """Who holds which locks, and who waits for them in which order."""
+    """Returns the holds and the waiters in order, without tokens."""
     holds, places = machine._tables.holds.values(), machine._tables.waiters.values()
     held = sorted((hold.key, hold.owner, hold.exclusive, hold.expires_ms, hold.period) for hold in holds)
     return held, [(place.id, [listener.id for listener in place.listeners]) for place in places]
 
 
 def crowded(choose: random.Random, comparison: Comparison, ttls_ms=(None, None, 5, 100)):
-    """Mostly waiting acquires, and releases by owners that really hold something."""
+    """Returns a random command. Most are waiting acquires, or releases of existing holds."""
     pick = choose.randrange(100)
     key = choose.choice(["k1", "k1", "k2", "k3"])
     owner = choose.choice("abcdef")
@@ -283,7 +288,7 @@ def crowded(choose: random.Random, comparison: Comparison, ttls_ms=(None, None, 
 
 
 def digest(seed: int) -> str:
-    """A hash of what one random life told and left."""
+    """Returns a hash of the events and the final state of one random run."""
     choose = random.Random(seed)
     comparison = Comparison()
     hashed = hashlib.sha256()

@@ -1,4 +1,7 @@
-"""A cycle that exists only because of the order of the lines is resolved, and is not refused as a deadlock."""
+"""Tests that a cycle caused only by the order of the wait lists is resolved and not reported as a deadlock.
+
+The requester "passes" (overtakes) the owners that wait for it.
+"""
 
 import random
 from dataclasses import dataclass, field
@@ -28,7 +31,7 @@ def driver() -> Driver:
     return driver
 
 
-def test_a_holder_gets_a_free_lock_that_is_reserved_for_an_owner_that_waits_for_it(driver):
+def test_holder_gets_a_free_lock_ahead_of_an_owner_that_waits_for_it(driver):
     answer = driver.acquire("ann", key="b", wait_ms=WAIT_MS)
 
     assert answer == {"ok": True, "token": 2, "mode": "exclusive", "expires_ms": None}
@@ -37,7 +40,7 @@ def test_a_holder_gets_a_free_lock_that_is_reserved_for_an_owner_that_waits_for_
     assert held(driver, "ben") == ["a", "b"]
 
 
-def test_a_request_for_several_locks_passes_in_all_its_lines(driver):
+def test_request_for_several_locks_passes_in_all_its_wait_lists(driver):
     driver.acquire_many("cem", "AC", wait_ms=WAIT_MS)
 
     answer = driver.acquire_many("ann", "BC", wait_ms=WAIT_MS)
@@ -63,7 +66,7 @@ def test_only_owners_that_wait_for_the_requester_are_passed():
 
 
 def test_a_holder_that_blocks_the_requester_passes_too(driver):
-    """cem closed no cycle when it joined the line of `b`, so it stood behind ben."""
+    """cem was behind ben in the wait list of `b`, because its request did not close a cycle at that time."""
     driver.acquire("cem", key="c")
     driver.wait("cem", key="b")
 
@@ -73,8 +76,8 @@ def test_a_holder_that_blocks_the_requester_passes_too(driver):
     assert (held(driver, "cem"), driver.line("c")) == (["b", "c"], ["ann"])
 
 
-def test_an_owner_whose_abandoned_request_is_still_in_line_gets_another_lock():
-    """Its node has not withdrawn the request yet, and the owner holds nothing."""
+def test_owner_with_an_abandoned_waiting_request_gets_another_lock():
+    """The node has not cancelled the request yet, and the owner holds no lock."""
     driver = Driver()
     driver.acquire("holder", key="a")
     driver.wait("ann", key="a", waiter="abandoned")
@@ -84,7 +87,7 @@ def test_an_owner_whose_abandoned_request_is_still_in_line_gets_another_lock():
     assert driver.line("a") == ["ann", "ben"]
 
 
-def test_a_deadlock_shows_the_cycle_of_holders_and_changes_no_line():
+def test_deadlock_shows_the_cycle_of_holders_and_changes_no_wait_list():
     """The search finds the cycle through ben first, which is not the cause."""
     driver = Driver()
     driver.acquire("ann", key="a")
@@ -99,7 +102,7 @@ def test_a_deadlock_shows_the_cycle_of_holders_and_changes_no_line():
     assert everything(driver.machine) == before
 
 
-def test_a_request_that_would_move_too_many_places_is_refused_and_changes_no_line(driver, monkeypatch):
+def test_request_that_would_move_too_many_waiters_is_rejected(driver, monkeypatch):
     monkeypatch.setattr(graph, "STEPS_MAX", 100)
     for number in range(100):
         driver.wait(f"owner{number}", key="a")
@@ -124,7 +127,7 @@ def test_a_retry_of_a_request_that_passed_gets_the_same_token():
     assert first["ok"]
 
 
-def test_an_entry_of_version_7_still_refuses_the_request():
+def test_entry_of_version_7_still_rejects_the_request():
     """A replay of a stored log must reach the state that the release reached."""
     machine = LockMachine()
     machine.apply(ApplyContext(1, 0, version=7), Acquire("a", "ann"))
@@ -168,8 +171,10 @@ def new_program(choose: random.Random, owner: str) -> Program:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_programs_that_lock_together_or_in_order_all_finish_in_any_mix(seed):
-    """No request is refused, and no time passes, so no wait ends by its deadline. New programs keep arriving while
-    the first ones wait: a program that starved would still be there when the last one starts."""
+    """No request may deadlock. Time does not advance, so no wait times out.
+
+    New programs keep arriving, so a starving program would still be running when the last program starts.
+    """
     choose, comparison = random.Random(seed), Comparison()
     arriving = [new_program(choose, f"owner{number}") for number in range(50)]
     first, running = arriving[:8], list[Program]()

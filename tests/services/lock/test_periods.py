@@ -1,6 +1,6 @@
-"""Work that is done once in each period: who is told that it is done, and how long that is known.
+"""Tests lock periods, which let a job run once per period, such as a day.
 
-`test_machine_random` proves the same for any order of things; here is what must be told in each case.
+These tests check the result in each case. `test_machine_random` covers arbitrary command orders.
 """
 
 import pytest
@@ -23,33 +23,33 @@ def driver() -> Driver:
 
 @pytest.fixture
 def done(driver: Driver) -> Driver:
-    """The work of today is done."""
+    """A driver in which the period `TODAY` of lock `k` is done."""
     driver.acquire("a", period=TODAY)
     assert driver.release("a", done=True) == {"ok": True}
     return driver
 
 
 class TestDone:
-    def test_nobody_gets_the_lock_for_a_period_that_is_done(self, done):
-        """Also after a restart, and whoever did it."""
+    def test_lock_is_not_granted_for_a_done_period(self, done):
+        """This also holds after a restart, and for the owner that did the work."""
         done.machine = copied(done.machine)
 
         assert [DONE] * 3 == [done.acquire(owner, period=TODAY, wait_ms=wait) for owner, wait in ("a0", "b0", "b9")]
         assert done.machine.status("k")["done_period"] == TODAY
         assert done.holders() == []
 
-    def test_another_period_begins_anew_and_so_does_another_key(self, done):
-        """Texts are not compared: whoever goes back to an earlier one means it."""
+    def test_other_periods_and_other_keys_are_not_affected(self, done):
+        """Periods have no order. Only the last done period is stored, so a client can repeat an earlier period."""
         assert done.acquire("b", period=TOMORROW)["ok"]
         assert done.acquire("b", period=TODAY, key="k2")["ok"]
         assert done.release("b", done=True)["ok"]
         assert done.acquire("a", period=TODAY)["ok"]
 
-    def test_who_asks_for_no_period_gets_the_lock(self, done):
+    def test_request_without_a_period_gets_the_lock(self, done):
         assert done.acquire("b")["ok"]
 
     @pytest.mark.parametrize("ends", ["released", "forced", "late"])
-    def test_the_next_one_does_what_was_not_done(self, driver, ends):
+    def test_next_waiter_gets_the_lock_if_the_period_is_not_done(self, driver, ends):
         driver.acquire("a", period=TODAY, ttl_ms=50)
         driver.wait("b", period=TODAY)
 
@@ -64,8 +64,8 @@ class TestDone:
         assert driver.release("a", done=True) == {"ok": False, "reason": "not_held"}
         assert "done_period" not in driver.machine.status("k")
 
-    def test_all_who_wait_to_do_the_same_are_told_wherever_they_stand(self, driver):
-        """One behind somebody else's place would do it again, once that one has done something else."""
+    def test_all_waiters_for_the_period_are_notified_at_any_position(self, driver):
+        """Otherwise `d` would repeat the work after `c` has completed a different period."""
         driver.acquire("a", period=TODAY)
         driver.wait("b", period=TODAY)
         driver.wait("c", period=TOMORROW)
@@ -78,8 +78,8 @@ class TestDone:
         assert told == {"b": "done", "c": None, "d": "done"}
         assert (driver.holders(), driver.line()) == (["C"], ["e"])
 
-    def test_readers_who_hold_it_together_keep_it_when_one_is_done(self, driver):
-        """They are at work; whoever comes later is not needed."""
+    def test_other_shared_holders_keep_the_lock_when_one_is_done(self, driver):
+        """These holders are already working. New owners get `done`."""
         token = [driver.acquire(owner, "S", period=TODAY)["token"] for owner in "ab"][1]
 
         driver.release("a", done=True)
@@ -92,17 +92,17 @@ class TestDone:
 class TestOneOwner:
     @pytest.mark.parametrize("mode", ["X", "S"])
     @pytest.mark.parametrize("period", ["", TODAY])
-    def test_who_holds_the_lock_for_something_else_is_in_its_own_way(self, driver, mode, period):
-        """Else the end of yesterday's work would say that today's is done."""
+    def test_hold_for_another_period_blocks_its_own_owner(self, driver, mode, period):
+        """Otherwise the release of yesterday's hold would mark today's period as done."""
         driver.acquire("a", mode, period=period)
 
         at_once = driver.acquire("a", mode, period=TOMORROW)
 
         assert (at_once["reason"], "another `period`" in at_once["detail"]) == ("locked", True)
         assert driver.acquire("a", mode, period=TOMORROW, wait_ms=100)["reason"] == "deadlock"
-        assert driver.acquire("a", mode)["ok"], "the hold covers that"
+        assert driver.acquire("a", mode)["ok"], "the hold covers a request without a period"
 
-    def test_who_waits_for_something_else_is_in_its_own_way(self, driver):
+    def test_wait_for_another_period_blocks_its_own_owner(self, driver):
         driver.acquire("a")
         driver.wait("b", "S", period=TODAY)
 
@@ -110,8 +110,8 @@ class TestOneOwner:
             assert driver.acquire("b", "S", period=period, wait_ms=100)["reason"] == "deadlock"
         assert driver.acquire("b", "S", period=TODAY, wait_ms=100)["waiting"]
 
-    def test_who_asked_for_no_period_cannot_be_done_with_it(self, driver):
-        """And keeps the lock."""
+    def test_release_with_done_is_rejected_for_a_hold_without_a_period(self, driver):
+        """The owner keeps the lock."""
         driver.acquire("a")
 
         refused = driver.release("a", done=True)
@@ -120,8 +120,8 @@ class TestOneOwner:
         assert driver.holders() == ["A"]
 
 
-class TestAskedAgain:
-    def test_a_release_is_told_again_and_does_nothing(self):
+class TestRetries:
+    def test_retried_release_is_replayed_and_has_no_effect(self):
         log = LockLog()
         log(Acquire("k", "a", period=TODAY))
         first = log(Release("k", "a", done=True), "K")
@@ -133,7 +133,7 @@ class TestAskedAgain:
         assert log.machine.inner.status("k")["done_period"] == TODAY
         assert log(Release("k", "a"), "K")["reason"] == "idempotency_key_reused"
 
-    def test_who_waited_is_told_again_that_it_is_done(self):
+    def test_retry_of_a_waiter_gets_done_again(self):
         log = LockLog()
         log(Acquire("k", "a", period=TODAY))
         for waiter in ("w1", "w2"):
@@ -145,8 +145,8 @@ class TestAskedAgain:
 
 
 class TestMemory:
-    def test_a_period_is_known_for_400_days(self, done):
-        """Names that are used once go."""
+    def test_done_period_is_stored_for_400_days(self, done):
+        """The record expires so that single-use keys do not accumulate."""
         full = done.machine.used()["bytes_max"]
         done.advance(KEPT_MS - 1)
         before = done.acquire("b", period=TODAY)
@@ -156,7 +156,7 @@ class TestMemory:
         assert done.machine.used()["bytes_max"] == 0
         assert done.acquire("b", period=TODAY)["ok"]
 
-    def test_one_entry_forgets_a_few_and_the_others_count_for_nothing(self, driver):
+    def test_expired_periods_are_swept_in_steps_and_have_no_effect(self, driver):
         for number in range(20):
             driver.acquire("a", key=f"k{number}", period=TODAY)
             driver.release("a", f"k{number}", done=True)
@@ -168,8 +168,8 @@ class TestMemory:
         assert everything(copy) == everything(driver.machine)
         assert "done_period" not in copy.status("k19")
 
-    def test_names_that_are_used_once_leave_room_for_other_locks(self, driver):
-        """And for the work that was always done."""
+    def test_period_quota_leaves_space_for_other_locks(self, driver):
+        """A key that already has a done period can still start a new period."""
         driver.machine.limits.set([("bytes_max", 4_000)])
         for number in range(4):
             driver.acquire("a", key=f"k{number}", period=TODAY)
@@ -182,8 +182,8 @@ class TestMemory:
         assert driver.acquire("a", key="k4")["ok"]
         assert driver.acquire("a", key="k3", period=TOMORROW)["ok"]
 
-    def test_who_never_asks_for_a_period_stores_what_was_always_stored(self, driver):
-        """Nodes of before read it."""
+    def test_records_without_a_period_keep_the_old_format(self, driver):
+        """Nodes of earlier releases must be able to read them."""
         driver.acquire("a", ttl_ms=50)
         driver.wait("b")
 

@@ -1,6 +1,6 @@
-"""Requests that come again under their `Idempotency-Key`: what takes back an effect takes back its answer.
+"""Tests lock retries with the same `Idempotency-Key`. Undoing a request also discards its stored result.
 
-`test_vanishing_random` proves the same for any order of things; here is what must be told in each case.
+These tests check the result in each case. `test_vanishing_random` covers arbitrary orders.
 """
 
 from typing import Any
@@ -18,7 +18,7 @@ def hold(owner: str = "a", *, exclusive: bool = True) -> tuple[Any, None]:
 
 
 def ask(waiter: str, key: str | None = None, *, exclusive: bool = True) -> tuple[Any, str | None]:
-    """`b` asks, and would wait."""
+    """Returns a waiting acquire of owner `b` and its idempotency key."""
     return Acquire("k", "b", exclusive, None, 5_000, waiter, "node1", "boot"), key
 
 
@@ -34,36 +34,36 @@ def release(owner: str) -> tuple[Any, None]:
     return Release("k", owner), None
 
 
-GRANTED_ANEW = {"ok": True, "token": 2, "replayed": None}
-IN_LINE_ANEW = {"waiting": True, "replayed": None}
+NEW_GRANT = {"ok": True, "token": 2, "replayed": None}
+NEW_WAIT = {"waiting": True, "replayed": None}
 DEADLOCK = {"ok": False, "reason": "deadlock"}
-#: `b` asked exclusively under K, and shared without a key; the client of the first has gone.
+#: `b` waits for an exclusive lock with key K and for a shared lock without a key. The first request is cancelled.
 BECAME_SHARED = (hold(), ask("w1", K), ask("w2", exclusive=False), leave("w1"))
 
 
 @pytest.mark.parametrize(
     ("before", "again", "answer", "holders"),
     [
-        pytest.param([ask("w1", K), leave("w1")], ask("w2", K), GRANTED_ANEW, "b", id="a grant was withdrawn"),
+        pytest.param([ask("w1", K), leave("w1")], ask("w2", K), NEW_GRANT, "b", id="grant was cancelled"),
         pytest.param(
-            [ask("w1", K)], ask("w2", K), {"ok": True, "token": 1, "replayed": True}, "b", id="a grant stands"
+            [ask("w1", K)], ask("w2", K), {"ok": True, "token": 1, "replayed": True}, "b", id="grant is still held"
         ),
         pytest.param(
-            [ask("w1", K), ask("w2", K), leave("w1"), leave("w2"), hold("c")], ask("w3", K), IN_LINE_ANEW, "c",
-            id="a grant that both requests have left",
+            [ask("w1", K), ask("w2", K), leave("w1"), leave("w2"), hold("c")], ask("w3", K), NEW_WAIT, "c",
+            id="both requests cancelled the grant",
         ),
         pytest.param(
-            [ask("w1", K), ask("w2", K2), leave("w1"), leave("w2"), hold("c")], ask("w3", K2), IN_LINE_ANEW, "c",
-            id="a grant that both requests have left, each with its own key",
+            [ask("w1", K), ask("w2", K2), leave("w1"), leave("w2"), hold("c")], ask("w3", K2), NEW_WAIT, "c",
+            id="both requests cancelled the grant, each with its own key",
         ),
         pytest.param(
             [hold(), ask("w1"), ask("w2", K), release("a"), leave("w2"), leave("w1")], ask("w3", K),
-            {"ok": True, "token": 3, "replayed": None}, "b", id="a grant to a place that another request began",
+            {"ok": True, "token": 3, "replayed": None}, "b", id="grant to a waiter that another request created",
         ),
-        pytest.param([hold(), ask("w1", K), leave("w1")], ask("w2", K), IN_LINE_ANEW, "a", id="a wait was withdrawn"),
+        pytest.param([hold(), ask("w1", K), leave("w1")], ask("w2", K), NEW_WAIT, "a", id="wait was cancelled"),
         pytest.param(
             [hold(), ask("w1", K)], ask("w2", K), {"waiting": True, "waiter": "w1", "replayed": True}, "a",
-            id="a wait goes on",
+            id="wait is still pending",
         ),
         pytest.param(
             [hold(), ask("w1", K), release("a")], ask("w2", K), {"ok": True, "token": 2, "replayed": True}, "b",
@@ -76,11 +76,11 @@ BECAME_SHARED = (hold(), ask("w1", K), ask("w2", exclusive=False), leave("w1"))
         pytest.param(
             [hold(), ask_at_once(), release("a")], ask_at_once(),
             {"ok": False, "reason": "locked", "current": None, "replayed": True}, "",
-            id="a refusal stays, as one of two tries may be heard and the other carried out",
+            id="rejection is replayed, because the client may have received only the first response",
         ),
         pytest.param(
             [hold("b", exclusive=False), ask("w1", K)], ask("w2", K),
-            {**DEADLOCK, "cycle_length": 1, "replayed": True}, "b", id="a deadlock stays refused",
+            {**DEADLOCK, "cycle_length": 1, "replayed": True}, "b", id="deadlock is replayed",
         ),
         pytest.param(
             [*BECAME_SHARED, release("a"), hold("c", exclusive=False)], ask("w3", K), DEADLOCK, "bc",
@@ -88,11 +88,11 @@ BECAME_SHARED = (hold(), ask("w1", K), ask("w2", exclusive=False), leave("w1"))
         ),
         pytest.param(
             BECAME_SHARED, ask("w3", K), DEADLOCK, "a",
-            id="the place is shared by now, and nobody looked for a cycle if it were exclusive again",
+            id="the waiter is shared by now, and an exclusive wait was not checked for a cycle",
         ),
     ],
 )  # fmt: skip
-def test_what_is_told_to_who_asks_again(before, again, answer, holders):
+def test_result_of_a_retried_acquire(before, again, answer, holders):
     log = LockLog()
     for step in before:
         log(*step)
@@ -106,7 +106,7 @@ def test_what_is_told_to_who_asks_again(before, again, answer, holders):
 @pytest.mark.parametrize(
     "later", [ask("w2", K), ask("w2"), hold("b")], ids=["with its key", "without", "and does not wait"]
 )
-def test_a_hold_stays_with_who_was_told_of_it_though_the_first_request_goes(later):
+def test_hold_reported_to_a_later_request_survives_cancelling_the_first(later):
     log = LockLog()
     log(*ask("w1", K))
     log(*later)
@@ -116,7 +116,7 @@ def test_a_hold_stays_with_who_was_told_of_it_though_the_first_request_goes(late
     assert log.holders() == ["b"]
 
 
-def test_what_is_left_of_a_hold_is_told():
+def test_retry_reports_the_remaining_ttl():
     log = LockLog()
     log(*ask_at_once())
     log.time_ms += 3_000

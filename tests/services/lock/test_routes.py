@@ -1,4 +1,4 @@
-"""The lock routes over HTTP: vocabularies, answers, refusals, waiting, counting."""
+"""Tests the lock routes: field aliases, responses, errors, waiting and metrics."""
 
 import asyncio
 from typing import Any
@@ -21,7 +21,7 @@ async def in_line(cluster: Cluster, count: int, key: str = "k") -> None:
 
 
 async def joined(cluster: Cluster, count: int, key: str = "k", owner: str = "b") -> None:
-    """So many requests of one owner wait in its place."""
+    """Waits until `count` requests of `owner` share its waiter."""
 
     def requests() -> int:
         place = cluster.machine._tables.place_of(key, owner)
@@ -30,7 +30,7 @@ async def joined(cluster: Cluster, count: int, key: str = "k", owner: str = "b")
     await eventually(lambda: requests() == count)
 
 
-class TestRefusals:
+class TestErrors:
     @pytest.mark.parametrize(
         ("path", "body", "named"),
         [
@@ -81,12 +81,12 @@ class TestRefusals:
             "/lock/list?limit=ten",
         ],
     )
-    async def test_a_bad_query_is_refused(self, cluster, path):
+    async def test_bad_query_is_rejected(self, cluster, path):
         answer = await cluster.get(path, status=400)
 
         assert answer["reason"] == "bad_request"
 
-    async def test_a_full_line_is_429_with_retry_after(self, cluster):
+    async def test_full_wait_list_returns_429_with_retry_after(self, cluster):
         cluster.log.apply(SetLimits((("waiters_per_key_max", 0),)))
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
 
@@ -98,8 +98,8 @@ class TestRefusals:
         assert "line" in answer["detail"]
         assert "Retry-After" in response.headers
 
-    async def test_what_a_release_took_can_be_renewed_and_given_back(self, cluster):
-        """A lock whose name ends with a space."""
+    async def test_existing_lock_with_a_trailing_space_can_be_renewed_and_released(self, cluster):
+        """Earlier releases accepted such names."""
         cluster.log.apply(Acquire("k ", "c", True, None))
 
         await cluster.post("/lock/renew", {"key": "k ", "client_id": "c", "ttl": 5})
@@ -107,15 +107,15 @@ class TestRefusals:
         await cluster.post("/lock/release", {"key": "k ", "client_id": "c"})
         assert not (await cluster.get("/lock/status?key=k+"))["held"]
 
-    async def test_names_that_are_made_of_data_may_end_with_a_space(self, cluster):
-        """dogpile.cache makes them of a function's arguments, and the library makes locks of these."""
+    async def test_generated_dogpile_names_may_end_with_a_space(self, cluster):
+        """dogpile.cache builds keys from function arguments, and the library uses these keys as lock names."""
         granted = await cluster.post("/lock/acquire", {"key": "dogpile:app:find|Anna ", "client_id": "c"})
 
         assert granted["ok"]
 
 
-class TestAnswers:
-    async def test_expiry_is_told_in_seconds_from_now(self, cluster):
+class TestResponses:
+    async def test_expiry_is_reported_in_seconds_from_now(self, cluster):
         granted = await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 2.5})
         cluster.log.advance(1_000)
         refused = await cluster.post("/lock/acquire", {"key": "k", "client_id": "b"})
@@ -125,13 +125,13 @@ class TestAnswers:
         assert [held["expires_in_s"] for held in refused["holders"]] == [1.5]
         assert renewed == {"ok": True, "token": 1, "mode": "exclusive", "expires_in_s": 0.25}
 
-    async def test_a_tiny_ttl_is_not_none(self, cluster):
-        """Rounded to no milliseconds, it would have ended before it began."""
+    async def test_tiny_ttl_is_rounded_up_to_one_millisecond(self, cluster):
+        """With a TTL of 0 ms, the hold would expire immediately."""
         granted = await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 0.0001})
 
         assert granted["expires_in_s"] == 0.001
 
-    async def test_status_shows_the_line_with_what_is_left_of_each_wait(self, cluster):
+    async def test_status_shows_the_waiters_and_their_remaining_time(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 60})
         waiting = started(
             cluster.post("/lock/acquire", {"key": "k", "client_id": "b", "wait": 30}, node="node2")
@@ -149,7 +149,7 @@ class TestAnswers:
         await waiting
 
     async def test_reads_are_linearizable(self, cluster):
-        """Each asks for a read index first."""
+        """Each read requests a read index first."""
         for path in ("/lock/status?key=k", "/lock/list"):
             await cluster.get(path, node="node2")
         await cluster.post("/lock/validate", {"key": "k", "token": 1}, node="node2")
@@ -202,7 +202,7 @@ class TestPeriods:
     def all_know_periods(self, cluster: Cluster) -> None:
         cluster.log.apply(RaiseVersion(KNOWN))
 
-    async def test_who_waits_at_another_node_hears_that_the_work_is_done(self, cluster):
+    async def test_waiter_on_another_node_learns_that_the_period_is_done(self, cluster):
         body = {"key": "k", "client_id": "a", "period": "2026-12-20"}
         await cluster.post("/lock/acquire", body)
         waiting = started(cluster.post("/lock/acquire", {**body, "client_id": "b", "wait": 60}, node="node2"))
@@ -222,8 +222,8 @@ class TestPeriods:
         assert (await cluster.get("/lock/status?key=k"))["held"]
 
 
-class TestRepeating:
-    async def test_a_refusal_that_is_told_again_says_how_to_ask_anew(self, cluster):
+class TestRetries:
+    async def test_replayed_rejection_advises_to_use_a_new_key(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         body, headers = {"key": "k", "client_id": "b"}, {"Idempotency-Key": "one"}
         first = await cluster.post("/lock/acquire", body, headers=headers)
@@ -235,8 +235,8 @@ class TestRepeating:
         assert "new key" in again["detail"]
 
 
-class TestCounting:
-    async def test_what_was_served_is_counted_at_the_node_that_served_it(self, cluster):
+class TestMetrics:
+    async def test_request_is_counted_on_the_node_that_served_it(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "b"})
         await cluster.post("/lock/release", {"key": "k", "client_id": "a"})

@@ -1,5 +1,7 @@
-"""Several locks in one moment, or none. `test_machine_random` proves the same for any order of things; here is what
-must happen in each case, over HTTP as well."""
+"""Tests `acquire_many`, which grants several locks atomically.
+
+These tests check each case, also over HTTP. `test_machine_random` covers arbitrary command orders.
+"""
 
 import sys
 from itertools import count
@@ -33,8 +35,8 @@ def test_all_are_granted_or_none(driver):
     assert held(driver, "b") == []
 
 
-def test_who_waits_has_none_until_it_has_all(driver):
-    """Also after a restart."""
+def test_waiter_holds_no_lock_until_it_gets_all(driver):
+    """The wait survives a restart."""
     driver.acquire("a", key="x")
     driver.acquire("a", key="y")
     assert driver.acquire_many("b", "XYZ", wait_ms=1_000) == {"waiting": True}
@@ -49,8 +51,8 @@ def test_who_waits_has_none_until_it_has_all(driver):
 
 
 @pytest.mark.parametrize("keys", ["XY", "YX"])
-def test_who_waited_in_vain_is_told_of_the_holder_that_was_in_the_way(driver, keys):
-    """And not of those who got at once what was kept for it, nor of others who waited as it did."""
+def test_timeout_names_the_holder_that_blocked_the_request(driver, keys):
+    """The result must not name another waiter, or an owner that gets a reserved lock as soon as the wait ends."""
     driver.acquire("holder", key="y")
     driver.acquire_many("first", keys, wait_ms=100)
     driver.acquire_many("second", keys, wait_ms=100)
@@ -65,7 +67,7 @@ def test_who_waited_in_vain_is_told_of_the_holder_that_was_in_the_way(driver, ke
 
 
 def test_small_requests_do_not_starve_a_large_one(driver):
-    """A free lock is kept for who stands first, and its line says for whom."""
+    """A free lock is reserved for the first waiter in its wait list."""
     driver.acquire("a", key="x")
     driver.acquire_many("large", "XY", wait_ms=1_000)
 
@@ -78,8 +80,7 @@ def test_small_requests_do_not_starve_a_large_one(driver):
     assert driver.line("y") == ["small"]
 
 
-def test_two_such_requests_never_wait_for_each_other(driver):
-    """Whatever order they name the locks in, and whoever comes first."""
+def test_two_requests_with_opposite_key_orders_do_not_deadlock(driver):
     driver.acquire("a", key="x")
     driver.acquire("a", key="y")
     driver.acquire_many("b", "XY", wait_ms=1_000)
@@ -102,8 +103,8 @@ def test_a_cycle_over_one_of_the_locks_is_a_deadlock(driver):
     assert driver.acquire_many("b", "VX", wait_ms=1_000)["reason"] == "deadlock"
 
 
-def test_an_owner_that_has_one_of_the_locks_is_told_so(driver):
-    """To wait for the others with it would be what such a request is there to avoid."""
+def test_owner_that_holds_one_of_the_locks_is_rejected(driver):
+    """`acquire_many` exists to avoid holding one lock while waiting for others."""
     driver.acquire("a", key="x")
 
     refused = driver.acquire_many("a", "XY")
@@ -113,7 +114,7 @@ def test_an_owner_that_has_one_of_the_locks_is_told_so(driver):
 
 
 @pytest.mark.parametrize("ends", ["cancelled", "late", "dropped"])
-def test_who_leaves_leaves_all_lines(driver, ends):
+def test_ended_wait_leaves_all_wait_lists(driver, ends):
     driver.acquire("a", key="x")
     driver.acquire_many("b", "XY", wait_ms=100)
     driver.wait("c", key="y")
@@ -130,8 +131,8 @@ def test_who_leaves_leaves_all_lines(driver, ends):
 
 
 @pytest.mark.parametrize("named", "xyz")
-def test_a_withdrawal_of_one_key_ends_all_holds_of_its_request(driver, named):
-    """A retry that found a part of them would be refused as a deadlock. Other holds of the owner stay."""
+def test_cancelling_one_key_ends_all_holds_of_the_request(driver, named):
+    """A retry that found only some of the holds would be rejected as a deadlock. The owner's other holds remain."""
     driver.acquire("a", key="v", wait_ms=1_000)
     driver.acquire_many("a", "XYZ", wait_ms=1_000)
     driver.acquire("a", key="w", wait_ms=1_000)
@@ -145,7 +146,7 @@ def test_a_withdrawal_of_one_key_ends_all_holds_of_its_request(driver, named):
 
 @pytest.mark.parametrize(("version", "left"), [(7, 31), (8, 0)])
 @pytest.mark.parametrize("named", ["k0", "k31"])
-def test_a_withdrawal_ends_the_holds_of_other_keys_from_version_8_on(version, left, named):
+def test_cancellation_ends_the_holds_of_other_keys_from_version_8_on(version, left, named):
     log = LockLog()
     log(RaiseVersion(version))
     log(AcquireMany(tuple((f"k{number}", True) for number in range(32)), "a", wait_ms=1_000, waiter="1"))
@@ -155,7 +156,7 @@ def test_a_withdrawal_ends_the_holds_of_other_keys_from_version_8_on(version, le
     assert log.machine.inner.statistics().holds == left
 
 
-def test_a_request_that_is_sent_again_gets_the_same_locks():
+def test_retry_gets_the_same_locks():
     log = LockLog()
     command = AcquireMany((("x", True), ("y", True)), "a", wait_ms=1_000, waiter="1")
 
@@ -167,8 +168,8 @@ def test_a_request_that_is_sent_again_gets_the_same_locks():
     assert later == {"ok": False, "reason": "not_held", "replayed": True}
 
 
-def test_the_cost_does_not_grow_with_the_locks_that_there_are(driver):
-    """Counted in calls of functions, with 100 locks and with 100,000."""
+def test_cost_is_independent_of_the_total_number_of_locks(driver):
+    """Compares the number of function calls with 100 locks and with 100,000 locks."""
 
     def calls(name: str) -> int:
         counter = count()
@@ -191,12 +192,12 @@ def test_the_cost_does_not_grow_with_the_locks_that_there_are(driver):
             few = calls("few")
         driver.machine._tables.add_hold(Acquire(f"k{number}", f"o{number}"), "", ())
 
-    # An ordered set of many keys has a few levels more.
+    # The margin allows for the additional levels of a large sorted set.
     assert calls("many") <= few * 1.2
 
 
-def test_who_leaves_many_lines_costs_little_in_each(driver):
-    """A thousand who wait for 32 locks may be late at one time. Counted in calls of functions, for each lock."""
+def test_leaving_many_wait_lists_is_cheap_per_lock(driver):
+    """A thousand waiters for 32 locks each can time out at once. The cost is measured in function calls per lock."""
     keys, calls = [f"k{number}" for number in range(32)], count()
     driver.acquire("a", key="k31")
     for number in range(100):
@@ -219,7 +220,7 @@ class TestOverHttp:
     def all_know_it(self, cluster):
         cluster.log.apply(RaiseVersion(KNOWN))
 
-    async def test_they_are_told_with_their_tokens_and_given_back_one_by_one(self, cluster):
+    async def test_each_lock_has_its_own_token_and_is_released_separately(self, cluster):
         body = {"locks": [{"key": "a"}, {"name": "b", "mode": "S"}], "client_id": "c", "ttl": 5}
 
         answer = await cluster.post("/lock/acquire_many", body)
@@ -234,7 +235,7 @@ class TestOverHttp:
         assert (await cluster.post("/lock/release", {"key": "a", "client_id": "c", "token": 1}))["ok"]
         assert (await cluster.get("/lock/status?key=b"))["held"]
 
-    async def test_one_lock_is_answered_like_several(self, cluster):
+    async def test_single_lock_has_the_same_response_format(self, cluster):
         one = {"locks": [{"key": "a"}]}
 
         granted = await cluster.post("/lock/acquire_many", {**one, "client_id": "c"})
@@ -243,7 +244,7 @@ class TestOverHttp:
         assert granted == {"ok": True, "locks": [{"key": "a", "token": 1, "mode": "exclusive", "expires_in_s": None}]}
         assert (refused["reason"], refused["key"]) == ("locked", "a")
 
-    async def test_who_waits_is_told_once_and_who_leaves_has_nothing(self, cluster):
+    async def test_cancelled_waiter_leaves_and_the_next_gets_all_locks(self, cluster):
         body = {"locks": [{"key": "a"}, {"key": "b"}], "wait": 30}
         await cluster.post("/lock/acquire", {"key": "b", "client_id": "first"})
         leaves = started(cluster.post("/lock/acquire_many", {**body, "client_id": "leaves"}, node="node2"))
@@ -258,8 +259,8 @@ class TestOverHttp:
         assert [row["key"] for row in (await stays)["locks"]] == ["a", "b"]
 
 
-async def test_a_refusal_of_one_lock_says_nothing_of_locks(cluster):
-    """Goal: /openapi.json tells what it has, and who asks for one lock is answered as who asks for two."""
+async def test_error_response_for_a_single_lock_has_no_lock_fields(cluster):
+    """The error must match /openapi.json and have the same fields as for several locks."""
     headers = {"Idempotency-Key": "one"}
     await cluster.post("/lock/acquire_many", {"client_id": "a", "locks": [{"key": "x"}]}, headers=headers)
 

@@ -1,5 +1,7 @@
-"""Locks with slots: so many may have one at a time. `test_machine_random` proves the same for any order of things;
-here is what must happen in each case."""
+"""Tests locks with slots (semaphores), which a limited number of owners can hold at once.
+
+These tests check each case. `test_machine_random` covers arbitrary command orders.
+"""
 
 import pytest
 
@@ -18,7 +20,7 @@ def take(driver: Driver, owner: str, count: int = 1, slots: int = 3, **more) -> 
     return driver.acquire(owner, "S", slots=slots, take=count, **more)
 
 
-def test_so_many_have_the_lock_and_the_next_one_waits(driver):
+def test_owner_waits_when_all_slots_are_taken(driver):
     assert all(take(driver, owner)["ok"] for owner in "abc")
     refused = take(driver, "d")
     take(driver, "d", wait_ms=1_000)
@@ -29,8 +31,8 @@ def test_so_many_have_the_lock_and_the_next_one_waits(driver):
     assert driver.holders() == ["a", "c", "d"]
 
 
-def test_who_asks_for_many_is_not_starved_by_those_who_ask_for_one(driver):
-    """Slots that come free are kept for the first in line."""
+def test_request_for_many_slots_is_not_starved_by_small_requests(driver):
+    """Free slots are reserved for the first waiter."""
     take(driver, "a", 2)
     take(driver, "many", 3, wait_ms=1_000)
     assert take(driver, "one")["reason"] == "locked", "though one is free"
@@ -41,8 +43,8 @@ def test_who_asks_for_many_is_not_starved_by_those_who_ask_for_one(driver):
     assert (driver.holders(), driver.line()) == (["many"], ["one"])
 
 
-def test_who_says_another_number_waits_until_the_others_have_gone(driver):
-    """A new release of a program says 5 where the old one says 3: both work, and never more than 5 at one time."""
+def test_request_with_another_slot_count_waits_for_all_holders(driver):
+    """A new release of a program uses 5 slots and the old one uses 3. Both work, and at most 5 run at once."""
     take(driver, "old")
     refused = take(driver, "new", slots=5)
     take(driver, "newer", slots=5, wait_ms=1, waiter="newer")
@@ -61,7 +63,7 @@ def test_who_says_another_number_waits_until_the_others_have_gone(driver):
 
 
 @pytest.mark.parametrize("mode", ["X", "S"])
-def test_who_asks_without_slots_waits_until_the_others_have_gone(driver, mode):
+def test_holds_with_and_without_slots_exclude_each_other(driver, mode):
     take(driver, "a")
 
     assert driver.acquire("b", mode)["reason"] == "locked"
@@ -70,8 +72,8 @@ def test_who_asks_without_slots_waits_until_the_others_have_gone(driver, mode):
     assert take(driver, "a")["reason"] == "locked"
 
 
-def test_an_owner_has_its_slots_once(driver):
-    """It asks again for what it has, and gets the same; for more, it is told what to do."""
+def test_repeated_acquire_takes_no_additional_slots(driver):
+    """A request for the same or fewer slots returns the existing hold. A request for more gets a hint."""
     token = take(driver, "a", 2)["token"]
 
     assert take(driver, "a")["token"] == take(driver, "a", 2)["token"] == token
@@ -80,8 +82,8 @@ def test_an_owner_has_its_slots_once(driver):
     assert take(driver, "b")["ok"]
 
 
-def test_a_slot_whose_time_is_over_is_free_wherever_its_holder_stands(driver):
-    """Also after a restart, and before any entry has swept it."""
+def test_expired_slot_is_free_even_if_it_is_not_the_oldest_hold(driver):
+    """This also holds after a restart and before any entry has swept the hold."""
     take(driver, "a")
     take(driver, "b", ttl_ms=50)
     take(driver, "c")
@@ -93,9 +95,9 @@ def test_a_slot_whose_time_is_over_is_free_wherever_its_holder_stands(driver):
 
 
 class TestDeadlocks:
-    """`a` has a lock and waits for a slot; who has one of the slots waits for that lock."""
+    """`a` holds a lock and waits for a slot, and a slot holder waits for that lock."""
 
-    def test_a_cycle_is_none_where_somebody_else_may_make_room(self, driver):
+    def test_no_deadlock_if_another_holder_can_free_a_slot(self, driver):
         take(driver, "b", slots=2)
         take(driver, "c", slots=2)
         driver.acquire("a", key="l")
@@ -105,7 +107,7 @@ class TestDeadlocks:
         driver.release("c")
         assert driver.holders() == ["b", "a"]
 
-    def test_it_is_one_where_nobody_is_left_who_could(self, driver):
+    def test_deadlock_if_no_holder_can_free_a_slot(self, driver):
         take(driver, "b", slots=2)
         take(driver, "c", slots=2)
         driver.acquire("a", key="l")
@@ -117,7 +119,7 @@ class TestDeadlocks:
         assert answer["reason"] == "deadlock"
         assert answer["cycle"][0] == {"owner": "c", "waits_for_key": "l", "held_by": answer["cycle"][1]["owner"]}
 
-    def test_it_is_one_where_the_others_have_too_few(self, driver):
+    def test_deadlock_if_the_other_holders_have_too_few_slots(self, driver):
         take(driver, "b", 2)
         take(driver, "c", 1)
         driver.acquire("a", key="l")
@@ -126,8 +128,8 @@ class TestDeadlocks:
         assert driver.acquire("b", key="l", wait_ms=1_000)["reason"] == "deadlock"
 
 
-def test_a_lock_without_slots_is_written_as_before(driver):
-    """Nodes and files of earlier releases know no slots."""
+def test_lock_without_slots_keeps_the_old_format(driver):
+    """Earlier releases do not support slots."""
     driver.acquire("a", period="today")
     driver.wait("b")
 

@@ -1,8 +1,8 @@
-"""Random clients that vanish and repeat, at three nodes that lag, stop and lose answers, in virtual time.
+"""Tests lock clients that randomly disconnect and retry, on three nodes that lag, restart and lose results.
 
-Each seed is one run over one log. Checked: who is told `ok` holds the lock until it gives it back, an exclusive
-request is not told of a shared hold, and in the end nothing is left: no hold, no place in line, no withdrawal, no
-difference.
+Each seed is one run in virtual time. A client that receives `ok` must hold the lock until it releases the lock, and
+an exclusive request must never receive a shared hold. At the end, no hold, waiter or pending cancellation may
+remain, and all replicas must be equal.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ UNKNOWN = 0.2
 
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
-    """Where nothing is ready, the next timer's time has come."""
+    """An event loop that jumps to the next timer when no callback is ready."""
 
     _now = 1_000.0
 
@@ -45,7 +45,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
 
 class Node:
-    """One replica; what it proposes reaches the log in order, late, or never, and it may not hear of it."""
+    """A simulated replica. Its proposals reach the log in order, but may be delayed or lost, or lose their result."""
 
     def __init__(self, world: "World", id: str) -> None:
         self.world, self.id = world, id
@@ -140,7 +140,7 @@ def _fail(future: asyncio.Future, error: RaftError) -> None:
 
 
 class World:
-    """The log, the nodes, and what their clients were told."""
+    """The shared log, the nodes and the clients of one run."""
 
     def __init__(self, seed: int) -> None:
         self.choose = random.Random(seed)
@@ -163,7 +163,7 @@ class World:
         return max(self.nodes, key=lambda node: node.applied)
 
     async def say(self, command: Any, node: Node | None = None) -> None:
-        """Until it is known to be done."""
+        """Proposes the command repeatedly until it is confirmed."""
         while True:
             try:
                 await (node or self.choose.choice(self.nodes)).propose(encode_command(command))
@@ -197,7 +197,7 @@ class World:
                 await self.say(DropWaiters(node.id))
 
     async def use(self, owner: str) -> None:
-        """One client's rounds: a few tries each, of which it leaves some."""
+        """Runs one client. Each round makes a few attempts to acquire a lock and abandons some of them."""
         choose = self.choose
         for number in range(ROUNDS):
             await asyncio.sleep(choose.random() * 0.3)
@@ -248,7 +248,7 @@ class World:
 
 
 def _is_ok(task: asyncio.Task, connection: LoneCall) -> bool:
-    """Whether the client was told of a grant."""
+    """Returns True if the client received a grant."""
     return not (task.cancelled() or connection.gone or task.exception()) and task.result()["ok"]
 
 
@@ -273,7 +273,7 @@ async def _end_all() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_who_is_told_ok_has_the_lock_and_nothing_is_left_for_who_has_gone(seed):
+def test_granted_clients_hold_the_lock_and_disconnects_leak_nothing(seed):
     loop = VirtualTimeLoop()
     try:
         world = loop.run_until_complete(_run(seed))

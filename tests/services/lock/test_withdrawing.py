@@ -1,6 +1,7 @@
-"""A wait whose client, node or quorum goes away: nothing is granted to nobody, and who is told `ok` has the lock.
+"""Tests waits that lose their client, node or quorum.
 
-`test_vanishing_random` has the machine and the waits in any order of things; here is what it cannot tell apart.
+No lock may stay with a disconnected client, and a client that receives `ok` must hold the lock.
+`test_vanishing_random` covers arbitrary orders. These tests cover the cases that it cannot distinguish.
 """
 
 import asyncio
@@ -30,8 +31,8 @@ async def in_line(cluster: Any, count: int) -> None:
     await eventually(lambda: cluster.machine.status("k")["queue_length"] == count)
 
 
-class TestClientsThatGo:
-    async def test_many_withdrawals_go_in_one_entry(self, cluster):
+class TestDisconnectedClients:
+    async def test_many_cancellations_share_an_entry(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         waiting = [
             asyncio.create_task(cluster.post("/lock/acquire", {**BODY, "client_id": f"b{number}"}))
@@ -47,8 +48,9 @@ class TestClientsThatGo:
         await in_line(cluster, 0)
         assert cluster.log.index - before <= 3
 
-    async def test_all_keys_of_a_request_are_withdrawn_in_one_entry(self, cluster, monkeypatch):
-        """Version 7 ends only the named holds, so a retry between two entries would find a part of its locks."""
+    async def test_all_keys_of_a_request_are_cancelled_in_one_entry(self, cluster, monkeypatch):
+        """Log version 7 ends only the named holds, so a retry between two entries would find only some of its
+        locks."""
         monkeypatch.setattr(withdrawals_module, "WITHDRAWN_PER_ENTRY_MAX", 3)
         cluster.log.apply(RaiseVersion(7))
         host, replica, holds_seen = cluster.hosts["node1"], cluster.replica(), []
@@ -66,8 +68,8 @@ class TestClientsThatGo:
         assert holds_seen == [4, 2]
 
     @pytest.mark.parametrize("is_held", [True, False])
-    async def test_a_lock_that_is_granted_to_nobody_here_is_given_back(self, cluster, is_held):
-        """The request came into line after its withdrawal, or was granted the lock at once: it was overtaken."""
+    async def test_lock_granted_to_a_request_without_a_client_is_released(self, cluster, is_held):
+        """The cancellation overtook the request, which then joins the wait list or gets the lock immediately."""
         if is_held:
             await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         host = cluster.hosts["node1"]
@@ -79,15 +81,15 @@ class TestClientsThatGo:
 
 
 class TestNodesAndQuorums:
-    async def test_a_wait_whose_outcome_is_unknown_goes_on(self, cluster):
-        """The leader was lost with the request. To ask again is safe; a client need not hear of it."""
+    async def test_wait_continues_after_an_unknown_outcome(self, cluster):
+        """The leader fails during the proposal. The node can safely propose again, so the client sees no error."""
         cluster.replica().troubles = [OutcomeUnknown("lost"), NoLeader("none")]
 
         granted = await cluster.post("/lock/acquire", BODY)
 
         assert granted["token"] == 1
 
-    async def test_a_wait_without_a_leader_at_its_first_try_is_not_done(self, cluster):
+    async def test_first_attempt_without_a_leader_returns_no_leader(self, cluster):
         cluster.replica().troubles = [NoLeader("none")]
 
         answer = await cluster.post("/lock/acquire", BODY, status=503)
@@ -95,8 +97,8 @@ class TestNodesAndQuorums:
         assert answer["reason"] == "no_leader"
         assert cluster.log.index == 0
 
-    async def test_a_node_looks_up_what_a_snapshot_decided(self, cluster):
-        """Its waiter was granted by an entry that this node never applies."""
+    async def test_node_finds_a_grant_in_an_installed_snapshot(self, cluster):
+        """The snapshot skips the entry that granted the lock."""
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         granted = asyncio.create_task(cluster.post("/lock/acquire", BODY))
         standing = asyncio.create_task(cluster.post("/lock/acquire", {**BODY, "client_id": "c"}))
@@ -110,7 +112,7 @@ class TestNodesAndQuorums:
         await cluster.post("/lock/release", {"key": "k", "client_id": "b"})
         assert (await standing)["token"] == 3
 
-    async def test_a_node_that_stops_answers_who_waits_and_withdraws_them_in_one_entry(self, cluster):
+    async def test_stopping_node_fails_its_waiters_and_cancels_them_in_one_entry(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         waiting = [
             asyncio.create_task(cluster.post("/lock/acquire", {**BODY, "client_id": owner}, status=503))
@@ -126,8 +128,8 @@ class TestNodesAndQuorums:
         assert cluster.machine.status("k")["queue_length"] == 0
         assert cluster.log.index == before + 1
 
-    async def test_the_leader_finds_the_nodes_that_are_gone(self, cluster):
-        """Silent for longer than the bound, or no member any more; only those at which somebody waits."""
+    async def test_leader_finds_absent_nodes(self, cluster):
+        """A node with waiters is absent if its silence has reached the limit, or if it is no longer a member."""
         cluster.log.apply(Acquire("k", "a"))
         for owner, node in (("b", "node2"), ("c", "node3"), ("d", "node4"), ("e", "node1")):
             cluster.log.apply(Acquire("k", owner, True, None, 60_000, owner, node, "boot"))
@@ -135,8 +137,8 @@ class TestNodesAndQuorums:
 
         assert absent_nodes(node, 2_000) == ["node3", "node4"]
 
-    async def test_a_node_that_is_back_is_not_cleared_because_it_was_gone_when_the_leader_tried(self, cluster):
-        """The leader could not reach anybody itself; its old judgement must not count once it can."""
+    async def test_waiters_of_a_node_that_has_returned_are_not_dropped(self, cluster):
+        """The leader itself was isolated. After it reconnects, it must check again before it retries the proposal."""
         cluster.log.apply(Acquire("k", "a"))
         cluster.log.apply(Acquire("k", "b", True, None, 60_000, "b", "node2", "boot"))
         node = Leader(cluster.replica().machine, {"node2": 2_000})
@@ -153,8 +155,8 @@ class TestNodesAndQuorums:
 
 
 class TestNodesThatStop:
-    async def test_a_grant_that_was_told_just_before_is_not_withdrawn(self, cluster):
-        """The grant is applied in the very turn of the event loop in which the node closes."""
+    async def test_grant_just_before_the_stop_is_not_cancelled(self, cluster):
+        """The grant is applied in the same iteration of the event loop in which the node closes."""
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         asking = asyncio.create_task(cluster.post("/lock/acquire", BODY))
         await in_line(cluster, 1)
@@ -166,7 +168,7 @@ class TestNodesThatStop:
         assert (await asking)["token"] == 2
         assert cluster.machine.status("k")["holders"][0]["owner"] == "b"
 
-    async def test_a_request_whose_outcome_is_unknown_is_not_said_to_be_not_done(self, cluster):
+    async def test_unknown_outcome_is_not_reported_as_a_definite_failure(self, cluster):
         replica = cluster.replica()
 
         def stops(command: bytes) -> RaftError:
@@ -180,8 +182,8 @@ class TestNodesThatStop:
         assert answer["reason"] == "outcome_unknown"
         await eventually(lambda: not cluster.machine.status("k")["held"])
 
-    async def test_a_grant_that_was_told_beside_another_try_is_the_answer(self, cluster):
-        """The node closes while the second try looks for a leader; what the first was granted is not withdrawn."""
+    async def test_grant_of_the_first_attempt_is_returned_during_the_second(self, cluster):
+        """The node closes while the second attempt looks for a leader. The grant must not be cancelled."""
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         replica = cluster.replica()
 
@@ -196,14 +198,15 @@ class TestNodesThatStop:
         assert cluster.machine.status("k")["held"]
 
 
-class TestRequestsThatAreAskedAgain:
-    async def test_a_grant_between_two_tries_is_the_answer_and_is_not_withdrawn(self, cluster):
-        """The first try's outcome is unknown, the second finds no leader; the first is carried out meanwhile."""
+class TestRetriedProposals:
+    async def test_grant_between_two_attempts_is_returned_and_not_cancelled(self, cluster):
+        """The first attempt has an unknown outcome but takes effect. The second attempt finds no leader."""
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         replica = cluster.replica()
 
         def frees(_: bytes) -> RaftError:
-            # In the pause that follows, the lock comes free; and a withdrawal would find no leader at first.
+            # The lock is released during the pause before the next attempt. A cancellation would first find no
+            # leader.
             asyncio.get_running_loop().call_later(0.03, cluster.log.apply, Release("k", "a"))
             return NoLeader("none")
 
@@ -217,8 +220,8 @@ class TestRequestsThatAreAskedAgain:
 
 
 class TestLogsOfVersion0:
-    async def test_who_asks_again_is_not_told_of_a_lock_that_was_given_back(self, cluster):
-        """The rules of then keep that answer, and the node looks whether it holds."""
+    async def test_retry_does_not_get_a_grant_that_was_cancelled(self, cluster):
+        """Log version 0 keeps the stored result, so the node checks that the hold still exists."""
         for replica in cluster.log.nodes:
             replica.machine = SERVICES["lock"].replicated(EARLIEST_VERSION)
         once = {"Idempotency-Key": "once"}
@@ -235,9 +238,9 @@ def cancel_one(withdrawn: tuple[str, str, str]) -> CancelWait:
     return CancelWait(*withdrawn)
 
 
-class TestWithdrawals:
-    async def test_what_is_owed_without_a_leader_is_bounded(self, cluster, monkeypatch):
-        """Clients with short timeouts come and go for as long as there is none."""
+class TestPendingCancellations:
+    async def test_pending_cancellations_are_bounded_without_a_leader(self, cluster, monkeypatch):
+        """Clients with short timeouts keep connecting and disconnecting while there is no leader."""
         monkeypatch.setattr(withdrawals_module, "WITHDRAWALS_MAX", 3)
         cluster.replica().troubles = [NoLeader("none")]
         owed: Withdrawals = Withdrawals(cluster.replica(), CancelWaits, cancel_one, Background())
@@ -248,8 +251,8 @@ class TestWithdrawals:
         assert len(owed) == 3
         await eventually(lambda: not len(owed))
 
-    async def test_a_node_that_has_left_says_no_more(self, cluster):
-        """The leader sees to what is left."""
+    async def test_node_that_has_left_stops_retrying(self, cluster):
+        """The leader removes the remaining waiters."""
         replica = cluster.replica()
         owed: Withdrawals = Withdrawals(replica, CancelWaits, cancel_one, Background())
         replica.closed = STOPPING
@@ -260,7 +263,7 @@ class TestWithdrawals:
 
         assert len(owed) == 1
 
-    async def test_what_is_added_in_the_moment_in_which_the_last_is_known_is_withdrawn_too(self, cluster):
+    async def test_cancellation_added_just_as_the_last_one_completes_is_sent(self, cluster):
         said = []
 
         class Node:
@@ -273,7 +276,7 @@ class TestWithdrawals:
             async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> None:
                 said.append(command)
                 await asyncio.sleep(0)
-                # The task of the withdrawals goes on, and ends, before this is run.
+                # The cancellation task resumes and ends before this callback runs.
                 if len(said) == 1:
                     asyncio.get_running_loop().call_soon(withdrawals.add, "two", ("k", "b", "two"))
 
@@ -286,14 +289,14 @@ class TestWithdrawals:
 
 
 class Leader:
-    """As much of a leading `RaftNode` as says whose node is silent."""
+    """A stub of a leading `RaftNode` that reports how long each member has been silent."""
 
     id = "node1"
 
     def __init__(self, machine: ReplicatedMachine, silences: dict[str, int]) -> None:
         self.machine = machine
         self.silences = silences
-        #: Of the next proposals, one each; None is none.
+        #: The error to raise for each of the next proposals, or None for success.
         self.troubles: list[RaftError | None] = []
         self.on_trouble: Callable[[], None] = lambda: None
         self.carry_out: Callable[[bytes], Any] = lambda command: None

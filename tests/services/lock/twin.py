@@ -1,4 +1,7 @@
-"""The lock machine's dumb twin: two lists, no index, every question answered by looking at everything."""
+"""Reference model of the lock state machine. It has two lists and no indexes, and scans them for every operation.
+
+A waiter (`place` or `wait` in the code) is one owner's item in a wait list. Several requests can share a waiter.
+"""
 
 from services.lock.replicated import periods
 from services.lock.replicated.commands import (
@@ -14,31 +17,34 @@ from services.lock.replicated.commands import (
 
 
 class TwinLocks:
-    """Same commands, same answers (of a refusal only the reason), same events, same state.
+    """Produces the same results, events and state as `LockMachine`. Rejections contain only the reason.
 
-    One entry sweeps so much; what is left counts for nobody, and moves with the next command about its key."""
+    An entry sweeps at most `swept_max` expired holds and waiters. The rest have no effect, and the next command for
+    their key removes them.
+    """
 
     def __init__(self, swept_max: int = 1_000) -> None:
         self.swept_max = swept_max
         self.now_ms = 0
         self.last_token = 0
-        #: Requests that resolved a cycle by passing others.
+        #: Number of requests that resolved a cycle by overtaking other waiters.
         self.passes = 0
         #: Dicts of token, key, owner, exclusive, node, expires_ms, waiter, unheard; lowest token first.
         self.holds: list[dict] = []
-        #: Dicts of id, key, owner, ttl_ms and requests; first come first. A request is a dict of id, exclusive,
-        #: deadline_ms, node and boot. Who waits for several locks has one for each, with the same id and requests.
+        #: Waiters in order, as dicts of id, key, owner, ttl_ms and requests. A request is a dict of id, exclusive,
+        #: deadline_ms, node and boot. A wait for several locks has one dict per lock, with the same id and
+        #: requests.
         self.line: list[dict] = []
-        #: Keys whose lines somebody left who stood in several, and that have to move.
+        #: Keys whose wait lists must be served again, for example because a waiter for several locks has left.
         self.left: list[str] = []
-        #: Of each key, the last period that is done, and since when.
+        #: The last done period of each key, and the time when it was done.
         self.done: dict[str, tuple[str, int]] = {}
-        #: What requests were told, and what was decided about places.
+        #: Notifications to requests. `decided` has the final results of waiters.
         self.events: list[tuple[str, dict]] = []
         self.decided: list[tuple[str, dict]] = []
 
     def apply(self, now_ms: int, command, part: int = 0) -> dict:
-        """`part`: the first of the commands that share an entry sweeps."""
+        """Applies a command. `part` is its index within the log entry, and only the first command sweeps."""
         self.advance(now_ms, 0 if part else self.swept_max)
         match command:
             case Acquire():
@@ -102,11 +108,12 @@ class TwinLocks:
         return soonest(wait) <= self.now_ms
 
     def live(self, wait: dict) -> list[dict]:
-        """The requests of a place that count."""
+        """Returns the waiter's requests that have not timed out."""
         return [request for request in wait["requests"] if request["deadline_ms"] > self.now_ms]
 
     def end_late(self, wait: dict) -> tuple:
-        """Take what is late out of a place: when, id, requests, and whether that was all."""
+        """Removes a waiter's timed-out requests. Returns (deadline, waiter id, requests, True if no request
+        remains)."""
         when = soonest(wait)
         gone = [request for request in wait["requests"] if request not in self.live(wait)]
         wait["requests"][:] = self.live(wait)
@@ -126,11 +133,12 @@ class TwinLocks:
         self.decided += [(id, answer)] if is_over else []
 
     def on(self, key: str) -> list[dict]:
-        """The holds that count."""
+        """Returns the unexpired holds of a key."""
         return [hold for hold in self.holds if hold["key"] == key and not self.has_ended(hold)]
 
     def settle(self, key: str, owner: str | None = None) -> None:
-        """What has ended goes where it stands first or keeps slots, and so does the owner's hold; the line moves."""
+        """Removes the key's expired holds that are first, use slots or belong to `owner`, and serves the wait list.
+        """
         if any(map(self.has_ended, self.holds)) or any(map(self.is_late, self.line)):
             self.holds = [
                 hold for hold in self.holds if not (hold["key"] == key and hold["slots"] and self.has_ended(hold))
@@ -141,7 +149,7 @@ class TwinLocks:
         ]
 
     def settle_place(self, key: str, owner: str) -> None:
-        """What is late in the owner's place goes."""
+        """Removes the timed-out requests of the owner's waiter."""
         for wait in [wait for wait in self.line if (wait["key"], wait["owner"]) == (key, owner)]:
             if self.is_late(wait):
                 ended = self.end_late(wait)
@@ -251,7 +259,7 @@ class TwinLocks:
         return self.stand(places)
 
     def stand(self, places: list[dict]) -> dict:
-        """Put the places of one request into their lines: at the end, or ahead of others if that resolves a cycle."""
+        """Adds a request to its wait lists, at the end or ahead of other waiters if that resolves a cycle."""
         if places[0]["owner"] not in self.stuck(places):
             self.line += places
             return {"waiting": True}
@@ -270,7 +278,7 @@ class TwinLocks:
         return dict(self.decided).get(id, {"waiting": True})
 
     def holders_in_the_way(self, places: list[dict]) -> set[str]:
-        """The requester, and the waiting holders that block it directly or through other holders."""
+        """Returns the requester and the waiting holders that block it, directly or through other holders."""
         found, waiting = {places[0]["owner"]}, {wait["owner"] for wait in self.line}
         for _ in waiting:
             for wait in self.line + places:
@@ -279,7 +287,7 @@ class TwinLocks:
         return found
 
     def ranks(self, places: list[dict], owners: set[str]) -> dict[str, int]:
-        """The round in which each owner can continue if only holders count, up to the round of the requester."""
+        """Returns the round in which each owner can continue if only holders block, up to the requester's round."""
         ranks: dict[str, int] = {}
         for rank in range(len(owners)):
             left = owners - set(ranks)
@@ -294,7 +302,7 @@ class TwinLocks:
         return ranks
 
     def dependants(self, owner: str) -> set[str]:
-        """The owner, and all owners that wait for it directly or through others."""
+        """Returns the owner and all owners that wait for it, directly or indirectly."""
         found = {owner}
         for _ in self.line:
             for position, wait in enumerate(self.line):
@@ -371,7 +379,7 @@ class TwinLocks:
         return {"ok": True}
 
     def leave(self, is_gone, answer: dict) -> None:
-        """Take requests out of the line, serve the keys that this moves, then tell."""
+        """Removes the requests that match `is_gone`, serves the affected keys and then notifies the requests."""
         told = []
         for wait in list(self.line):
             gone = [request for request in wait["requests"] if is_gone(wait, request)]
@@ -414,7 +422,7 @@ class TwinLocks:
             self.tell_late(ended)
 
     def move(self, key: str) -> list[tuple]:
-        """Grant in order; gives what was met in the line after its time. Then the lines move that this set free."""
+        """Serves the key's wait list and then all wait lists that this unblocks. Returns the timed-out requests."""
         late = self.move_one(key)
         while self.left:
             late += self.move_one(self.left.pop())
@@ -462,26 +470,28 @@ class TwinLocks:
             self.decided.append((head["id"], answer))
 
     def conflicts(self, wait: dict, others: list[dict]) -> bool:
-        """Whether one of them and `wait` can never have the lock together, whatever number of slots is free."""
+        """Returns True if `wait` cannot share the lock with one of `others`, even if slots are free."""
         return any(
             self.wants_exclusive(wait) or self.wants_exclusive(other) or wait["slots"] != other["slots"]
             for other in others
         )
 
     def fits(self, wait: dict, holds: list[dict] | None = None) -> bool:
-        """Whether there is room beside the holders, or beside these. What has ended first is gone, and what has ended
-        behind that keeps its slots until it is swept."""
+        """Returns True if `wait` is compatible with `holds`, which default to the key's holds.
+
+        Expired holds at the front are already removed. Later expired holds keep their slots until they are swept.
+        """
         if holds is None:
             holds = [hold for hold in self.holds if hold["key"] == wait["key"]]
         taken = sum(hold["take"] for hold in holds)
         return not self.conflicts(wait, holds) and (not wait["slots"] or taken + wait["take"] <= wait["slots"])
 
     def wants_exclusive(self, place: dict) -> bool:
-        """By those of its requests that count."""
+        """Returns True if the mode is exclusive, ignoring requests that have timed out."""
         return wants_exclusive({**place, "requests": self.live(place)} if "requests" in place else place)
 
     def stuck(self, places: list[dict]) -> set[str]:
-        """The owners that wait for ever if `places` are appended, although all others release their locks."""
+        """Returns the owners that would wait forever after `places` are appended, even if all others release."""
         line = [each for each in self.line if self.live(each)] + places
         left = {each["owner"] for each in line}
         while True:
@@ -498,7 +508,7 @@ class TwinLocks:
 
 
 def wants_exclusive(place: dict) -> bool:
-    """Of a hold, or of a place in line."""
+    """Returns True if a hold is exclusive, or if any request of a waiter is exclusive."""
     return place["exclusive"] if "exclusive" in place else any(each["exclusive"] for each in place["requests"])
 
 

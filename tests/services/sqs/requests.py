@@ -1,4 +1,4 @@
-"""Requests as botocore makes them, and answers as it reads them; without a connection."""
+"""Builds requests and parses responses with botocore, without a connection."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ ADDRESS = "http://127.0.0.1:8100"
 
 
 def serialized(operation: str, address: str = ADDRESS, **members: Any) -> AWSRequest:
-    """What a client of this operation sends."""
+    """Returns the request that botocore would send for the operation."""
     model = MODEL.operation_model(operation)
     made = create_serializer("json").serialize_to_request(members, model)
     prepare_request_dict(made, address, {})
@@ -20,6 +20,6 @@ def serialized(operation: str, address: str = ADDRESS, **members: Any) -> AWSReq
 
 
 def parsed(operation: str, body: bytes, status: int = 200, headers: dict[str, str] | None = None) -> dict[str, Any]:
-    """What the client is told."""
+    """Returns a response as botocore parses it."""
     answer = {"status_code": status, "headers": headers or {}, "body": body}
     return create_parser("json").parse(answer, MODEL.operation_model(operation).output_shape)

@@ -1,4 +1,4 @@
-"""services/sqs/json_protocol.py: botocore's requests are read, and it reads the answers."""
+"""Tests the SQS JSON protocol against botocore's serializer and parser."""
 
 import json
 
@@ -9,12 +9,12 @@ from services.sqs.errors import SqsError
 from services.sqs.json_protocol import JsonRequest
 from tests.services.sqs.requests import MODEL, parsed, serialized
 
-#: Of each kind in the model, a value that a client gives.
+#: A sample value for each scalar type of the service model.
 GIVEN = {"string": "hé \U0001f600", "blob": b"\x00\xff", "boolean": True, "integer": 7, "long": 1 << 40}
 
 
 def filled(shape, *, only_required=False):
-    """A value with all members of a shape, or with those that it must have."""
+    """Returns a sample value of a shape, with all members or only the required members."""
     if shape.type_name == "structure":
         names = shape.required_members if only_required else shape.members
         return {name: filled(shape.members[name], only_required=only_required) for name in names}
@@ -27,8 +27,8 @@ def filled(shape, *, only_required=False):
 
 @pytest.mark.parametrize("only_required", [True, False], ids=["required", "all"])
 @pytest.mark.parametrize("name", MODEL.operation_names)
-def test_what_botocore_sends_is_read_whole(name, only_required):
-    """What was read and is written again is what was sent: no member is lost, and none is made up."""
+def test_botocore_request_round_trips(name, only_required):
+    """Parsing and encoding the request again must neither lose nor add a member."""
     members = filled(MODEL.operation_model(name).input_shape, only_required=only_required)
     sent = serialized(name, **members)
 
@@ -40,11 +40,11 @@ def test_what_botocore_sends_is_read_whole(name, only_required):
 
 
 @pytest.mark.parametrize("name", [name for name in MODEL.operation_names if hasattr(shapes, f"{name}Result")])
-def test_botocore_reads_the_answer_whole(name):
+def test_botocore_parses_every_member_of_the_response(name):
     told = filled(MODEL.operation_model(name).output_shape)
     sent = {**told}
     if name == "ReceiveMessage":
-        # The one answer with bytes in it, which are base64 in JSON.
+        # This is the only response with binary members, which JSON encodes as base64.
         values = {"StringValue": "a", "DataType": "String"}
         sent = told = {"Messages": [{**told["Messages"][0], "MessageAttributes": {"a": values}}]}
     request = JsonRequest(f"AmazonSQS.{name}", json.dumps(sent).encode())
@@ -55,7 +55,7 @@ def test_botocore_reads_the_answer_whole(name):
     assert answer == told
 
 
-def test_what_a_newer_sdk_sends_besides_is_left_out():
+def test_unknown_members_from_a_newer_sdk_are_ignored():
     body = b'{"QueueUrl": "u", "MessageBody": "b", "Priority": {"Of": [1]}}'
 
     assert JsonRequest("", body).read(shapes.SendMessage) == shapes.SendMessage("b", queue_url="u")
@@ -77,7 +77,7 @@ def test_what_a_newer_sdk_sends_besides_is_left_out():
         (b'{"Unknown": ' + b"[" * 100_000 + b"]" * 100_000 + b"}", "MalformedInput", "nested too deeply"),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_named(body, code, named):
+def test_invalid_request_gets_an_error_that_names_the_problem(body, code, named):
     with pytest.raises(SqsError) as refused:
         JsonRequest("AmazonSQS.SendMessage", body).read(shapes.SendMessage)
 
@@ -85,7 +85,7 @@ def test_what_is_wrong_is_named(body, code, named):
     assert named in refused.value.message
 
 
-def test_a_refusal_is_an_error_of_the_model():
+def test_botocore_parses_an_error_response():
     error = SqsError("QueueDoesNotExist", "There is no queue `a`; create it first.")
 
     answer = parsed("SendMessage", JsonRequest("", b"").refuse(error, "1"), 400)

@@ -1,4 +1,4 @@
-"""Messages, as boto3 sends and receives them."""
+"""Tests sending and receiving messages with boto3."""
 
 import asyncio
 import json
@@ -20,7 +20,7 @@ async def sqs() -> AsyncIterator[Sqs]:
         yield served
 
 
-async def test_a_message_comes_as_it_was_sent(sqs: Sqs) -> None:
+async def test_message_is_received_as_it_was_sent(sqs: Sqs) -> None:
     url = await sqs.queue()
     attributes = {
         "colour": {"DataType": "String", "StringValue": "blå"},
@@ -48,8 +48,11 @@ async def test_a_message_comes_as_it_was_sent(sqs: Sqs) -> None:
 
 
 async def test_the_id_of_a_message_is_a_uuid(sqs: Sqs) -> None:
-    """Spring Cloud AWS takes no other. And each cluster has its own: consumers remember by it what they have done,
-    and would leave out a message of another cluster."""
+    """Spring Cloud AWS accepts only UUIDs.
+
+    Ids also differ between clusters. Consumers deduplicate by id and would otherwise skip another cluster's
+    message.
+    """
     url = await sqs.queue()
     ids = []
     for cluster in ("", "one", "two"):
@@ -62,7 +65,7 @@ async def test_the_id_of_a_message_is_a_uuid(sqs: Sqs) -> None:
     assert len({each[:13] for each in ids}) == 3
 
 
-async def test_only_what_is_asked_for_is_told(sqs: Sqs) -> None:
+async def test_only_requested_attributes_are_returned(sqs: Sqs) -> None:
     url = await sqs.queue()
     attributes = {name: {"DataType": "String", "StringValue": name} for name in ("a.b", "a.c", "d")}
     await sqs.send_message(QueueUrl=url, MessageBody="1", MessageAttributes=attributes)
@@ -79,7 +82,7 @@ async def test_only_what_is_asked_for_is_told(sqs: Sqs) -> None:
     assert (await told(AttributeNames=["SenderId"]))["Attributes"].keys() == {"SenderId"}
 
 
-async def test_the_first_receipt_is_remembered(sqs: Sqs) -> None:
+async def test_first_receive_timestamp_survives_a_redelivery(sqs: Sqs) -> None:
     url = await sqs.queue()
     await sqs.send_message(QueueUrl=url, MessageBody="1")
     (first,) = await sqs.received(url)
@@ -91,7 +94,7 @@ async def test_the_first_receipt_is_remembered(sqs: Sqs) -> None:
     assert again["Attributes"]["ApproximateReceiveCount"] == "2"
 
 
-async def test_a_deleted_message_is_gone_and_another_comes_again(sqs: Sqs) -> None:
+async def test_deleted_message_is_removed_and_released_message_is_redelivered(sqs: Sqs) -> None:
     url = await sqs.queue()
     entries = [{"Id": str(number), "MessageBody": str(number)} for number in range(3)]
     assert len((await sqs.send_message_batch(QueueUrl=url, Entries=entries))["Successful"]) == 3
@@ -109,7 +112,7 @@ async def test_a_deleted_message_is_gone_and_another_comes_again(sqs: Sqs) -> No
         ("b", "ReceiptHandleIsInvalid", True)
     ]
     assert [each["Body"] for each in await sqs.received(url)] == ["1"]
-    # An old handle is no error, and deletes nothing.
+    # Deleting with an old receipt handle succeeds but removes nothing.
     await sqs.delete_message(QueueUrl=url, ReceiptHandle=second["ReceiptHandle"])
     with pytest.raises(sqs.exceptions.MessageNotInflight):
         await sqs.change_message_visibility(
@@ -117,7 +120,7 @@ async def test_a_deleted_message_is_gone_and_another_comes_again(sqs: Sqs) -> No
         )
 
 
-async def test_a_batch_tells_each_entry_that_is_wrong(sqs: Sqs) -> None:
+async def test_batch_reports_each_invalid_entry(sqs: Sqs) -> None:
     url = await sqs.queue()
     entries = [
         {"Id": "good", "MessageBody": "1"},
@@ -144,7 +147,7 @@ async def test_a_batch_tells_each_entry_that_is_wrong(sqs: Sqs) -> None:
 
 
 async def test_an_attribute_has_one_value(sqs: Sqs) -> None:
-    """Of two, one would be lost, and the sum that SDKs check be of the wrong one. An empty one is none."""
+    """With two values, one would be lost and the checksum would cover the wrong one. An empty value is ignored."""
     url = await sqs.queue()
     for kind in ("String", "Binary"):
         both = {"x": {"DataType": kind, "StringValue": "x", "BinaryValue": b"x"}}
@@ -167,14 +170,14 @@ async def test_an_attribute_has_one_value(sqs: Sqs) -> None:
         {"DataType": "String"},
     ],
 )
-async def test_a_trace_is_a_text(sqs: Sqs, trace: dict[str, object]) -> None:
-    """Others were taken, and the receiver got none or another one."""
+async def test_trace_header_must_be_a_valid_string(sqs: Sqs, trace: dict[str, object]) -> None:
+    """Regression test. Other values were accepted, and the receiver got a missing or different header."""
     url = await sqs.queue()
     with pytest.raises(sqs.exceptions.ClientError):
         await sqs.send_message(QueueUrl=url, MessageBody="1", MessageSystemAttributes={"AWSTraceHeader": trace})
 
 
-async def test_a_fifo_queue_keeps_the_order_of_each_group(sqs: Sqs) -> None:
+async def test_fifo_queue_keeps_the_order_of_each_message_group(sqs: Sqs) -> None:
     url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true")
     sent = [
         await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId=group)
@@ -192,7 +195,7 @@ async def test_a_fifo_queue_keeps_the_order_of_each_group(sqs: Sqs) -> None:
     assert [each["Body"] for each in await sqs.received(url)] == ["a2"]
 
 
-async def test_an_attempt_that_is_made_again_gets_the_same_messages(sqs: Sqs) -> None:
+async def test_receive_with_the_same_attempt_id_gets_the_same_messages(sqs: Sqs) -> None:
     url = await sqs.queue("jobs.fifo", FifoQueue="true")
     for body in "12":
         await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId=body, MessageDeduplicationId=body)
@@ -205,15 +208,15 @@ async def test_an_attempt_that_is_made_again_gets_the_same_messages(sqs: Sqs) ->
 
 
 @pytest.mark.parametrize("attempt", ["", "a b", "x" * 129])
-async def test_an_attempt_has_an_id_of_its_own(sqs: Sqs, attempt: str) -> None:
-    """By an empty one, which some programs send for none, all receives would be tries of one."""
+async def test_invalid_attempt_id_is_rejected(sqs: Sqs, attempt: str) -> None:
+    """Some programs send an empty string for "no id". All their receives would count as retries of one request."""
     url = await sqs.queue("jobs.fifo", FifoQueue="true")
     with pytest.raises(sqs.exceptions.ClientError, match="ReceiveRequestAttemptId"):
         await sqs.received(url, ReceiveRequestAttemptId=attempt)
 
 
-async def test_no_message_overtakes_its_group_by_a_delay_of_none(sqs: Sqs) -> None:
-    """Some programs send 0 where they mean the queue's own."""
+async def test_zero_delay_does_not_overtake_the_message_group(sqs: Sqs) -> None:
+    """Some programs send 0 to mean the queue's default delay."""
     url = await sqs.queue("jobs.fifo", FifoQueue="true", DelaySeconds="900")
     for body, delay in (("1", {}), ("2", {"DelaySeconds": 0})):
         await sqs.send_message(
@@ -226,7 +229,7 @@ async def test_no_message_overtakes_its_group_by_a_delay_of_none(sqs: Sqs) -> No
 async def test_a_new_delay_applies_to_the_messages_in_a_fifo_queue(
     sqs: Sqs, monkeypatch: pytest.MonkeyPatch, old_s: int, new_s: int
 ) -> None:
-    """As at Amazon. The group keeps its order."""
+    """Amazon SQS behaves the same way. The message group keeps its order."""
     monkeypatch.setattr(delays, "DUE_ALONE_MAX", 1)
     url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true", DelaySeconds=str(old_s))
     for body in "12":
@@ -252,7 +255,7 @@ async def test_a_new_delay_does_not_apply_to_the_messages_in_a_standard_queue(sq
     assert [each["Body"] for each in await sqs.received(url)] == ["2"]
 
 
-async def test_what_a_fifo_queue_needs_and_another_refuses(sqs: Sqs) -> None:
+async def test_fifo_parameters_are_validated_by_queue_type(sqs: Sqs) -> None:
     fifo, plain = await sqs.queue("jobs.fifo", FifoQueue="true"), await sqs.queue()
     for url, members, code in (
         (fifo, {}, "MissingParameter"),
@@ -265,7 +268,7 @@ async def test_what_a_fifo_queue_needs_and_another_refuses(sqs: Sqs) -> None:
         assert refused.value.response["Error"]["Code"] == code
 
 
-async def test_dead_letters_go_where_the_redrive_policy_says(sqs: Sqs) -> None:
+async def test_dead_letters_follow_the_redrive_policy(sqs: Sqs) -> None:
     dead = await sqs.queue("dead")
     arn = (await sqs.get_queue_attributes(QueueUrl=dead, AttributeNames=["QueueArn"]))["Attributes"]["QueueArn"]
     url = await sqs.queue(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 2}))
@@ -282,7 +285,7 @@ async def test_dead_letters_go_where_the_redrive_policy_says(sqs: Sqs) -> None:
     assert sources["queueUrls"] == [url]
 
 
-async def test_who_waits_is_told_at_once(sqs: Sqs) -> None:
+async def test_long_poll_returns_as_soon_as_a_message_arrives(sqs: Sqs) -> None:
     url = await sqs.queue()
     waiting = asyncio.create_task(sqs.received(url, WaitTimeSeconds=20))
     await eventually(lambda: sqs.host.parts[WaitingRoom].waiting)
@@ -290,8 +293,9 @@ async def test_who_waits_is_told_at_once(sqs: Sqs) -> None:
     assert [each["Body"] for each in await waiting] == ["1"]
 
 
-async def test_a_late_consumer_deletes_what_nobody_has_received_since(sqs: Sqs) -> None:
-    """Else each message that takes longer than its visibility would be done again, though it was deleted."""
+async def test_late_delete_works_if_the_message_was_not_received_again(sqs: Sqs) -> None:
+    """Otherwise a message that takes longer than its visibility timeout would be processed again after its
+    deletion."""
     url = await sqs.queue()
     for body in "12":
         await sqs.send_message(QueueUrl=url, MessageBody=body)

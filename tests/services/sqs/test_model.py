@@ -1,4 +1,4 @@
-"""Every operation of the published model: with what it requires, with each member besides, and without one."""
+"""Calls every operation of the published SQS model with each optional member, and without each required member."""
 
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
@@ -14,7 +14,7 @@ from tests.services.sqs.hosting import Sqs, ask, client_of, serving_sqs
 MODEL: ServiceModel = client_of(1).meta.service_model
 ACCOUNT = "000000000000"
 FIFO_ONLY = {"MessageDeduplicationId", "MessageGroupId", "ReceiveRequestAttemptId"}
-#: A value for each member that is in order where it is not another operation's answer.
+#: A valid value for each member that does not come from the response of another operation.
 VALUES: dict[str, Any] = {
     "AWSAccountIds": [ACCOUNT],
     "Actions": ["SendMessage"],
@@ -56,7 +56,7 @@ def name_in_python(operation: str) -> str:
 
 
 async def made(sqs: Sqs, operation: OperationModel, member: str | None) -> dict[str, Any]:
-    """What is needed is there, and members that suit it: all that are required, and this one."""
+    """Creates the resources that the operation needs and returns its required members plus `member`."""
     keeps_order = member in FIFO_ONLY
     attributes = {"FifoQueue": "true"} if keeps_order else {}
     url = await sqs.queue("jobs.fifo" if keeps_order else "jobs", **attributes)
@@ -87,7 +87,7 @@ def members() -> Iterator[tuple[str, str | None]]:
 
 
 @pytest.mark.parametrize(("name", "member"), [each for each in members() if "MoveTask" not in each[0]])
-async def test_each_member_of_each_operation_is_taken(sqs: Sqs, name: str, member: str | None) -> None:
+async def test_each_member_of_each_operation_is_accepted(sqs: Sqs, name: str, member: str | None) -> None:
     asked = await made(sqs, MODEL.operation_model(name), member)
 
     answer = await getattr(sqs, name_in_python(name))(**asked)
@@ -96,7 +96,7 @@ async def test_each_member_of_each_operation_is_taken(sqs: Sqs, name: str, membe
 
 
 @pytest.mark.parametrize("name", MODEL.operation_names)
-async def test_what_is_required_is_missed(sqs: Sqs, name: str) -> None:
+async def test_missing_required_member_is_rejected(sqs: Sqs, name: str) -> None:
     operation = MODEL.operation_model(name)
     careless = client_of(sqs.port, parameter_validation=False)
     whole = await made(sqs, operation, None) if "MoveTask" not in name else {}
@@ -107,7 +107,7 @@ async def test_what_is_required_is_missed(sqs: Sqs, name: str) -> None:
         assert refused.value.response["Error"]["Code"] == "MissingParameter"
 
 
-def test_no_operation_and_no_error_is_left_out() -> None:
+def test_all_operations_and_errors_of_the_model_are_implemented() -> None:
     assert OPERATIONS.keys() == {*MODEL.operation_names}
     errors = {shape.name for shape in MODEL.error_shapes}
     assert errors <= ERRORS.keys()

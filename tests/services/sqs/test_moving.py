@@ -1,4 +1,4 @@
-"""services/sqs/moving.py: tasks that move dead letters, asked by boto3."""
+"""Tests SQS message move tasks, which move dead letters, with boto3."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -17,7 +17,7 @@ POLICY = f'{{"deadLetterTargetArn": "{arn_of("dead")}", "maxReceiveCount": 1}}'
 
 @pytest_asyncio.fixture
 async def sqs() -> AsyncIterator[Sqs]:
-    """With two messages of `jobs` among its dead letters."""
+    """An SQS client whose queue `dead` contains two dead letters from `jobs`."""
     async with serving_sqs() as served:
         await served.queue("dead")
         url = await served.queue("jobs", RedrivePolicy=POLICY)
@@ -29,7 +29,7 @@ async def sqs() -> AsyncIterator[Sqs]:
 
 
 def go_on(sqs: Sqs, task: int, moved: int, count_max: int = 1) -> None:
-    """What the leader says."""
+    """Applies one step of a move task, as the leader would propose it."""
     sqs.node.log.apply(MoveOn((Step(task, moved, count_max),)))
 
 
@@ -38,7 +38,7 @@ async def tasks(sqs: Sqs, **members: Any) -> list[dict[str, Any]]:
 
 
 async def test_dead_letters_are_moved_back(sqs: Sqs) -> None:
-    """As if they were new."""
+    """Their receive count starts again."""
     started = await sqs.start_message_move_task(**DEAD)
     go_on(sqs, 1, 0)
 
@@ -66,8 +66,8 @@ async def test_one_task_runs_and_can_be_cancelled(sqs: Sqs) -> None:
         await sqs.cancel_message_move_task(**started)
 
 
-async def test_a_second_try_finds_the_task_of_the_first(sqs: Sqs) -> None:
-    """SDKs send the same id with each."""
+async def test_retry_returns_the_task_of_the_first_attempt(sqs: Sqs) -> None:
+    """SDKs send the same invocation id with every attempt."""
     client = client_of(sqs.port)
     same_id = {"amz-sdk-invocation-id": "one"}
     client.meta.events.register("before-send.sqs", lambda request, **_: request.headers.update(same_id))
@@ -77,8 +77,8 @@ async def test_a_second_try_finds_the_task_of_the_first(sqs: Sqs) -> None:
     assert first == second
 
 
-async def test_a_task_that_failed_says_why(sqs: Sqs) -> None:
-    """The newest task is told first, and alone unless more are asked for."""
+async def test_failed_task_reports_the_reason(sqs: Sqs) -> None:
+    """Tasks are listed newest first. Without `MaxResults`, only the newest task is returned."""
     await sqs.queue("other")
     asked = {**DEAD, "DestinationArn": arn_of("other"), "MaxNumberOfMessagesPerSecond": 500}
     await sqs.start_message_move_task(**asked)
@@ -93,8 +93,8 @@ async def test_a_task_that_failed_says_why(sqs: Sqs) -> None:
     assert [each["Status"] for each in await tasks(sqs, MaxResults=10)] == ["RUNNING", "FAILED"]
 
 
-async def test_a_message_without_a_group_does_not_come_into_a_fifo_queue(sqs: Sqs) -> None:
-    """Whose consumers need one. So both queues are of one type, as for a redrive policy."""
+async def test_move_from_a_standard_queue_to_a_fifo_queue_is_rejected(sqs: Sqs) -> None:
+    """FIFO consumers need a message group, so both queues must have the same type, as in a redrive policy."""
     await sqs.queue("jobs.fifo", FifoQueue="true")
     with pytest.raises(sqs.exceptions.ClientError, match="same type"):
         await sqs.start_message_move_task(**DEAD, DestinationArn=arn_of("jobs.fifo"))

@@ -1,4 +1,4 @@
-"""services/sqs/query_protocol.py: requests and answers as SDKs of before 2023 write and read them."""
+"""Tests the SQS query protocol (form requests, XML responses), which SDKs used before 2023."""
 
 from xml.etree import ElementTree
 
@@ -21,7 +21,7 @@ def read(kind, body, path="/"):
 
 
 def told(document):
-    """An answer as lists of tags and texts, without the namespace."""
+    """Converts an XML response to nested (tag, content) pairs without the namespace."""
 
     def tell(element):
         tag = element.tag.removeprefix(NAMESPACE)
@@ -43,7 +43,7 @@ def told(document):
             shapes.GetQueueAttributes("u", ["A", "B", "C"]),
         ),
         ("QueueUrl=u&AttributeName.member.1=A&AttributeName.member.2=B", shapes.GetQueueAttributes("u", ["A", "B"])),
-        # boto 2 gives a single one without its number.
+        # boto 2 omits the index if there is only one item.
         ("QueueUrl=u&AttributeName=All", shapes.GetQueueAttributes("u", ["All"])),
         ("QueueUrl=u&Attribute.Name=Policy&Attribute.Value=%7B%7D", shapes.SetQueueAttributes("u", {"Policy": "{}"})),
         ("QueueUrl=u&TagKey.1=a", shapes.UntagQueue("u", ["a"])),
@@ -110,7 +110,7 @@ def test_a_queue_may_be_named_by_the_path_alone():
         ("&" * PARAMETERS_MAX, "MalformedInput", str(PARAMETERS_MAX)),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_named(body, code, named):
+def test_invalid_request_gets_an_error_that_names_the_problem(body, code, named):
     with pytest.raises(SqsError) as refused:
         read(shapes.SendMessage, body)
 
@@ -118,11 +118,11 @@ def test_what_is_wrong_is_named(body, code, named):
     assert named in refused.value.message
 
 
-def test_a_name_of_many_parts_is_one_that_nobody_looks_for():
+def test_deeply_nested_parameter_name_is_ignored():
     assert read(shapes.PurgeQueue, f"QueueUrl=u&{'A.' * 100_000}=1").queue_url == "u"
 
 
-def test_an_answer_has_the_elements_that_sdks_look_for():
+def test_response_has_the_elements_that_sdks_expect():
     message = shapes.Message(
         message_id="1", body="a <b> & \r\n", attributes={"SentTimestamp": "5"},
         message_attributes={"n": MessageAttributeValue("Binary", binary_value=b"\xff")},
@@ -166,14 +166,14 @@ def test_lists_and_maps_are_repeated_elements(result, elements):
     assert told(asked("A").answer(result, "id"))[1][0] == ("AResult", elements)
 
 
-def test_an_operation_without_result_is_answered_as_well():
+def test_operation_without_a_result_returns_only_metadata():
     answer = asked("DeleteMessage").answer(None, "id")
 
     assert told(answer) == ("DeleteMessageResponse", [("ResponseMetadata", [("RequestId", "id")])])
 
 
-def test_a_refusal_has_the_code_of_this_protocol():
-    """Even the refusal of a request that has no readable parameter."""
+def test_error_response_uses_the_query_protocol_code():
+    """The error is produced even if no parameter of the request can be parsed."""
     answer = QueryRequest("/", b"%").refuse(SqsError("QueueDoesNotExist", "No <a>\0."), "id")
 
     assert told(answer) == ("ErrorResponse", [

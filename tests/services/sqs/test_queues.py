@@ -1,4 +1,4 @@
-"""Queues, their attributes, tags and permissions, as boto3 asks for them."""
+"""Tests queues, their attributes, tags and permissions with boto3."""
 
 import asyncio
 import json
@@ -28,13 +28,13 @@ async def attributes_of(sqs: Sqs, url: str, *names: str) -> dict[str, str]:
 
 
 async def code_of(asking: Any) -> str:
-    """The code of the error with which it is refused."""
+    """Awaits a call that must fail and returns its error code."""
     with pytest.raises(Exception) as refused:
         await asking
     return str(refused.value.response["Error"]["Code"])
 
 
-async def test_a_queue_from_its_beginning_to_its_end(sqs: Sqs) -> None:
+async def test_queue_is_created_listed_and_deleted(sqs: Sqs) -> None:
     url = await sqs.queue("jobs", VisibilityTimeout="45")
 
     assert url.startswith("http://127.0.0.1:")
@@ -55,16 +55,16 @@ async def test_a_queue_from_its_beginning_to_its_end(sqs: Sqs) -> None:
 
 
 @pytest.mark.parametrize(("headers", "scheme"), [({"X-Forwarded-Proto": "https, http"}, "https"), ({}, "http")])
-async def test_the_address_of_a_queue_is_that_of_the_proxy(sqs: Sqs, headers: dict[str, str], scheme: str) -> None:
-    """Many SDKs send messages to the address that they are told, whatever they were set up with."""
+async def test_queue_url_uses_the_scheme_of_the_proxy(sqs: Sqs, headers: dict[str, str], scheme: str) -> None:
+    """Many SDKs send messages to the returned queue URL and ignore their configured endpoint."""
     client = client_of(sqs.port)
     client.meta.events.register("before-send.sqs", lambda request, **_: request.headers.update(headers))
     answer = await ask(client.create_queue, QueueName="jobs")
     assert answer["QueueUrl"] == f"{scheme}://127.0.0.1:{sqs.port}/000000000000/jobs"
 
 
-async def test_a_queue_that_was_deleted_meanwhile_does_not_come_back(sqs: Sqs) -> None:
-    """As it would by a node that has not heard of it, or by a request that was under way: without its attributes."""
+async def test_concurrent_request_does_not_recreate_a_deleted_queue(sqs: Sqs) -> None:
+    """A lagging node or a pending request could otherwise create the queue again, without its attributes."""
     url = await sqs.queue()
     for asking in (
         partial(sqs.send_message, MessageBody="1"),
@@ -85,8 +85,8 @@ async def test_a_queue_that_was_deleted_meanwhile_does_not_come_back(sqs: Sqs) -
         await sqs.queue()
 
 
-async def test_a_queue_is_deleted_whoever_sends_to_it_meanwhile(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As above. A large queue takes several entries, and messages come between them."""
+async def test_queue_is_deleted_despite_a_concurrent_send(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Deleting a large queue takes several entries, and messages can arrive between them."""
     monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 1)
     url = await sqs.queue()
     for _ in range(3):
@@ -104,7 +104,7 @@ async def test_a_queue_is_deleted_whoever_sends_to_it_meanwhile(sqs: Sqs, monkey
     assert await sqs.list_queues() == {}
 
 
-async def test_another_try_does_not_delete_what_was_made_since(sqs: Sqs) -> None:
+async def test_retried_delete_does_not_remove_a_recreated_queue(sqs: Sqs) -> None:
     client, same_id = client_of(sqs.port), {"amz-sdk-invocation-id": "one"}
     client.meta.events.register("before-send.sqs", lambda request, **_: request.headers.update(same_id))
     url = await sqs.queue()
@@ -114,9 +114,9 @@ async def test_another_try_does_not_delete_what_was_made_since(sqs: Sqs) -> None
     assert (await sqs.list_queues())["QueueUrls"] == [url]
 
 
-async def test_a_change_goes_by_what_was_answered_before(sqs: Sqs) -> None:
-    """Clients go from node to node: they name a dead letter queue, or add a permission, just after another one was
-    made elsewhere."""
+async def test_attribute_operations_do_a_linearizable_read(sqs: Sqs) -> None:
+    """Clients switch nodes. A request may depend on a queue or permission that was just created through another
+    node."""
     url = await sqs.queue()
     permission = {"AWSAccountIds": ["1"], "Actions": ["*"]}
     for asking in (
@@ -132,8 +132,8 @@ async def test_a_change_goes_by_what_was_answered_before(sqs: Sqs) -> None:
         assert sqs.node.read_rounds == rounds + 1
 
 
-async def test_a_queue_is_made_twice_however_its_attributes_are_written(sqs: Sqs) -> None:
-    """Programs and tools make their queues at each start, with ARNs that they put together."""
+async def test_create_queue_is_idempotent_for_equivalent_attributes(sqs: Sqs) -> None:
+    """Programs and tools create their queues at every start, with ARNs that they build themselves."""
     await sqs.queue("dead")
     wanted = {"DelaySeconds": "05", "FifoQueue": "false", "Policy": "", **redrive(3, "dead")}
     assert await sqs.queue(**wanted) == await sqs.queue(**wanted)
@@ -142,8 +142,8 @@ async def test_a_queue_is_made_twice_however_its_attributes_are_written(sqs: Sqs
 
 
 @pytest.mark.parametrize("policy", ["{", "[]", '{"a": ' + "[" * 200_000])
-async def test_a_policy_is_compared_with_what_is_none(sqs: Sqs, policy: str) -> None:
-    """Whatever is sent, this is no fault of the node, by which an SDK would ask again."""
+async def test_malformed_policy_counts_as_a_different_policy(sqs: Sqs, policy: str) -> None:
+    """Malformed input must not cause a server error, because SDKs retry those."""
     await sqs.queue(Policy='{"a": 1}')
     assert await code_of(sqs.queue(Policy=policy)) == "QueueAlreadyExists"
 
@@ -158,7 +158,7 @@ async def test_a_new_queue_has_the_attributes_that_sqs_documents(sqs: Sqs) -> No
     assert not has.keys() & {"RedrivePolicy", "Policy", "FifoQueue"}
 
 
-async def test_attributes_are_set_and_told(sqs: Sqs) -> None:
+async def test_attributes_are_set_and_returned(sqs: Sqs) -> None:
     dead, url = await sqs.queue("dead.fifo", FifoQueue="true"), await sqs.queue("jobs.fifo", FifoQueue="true")
     arn = (await attributes_of(sqs, dead))["QueueArn"]
     wanted = {
@@ -199,12 +199,12 @@ def redrive(count: int, queue: str) -> dict[str, str]:
         ({"FifoQueue": "true"}, "InvalidParameterValue"),
     ],
 )
-async def test_wrong_attributes_are_refused(sqs: Sqs, attributes: dict[str, str], code: str) -> None:
+async def test_invalid_attributes_are_rejected(sqs: Sqs, attributes: dict[str, str], code: str) -> None:
     assert (await code_of(sqs.queue(**attributes))).startswith(code)
     assert await sqs.list_queues() == {}
 
 
-async def test_pages_of_queues(sqs: Sqs) -> None:
+async def test_list_queues_is_paginated(sqs: Sqs) -> None:
     urls = [await sqs.queue(name) for name in ("b2", "b1", "a", "b3")]
     first = await sqs.list_queues(QueueNamePrefix="b", MaxResults=2)
     second = await sqs.list_queues(QueueNamePrefix="b", MaxResults=2, NextToken=first["NextToken"])
@@ -213,7 +213,7 @@ async def test_pages_of_queues(sqs: Sqs) -> None:
     assert "NextToken" not in second
 
 
-async def test_tags(sqs: Sqs) -> None:
+async def test_tags_are_added_listed_and_removed(sqs: Sqs) -> None:
     url = await sqs.queue(tags={"team": "mail"})
     await sqs.tag_queue(QueueUrl=url, Tags={"stage": "test", "team": "post"})
     assert await sqs.list_queue_tags(QueueUrl=url) == {"Tags": {"stage": "test", "team": "post"}}
@@ -222,7 +222,7 @@ async def test_tags(sqs: Sqs) -> None:
     assert (await attributes_of(sqs, url))["CreatedTimestamp"] != "0"
 
 
-async def test_permissions_are_kept_and_told(sqs: Sqs) -> None:
+async def test_permissions_are_stored_in_the_policy(sqs: Sqs) -> None:
     url = await sqs.queue()
     permission = {"AWSAccountIds": ["123456789012"], "Actions": ["SendMessage"]}
     await sqs.add_permission(QueueUrl=url, Label="shop", **permission)
@@ -234,7 +234,7 @@ async def test_permissions_are_kept_and_told(sqs: Sqs) -> None:
     assert await attributes_of(sqs, url, "Policy") == {}
 
 
-async def test_a_purge_takes_what_is_with_consumers_too(sqs: Sqs) -> None:
+async def test_purge_also_removes_in_flight_messages(sqs: Sqs) -> None:
     url = await sqs.queue()
     for delay_s in (0, 0, 5):
         await sqs.send_message(QueueUrl=url, MessageBody="1", DelaySeconds=delay_s)

@@ -1,4 +1,4 @@
-"""services/sqs/route.py: how SDKs reach a node; the operations behind it are made up."""
+"""Tests the HTTP layer of SQS (routing, authentication and errors) with stub operations."""
 
 import asyncio
 import logging
@@ -29,7 +29,7 @@ FORM = "application/x-www-form-urlencoded"
 
 
 class Node:
-    """A node's HTTP server, and what its operation `SendMessage` is asked and does."""
+    """A node's HTTP server with a stub `SendMessage`. `calls` records its requests, and `does` sets its behaviour."""
 
     def __init__(self, **settings):
         self.calls = []
@@ -50,7 +50,7 @@ class Node:
         return str(self.client.make_url("/"))
 
     async def send(self, role=None, token=None, headers=(), **members):
-        """Send a message as botocore does, and read the answer as it does."""
+        """Sends a message with botocore's serializer and returns the parsed response."""
         request = serialized("SendMessage", self.address, **{"QueueUrl": "u", "MessageBody": "b", **members})
         if role:
             SigV4Auth(Credentials(role, token or f"token-of-{role}"), "sqs", "eu-central-1").add_auth(request)
@@ -66,7 +66,7 @@ class Node:
 
 @pytest.fixture
 async def serving(monkeypatch):
-    """Starts nodes with these settings."""
+    """A factory that starts a node with the given settings."""
     nodes = []
 
     async def serve(**settings):
@@ -85,8 +85,8 @@ def error_of(answer):
     return answer["ResponseMetadata"]["HTTPStatusCode"], answer["Error"]["Code"]
 
 
-async def test_boto3_asks_and_is_answered(serving):
-    """The whole way: connection, headers, checksums of the answer."""
+async def test_boto3_request_succeeds_end_to_end(serving):
+    """Covers the connection, the headers and the checksums of the response."""
     node = await serving(auth_tokens=TOKENS)
 
     def ask():
@@ -104,8 +104,8 @@ async def test_boto3_asks_and_is_answered(serving):
     assert (asked.message_body, call.role, call.group) == ("hello", "client", "queue")
 
 
-async def test_a_call_that_boto3_tries_again_has_one_key(serving):
-    """So a message is put in once, though its sender did not hear of it."""
+async def test_boto3_retries_share_one_idempotency_key(serving):
+    """The message is therefore enqueued once, even if the sender did not receive the response."""
     node = await serving()
     troubles = [OutcomeUnknown(), NoLeader(), Overloaded()]
     node.does = lambda call, asked: troubles.pop(0) if troubles else shapes.SendMessageResult(message_id="1")
@@ -124,8 +124,8 @@ async def test_a_call_that_boto3_tries_again_has_one_key(serving):
 
 
 @pytest.mark.parametrize("name", ["amz-sdk-invocation-id", "aws-sdk-invocation-id"])
-async def test_sdks_have_two_names_for_that_key(serving, name):
-    """The second is of PHP's, which Laravel uses."""
+async def test_both_invocation_id_headers_set_the_idempotency_key(serving, name):
+    """The PHP SDK, which Laravel uses, sends the second header."""
     node = await serving()
 
     await node.send(headers={name: "5b6c"})
@@ -147,7 +147,7 @@ async def test_sdks_have_two_names_for_that_key(serving, name):
     ],
     ids=lambda value: getattr(value, "reason", None) or type(value).__name__,
 )
-async def test_each_refusal_has_a_code_of_sqs(serving, caplog, raised, error):
+async def test_each_error_maps_to_an_sqs_error_code(serving, caplog, raised, error):
     node = await serving()
     node.does = lambda call, asked: raised
 
@@ -158,7 +158,7 @@ async def test_each_refusal_has_a_code_of_sqs(serving, caplog, raised, error):
     assert "fault" not in answer["Error"]["Message"]
 
 
-async def test_the_older_protocol_is_answered_in_xml(serving):
+async def test_query_protocol_gets_xml_responses(serving):
     node = await serving()
 
     status, text = await node.post_form("/000000000000/a%2Fb", Action="SendMessage", MessageBody="hello")
@@ -181,7 +181,7 @@ async def test_the_older_protocol_is_answered_in_xml(serving):
         (None, None, (403, "MissingAuthenticationToken")),
     ],
 )
-async def test_where_tokens_are_in_use_a_request_is_signed_by_one(serving, role, token, error):
+async def test_request_must_be_signed_if_tokens_are_configured(serving, role, token, error):
     node = await serving(auth_tokens=TOKENS)
 
     answer = await node.send(role, token)
@@ -190,7 +190,7 @@ async def test_where_tokens_are_in_use_a_request_is_signed_by_one(serving, role,
     assert len(node.calls) == (error is None)
 
 
-async def test_a_token_may_come_as_it_is(serving):
+async def test_bearer_token_is_accepted(serving):
     node = await serving(auth_tokens=TOKENS)
 
     await node.send(headers={"Authorization": "Bearer token-of-client"})
@@ -201,8 +201,8 @@ async def test_a_token_may_come_as_it_is(serving):
 @pytest.mark.parametrize(
     "headers", [{"Origin": "http://foreign.test"}, {"Host": "foreign.test"}, {"Sec-Fetch-Site": "cross-site"}]
 )
-async def test_no_foreign_page_reaches_the_queues(serving, headers):
-    """A form needs no permission of the browser, so it is what such a page would send."""
+async def test_cross_site_request_is_rejected(serving, headers):
+    """Browsers send forms without a CORS preflight, so a page on another site would use a form."""
     node = await serving()
 
     async with node.client.post("/", data={"Action": "SendMessage"}, headers=headers) as response:
@@ -212,7 +212,7 @@ async def test_no_foreign_page_reaches_the_queues(serving, headers):
     assert node.calls == []
 
 
-async def test_what_is_none_of_sqs_is_answered_as_ever(serving):
+async def test_non_sqs_requests_get_the_usual_responses(serving):
     node = await serving()
 
     for options in ({"json": {}}, {"data": {"key": "a"}}, {"data": b""}):
@@ -225,7 +225,7 @@ async def test_what_is_none_of_sqs_is_answered_as_ever(serving):
         assert response.status == 404
 
 
-async def test_what_nobody_knows_or_can_read_is_refused(serving):
+async def test_unknown_operation_and_too_large_body_are_rejected(serving):
     node = await serving(body_bytes_max=70_000, value_bytes_max=60_000)
 
     async with node.client.post("/", headers={"X-Amz-Target": "AmazonSQS.Fly"}) as response:
@@ -236,7 +236,7 @@ async def test_what_nobody_knows_or_can_read_is_refused(serving):
     assert "MessageId" in await node.send(MessageBody="a" * 69_000)
 
 
-async def test_a_node_without_the_queues_says_where_they_are(serving):
+async def test_node_without_the_queue_group_returns_its_addresses(serving):
     node = await serving(groups="lock", site="queue=10.0.0.1:8001,10.0.0.2:8001")
 
     answer = await node.send()
@@ -245,8 +245,8 @@ async def test_a_node_without_the_queues_says_where_they_are(serving):
     assert "10.0.0.1:8001, 10.0.0.2:8001" in answer["Error"]["Message"]
 
 
-async def test_what_a_client_that_has_gone_was_told_is_taken_back(serving):
-    """Else its messages would be gone for as long as they are invisible."""
+async def test_result_for_a_disconnected_client_is_undone(serving):
+    """Otherwise the client's messages would stay invisible until the visibility timeout."""
     node = await serving()
     taken_back, may_answer = [], asyncio.Event()
 
@@ -267,7 +267,7 @@ async def test_what_a_client_that_has_gone_was_told_is_taken_back(serving):
 
 
 async def test_each_operation_is_counted_by_its_name(serving):
-    """Who waits long for messages would hide how long it takes to send one."""
+    """With a single label, long polls would hide the latency of sends."""
     node = await serving()
 
     await node.send()

@@ -1,4 +1,4 @@
-"""services/sqs/shapes.py and errors.py: they are what the published model of the service says."""
+"""Checks the SQS request, response and error types against the published service model."""
 
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
@@ -15,14 +15,14 @@ SCALARS = {"string": str, "blob": bytes, "boolean": bool, "integer": shapes.Inte
 
 
 def bare(kind: Any) -> Any:
-    """A field's type without None, and without what only the query protocol needs."""
+    """Returns a field's type without `None` and without the annotations for the query protocol."""
     if get_origin(kind) in (Union, UnionType):
         (kind,) = (each for each in get_args(kind) if each is not type(None))
     return get_args(kind)[0] if get_origin(kind) is Annotated and get_args(kind)[0] is not int else kind
 
 
 def of_model(shape: Any) -> Any:
-    """A shape of the model, as what ours is told as."""
+    """Converts a shape of the service model to a comparable description."""
     if shape.type_name == "structure":
         return {name: (name in shape.required_members, of_model(each)) for name, each in shape.members.items()}
     if shape.type_name == "list":
@@ -33,7 +33,7 @@ def of_model(shape: Any) -> Any:
 
 
 def of_ours(kind: Any) -> Any:
-    """A type of ours, told in the same way."""
+    """Converts one of our types to the same kind of description as `of_model`."""
     kind = bare(kind)
     if get_origin(kind) is list:
         return [of_ours(get_args(kind)[0])]
@@ -47,8 +47,8 @@ def of_ours(kind: Any) -> Any:
 
 
 @pytest.mark.parametrize("name", MODEL.operation_names)
-def test_each_operation_takes_and_answers_what_the_model_says(name):
-    """Names, types, and what must be there: so SDKs are understood, and understand."""
+def test_input_and_output_of_each_operation_match_the_model(name):
+    """Compares member names, types and required members."""
     operation = MODEL.operation_model(name)
 
     assert of_ours(getattr(shapes, name)) == of_model(operation.input_shape)
@@ -58,7 +58,7 @@ def test_each_operation_takes_and_answers_what_the_model_says(name):
         assert of_ours(getattr(shapes, f"{name}Result")) == of_model(operation.output_shape)
 
 
-def test_parts_have_the_names_of_the_model():
+def test_struct_names_match_the_model():
     ours = {name for name, kind in vars(shapes).items() if isinstance(kind, type) and issubclass(kind, shapes.Shape)}
     operations = {*MODEL.operation_names, *(f"{name}Result" for name in MODEL.operation_names)}
 

@@ -1,4 +1,4 @@
-"""services/sqs/signatures.py: what botocore signs is known by its signer, and nothing else is."""
+"""Tests the verification of AWS Signature Version 4 with requests that botocore signs."""
 
 from datetime import UTC, datetime
 from urllib.parse import urlsplit
@@ -18,7 +18,7 @@ NOW_S = 1_797_840_000
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
-    """The time at which botocore signs."""
+    """Fixes the time at which botocore signs."""
     moment = datetime.fromtimestamp(NOW_S, UTC)
     monkeypatch.setattr("botocore.auth.get_current_datetime", lambda *_, **__: moment)
 
@@ -39,8 +39,8 @@ def authorization():
 
 @pytest.mark.parametrize(("role", "token"), TOKENS)
 @pytest.mark.parametrize("path", ["/", "/000000000000/a%20b%2Fc~", "/?b=2&a=1&c"])
-def test_who_signs_is_known(role, token, path):
-    """Several tokens may have one role, as when one takes the place of another."""
+def test_valid_signature_returns_the_role(role, token, path):
+    """Several tokens may have the same role, for example during a token rotation."""
     assert signer(signed(role, token, path), TOKENS, NOW_S) == role
 
 
@@ -65,7 +65,7 @@ def test_who_signs_is_known(role, token, path):
             lambda: signed(headers={"Authorization": "AWS4-HMAC-SHA256 Credential=client/1/2/3/4, Signature=\u00e9"}),
             "IncompleteSignature",
         ),
-        # Each name would cost as much as its header is long.
+        # A repeated header name is rejected, because each repetition would hash the whole header again.
         (
             lambda: signed(headers={"Authorization": authorization().replace("host", "host;a;a")}),
             "IncompleteSignature",
@@ -75,7 +75,7 @@ def test_who_signs_is_known(role, token, path):
         (lambda: signed(headers={"Authorization": ""}), "MissingAuthenticationToken"),
     ],
 )
-def test_whatever_was_changed_is_refused(request_, code):
+def test_modified_or_malformed_request_is_rejected(request_, code):
     with pytest.raises(SqsError) as refused:
         signer(request_(), TOKENS, NOW_S)
 
@@ -84,7 +84,7 @@ def test_whatever_was_changed_is_refused(request_, code):
 
 
 @pytest.mark.parametrize("sign", [-1, 1])
-def test_clocks_may_be_a_quarter_of_an_hour_apart(sign):
+def test_clock_skew_of_up_to_15_minutes_is_accepted(sign):
     request = signed()
 
     assert signer(request, TOKENS, NOW_S + sign * CLOCKS_APART_SECONDS_MAX) == "client"
