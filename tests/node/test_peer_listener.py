@@ -92,7 +92,7 @@ async def test_request_without_the_secret_is_rejected() -> None:
         ("/raft/lock/members", "", 401, "unauthenticated"),
     ],
 )
-async def test_refusals_are_json_with_a_sentence(path: str, incarnation: str, status: int, reason: str) -> None:
+async def test_error_responses_are_json(path: str, incarnation: str, status: int, reason: str) -> None:
     """A client that uses the peer port by mistake gets errors in the usual format."""
     headers = headers_of("b", incarnation) if incarnation else {}
     async with listening(StubNode()) as client:

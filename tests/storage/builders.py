@@ -1,4 +1,4 @@
-"""Short ways to say entries and writes, and to look at a data directory's files."""
+"""Helpers that build entries and writes, and inspect the files of a data directory."""
 
 from pathlib import Path
 
@@ -10,12 +10,12 @@ SEGMENT_BYTES = 4096
 
 
 def entry(index: int, term: int = 1, data: bytes | None = None, kind: EntryKind = EntryKind.COMMAND) -> Entry:
-    """An entry whose data tells its place, so that mixed-up ones are seen."""
+    """Returns an entry whose default data is `index@term`, so that mixed-up entries are detected."""
     return Entry(index, term, 1000 + index, kind, b"%d@%d" % (index, term) if data is None else data)
 
 
 def entries(first: int, last: int, term: int = 1, size: int = 0) -> tuple[Entry, ...]:
-    """Entries `first` to `last`; with `size`, each with so many bytes of data."""
+    """Returns entries `first` to `last`. If `size` is given, each entry has that many bytes of data."""
     return tuple(
         entry(index, term, (b"%d@%d." % (index, term) * size)[:size] if size else None)
         for index in range(first, last + 1)
@@ -43,14 +43,14 @@ def reopen(directory: Path, segment_bytes: int = SEGMENT_BYTES) -> tuple[Storage
 
 
 def recover(directory: Path) -> Recovered:
-    """Open, close, and say what was there."""
+    """Opens and closes the storage, and returns the recovered state."""
     storage, recovered = reopen(directory)
     storage.close(seal=False)
     return recovered
 
 
 def crash(storage: Storage) -> None:
-    """What a SIGKILL leaves: no seal, nothing flushed, the lock let go."""
+    """Closes the storage as SIGKILL would: no seal and no flush, but the lock is released."""
     storage.close(seal=False)
 
 

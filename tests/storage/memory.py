@@ -1,6 +1,6 @@
-"""A filesystem in memory. With it the same storage works without a disk, for tests and simulations.
+"""An in-memory filesystem, so that tests and simulations can use the real storage without a disk.
 
-`open_memory_storage()` gives a fresh one; to pass the same `MemoryFiles` again is a restart.
+`open_memory_storage()` opens an empty storage. Passing the same `MemoryFiles` again simulates a restart.
 """
 
 import errno
@@ -13,7 +13,7 @@ MEMORY_DIRECTORY = Path("/memory")
 
 
 class MemoryFile:
-    """A file that is a byte array; everything is durable at once."""
+    """A file backed by a byte array. Every write is durable at once."""
 
     def __init__(self, content: bytearray) -> None:
         self._content = content
@@ -32,7 +32,7 @@ class MemoryFile:
         del self._content[size:]
 
     def preallocate(self, size: int) -> None:
-        pass  # it would only cost memory
+        pass  # This would only waste memory.
 
     def size(self) -> int:
         return len(self._content)
@@ -100,11 +100,11 @@ class MemoryFiles:
         return MemoryLock(self._held, path)
 
     def lock_shared(self, path: Path) -> MemoryLock:
-        # Nobody shares a lock here, so the exclusive one does as well.
+        # No test shares a lock here, so an exclusive lock is enough.
         return self.lock(path)
 
     def release_locks(self) -> None:
-        """What happens when the process dies; do not use its `Storage` any more."""
+        """Releases all locks, as the death of the process would. Do not use its `Storage` afterwards."""
         self._held.clear()
 
     def _content(self, path: Path) -> bytearray:
@@ -117,8 +117,10 @@ class MemoryFiles:
 def open_memory_storage(
     files: MemoryFiles | None = None, *, segment_bytes: int = SEGMENT_BYTES_DEFAULT
 ) -> tuple[Storage, Recovered]:
-    """As `open_storage`, on a filesystem in memory; with the same `files` again it is a restart. If the earlier
-    storage was not closed, its process crashed (this calls `release_locks`)."""
+    """Like `open_storage`, but in memory. Passing the same `files` again simulates a restart.
+
+    If the previous storage was not closed, its locks are released as after a crash.
+    """
     files = files if files is not None else MemoryFiles()
     files.release_locks()
     return open_storage(MEMORY_DIRECTORY, segment_bytes=segment_bytes, files=files)

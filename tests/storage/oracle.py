@@ -1,8 +1,8 @@
-"""What a data directory must hold, kept beside a real one: the dumb twin of the log.
+"""A simple reference model of the log. It states what a data directory must contain after a crash.
 
-`Oracle` drives a `Storage` and remembers what was acknowledged. While a write is under way, each of its records may
-or may not have reached the disk, in order; so at any moment there is a list of states that recovery may find, and
-nothing else is allowed: a state missing from it has lost something acknowledged or invented something.
+`Oracle` drives a `Storage` and records the acknowledged state. During a write, any prefix of its records may have
+reached the disk. So at each moment there is a list of states that recovery may find. Any other state means that the
+storage lost acknowledged data or invented data.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,7 @@ from raft.storage import DiskFull, Recovered, Storage
 class State:
     hard_state: HardState = field(default_factory=HardState)
     snapshot: SnapshotMeta | None = None
-    #: Every entry of the log, without regard to snapshots, except where a leader's one replaced it.
+    #: All log entries, including those that a local snapshot covers. Installing a leader's snapshot clears them.
     entries: tuple[Entry, ...] = ()
 
     @property
@@ -33,7 +33,7 @@ class State:
 
 
 def steps(state: State, batch: list[Persist]) -> list[State]:
-    """The states after each record of a batch, beginning with the one before it."""
+    """Returns the state before the batch, followed by the state after each of its records."""
     found = [state]
     for persist in batch:
         if persist.hard_state is not None:
@@ -46,7 +46,7 @@ def steps(state: State, batch: list[Persist]) -> list[State]:
 
 
 def snapshot_chunks(meta: SnapshotMeta) -> list[bytes]:
-    """The content of the snapshot that tests save at this place: longer than a sector, and telling its place."""
+    """Returns test content for a snapshot. It is longer than a sector and contains the index and the term."""
     return [b"snapshot at %d@%d, chunk %d." % (meta.index, meta.term, number) * 25 for number in range(3)]
 
 
@@ -54,9 +54,9 @@ class Oracle:
     def __init__(self, storage: Storage, state: State = State()) -> None:
         self.storage = storage
         self.state = state
-        #: What recovery may find if the power fails now.
+        #: The states that recovery may find if the power fails now.
         self.allowed: list[State] = [state]
-        #: How often the disk was full.
+        #: The number of `DiskFull` errors so far.
         self.full_count = 0
 
     @property
@@ -70,7 +70,7 @@ class Oracle:
         self._settle(self.allowed[-1])
 
     def snapshot(self, meta: SnapshotMeta) -> None:
-        """Take a snapshot of our own."""
+        """Takes a local snapshot."""
         self._insist(lambda: self.storage.save_snapshot(meta, snapshot_chunks(meta)))
         self.allowed = [self.state, replace(self.state, snapshot=meta)]
         self._insist(lambda: self.storage.mark_snapshot(meta))
@@ -83,14 +83,14 @@ class Oracle:
         self.storage.compact(index)
 
     def receive(self, meta: SnapshotMeta, content: bytes, snapshot_id: str) -> None:
-        """Take a leader's snapshot file in, which does not change the log yet."""
+        """Receives a leader's snapshot file. The log does not change yet."""
         half = len(content) // 2
         for offset, data in ((0, content[:half]), (half, content[half:])):
             self._insist(partial(self.storage.receive_snapshot, snapshot_id, offset, data, crc32(data)))
         assert meta == self.storage.finish_snapshot(snapshot_id)
 
     def _insist(self, call: Callable[[], object]) -> None:
-        """Do it again for as long as the disk is full."""
+        """Retries the call while the disk is full."""
         while True:
             try:
                 call()
@@ -105,7 +105,7 @@ class Oracle:
 
 
 def check_recovered(storage: Storage, recovered: Recovered, allowed: list[State]) -> State:
-    """Which of the allowed states this is; fails where it is none of them."""
+    """Returns the allowed state that matches the recovered state. Fails if no state matches."""
     found = (recovered.hard_state, recovered.snapshot, tuple(recovered.entries))
     matching = [
         state for state in allowed if (state.hard_state, state.snapshot, state.after_snapshot) == found

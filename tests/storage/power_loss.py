@@ -1,15 +1,14 @@
-"""A filesystem that knows what a power loss may leave of it.
+"""A simulated filesystem that enumerates the disk images that a power loss could leave.
 
-It keeps, beside what a process reads, what is certainly on the disk and what was done since. From these it
-enumerates the disks that a power loss at this moment may leave:
+It tracks what the process reads, what is durable, and the unsynced changes. After a power loss:
 
-- each sector holds what it held after some unsynced write to it, or before them all, whatever its neighbours hold;
-  one may be torn where all after it is lost;
-- each unsynced change of a file's size is kept or lost;
-- each create, rename and remove that no directory sync followed is kept or lost, on its own.
+- Each sector independently has its old content or the content after any unsynced write. One sector may be torn if
+  all later writes are lost.
+- Each unsynced change of a file's size is kept or lost.
+- Each create, rename and remove without a later directory sync is independently kept or lost.
 
-A sync that fails behaves as Linux does (Rebello et al., ATC'20): what was written stays readable, counts as clean,
-and is not on the disk.
+A failed sync behaves as on Linux (Rebello et al., ATC'20): the written data stays readable and is marked clean, but
+is not on the disk.
 """
 
 import errno
@@ -22,19 +21,19 @@ from pathlib import Path
 from raft.storage.errors import DataDirectoryInUse
 
 SECTOR_BYTES = 512
-#: Up to so many unsynced pieces every combination is tried; above, chosen and random ones.
+#: Up to this number of unsynced pieces, all combinations are tried. Above it, a sample is tried.
 PIECES_EXHAUSTIVE_MAX = 7
 RANDOM_COMBINATIONS = 20
-#: A torn sector is tried at every so many bytes.
+#: The distance in bytes between the tested cut points of a torn sector.
 TORN_STEP = 67
 
-#: What a disk holds: content by name.
+#: The contents of a disk, by file name.
 Image = dict[str, bytes]
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One unsynced change of a file: a write of `data` at `offset`, or a new size."""
+    """One unsynced change of a file: a write of `data` at `offset`, or a resize to `offset` if `data` is None."""
 
     offset: int
     data: bytes | None
@@ -50,11 +49,11 @@ class Change:
 
 @dataclass(slots=True, eq=False)
 class Inode:
-    #: What the process reads.
+    #: The content that the process reads.
     cached: bytearray = field(default_factory=bytearray)
-    #: What the disk certainly holds.
+    #: The content after the last successful sync.
     durable: bytes = b""
-    #: What was done since, in order.
+    #: The changes since that sync, in order.
     changes: list[Change] = field(default_factory=list)
 
     def change(self, change: Change) -> None:
@@ -64,7 +63,10 @@ class Inode:
 
 @dataclass(frozen=True, slots=True)
 class Naming:
-    """One unsynced change of the directory: `name` now is this file, or none; and `gone` is no name any more."""
+    """One unsynced directory change. `name` now refers to `inode`, or is removed if `inode` is None.
+
+    For a rename, `gone` is the old name.
+    """
 
     name: str
     inode: Inode | None
@@ -82,10 +84,10 @@ class Naming:
 class PowerLossFiles:
     """Implements `Files` for one directory."""
 
-    #: Called before each operation that changes anything, with the operation's name; may raise an `OSError` in
-    #: its place.
+    #: Called with the operation's name before each modifying operation. It may raise `OSError` to fail the
+    #: operation.
     before: Callable[[str], None] = lambda operation: None
-    #: Syncs for which this holds only pretend: a planted bug of the caller, or a disk that lies.
+    #: Selects syncs that silently do nothing, to simulate a planted bug or a faulty disk.
     pretends: Callable[[str], bool] = lambda operation: False
     names_cached: dict[str, Inode] = field(default_factory=dict)
     names_durable: dict[str, Inode] = field(default_factory=dict)
@@ -106,7 +108,7 @@ class PowerLossFiles:
         self.operations.append(operation)
 
     def restart(self) -> None:
-        """The process died and the machine did not: what was written stays readable."""
+        """Simulates a process crash without a power loss. Unsynced data stays readable."""
         self.locked = False
 
     # -- Files ---------------------------------------------------------------------------------------------------
@@ -167,7 +169,7 @@ class PowerLossFiles:
     # -- power loss ----------------------------------------------------------------------------------------------
 
     def freeze(self) -> "Moment":
-        """What there is now, to be enumerated later."""
+        """Captures the current state, so that its disk images can be enumerated later."""
         return Moment(
             {name: _frozen(inode) for name, inode in self.names_durable.items()},
             [(naming, None if naming.inode is None else _frozen(naming.inode)) for naming in self.namings],
@@ -187,7 +189,7 @@ class PowerLossFile:
         try:
             self._files.do(f"write {self._name}")
         except OSError as error:
-            if error.errno == errno.ENOSPC:  # there was room for some of it
+            if error.errno == errno.ENOSPC:  # A partial write.
                 self._inode.change(Change(offset, bytes(data[: len(data) * 3 // 4])))
             raise
         self._inode.change(Change(offset, bytes(data)))
@@ -196,7 +198,7 @@ class PowerLossFile:
         try:
             self._files.do(f"sync {self._name}")
         except OSError:
-            self._inode.changes = []  # clean now, and not on the disk
+            self._inode.changes = []  # The data is marked clean, but is not on the disk.
             raise
         if self._files.pretends(f"sync {self._name}"):
             return
@@ -234,7 +236,7 @@ class FrozenInode:
     changes: tuple[Change, ...]
 
     def contents(self) -> list[bytes]:
-        """Every content that a power loss may leave."""
+        """Returns every file content that a power loss may leave."""
         pieces = [piece for change in self.changes for piece in _pieces(change)]
         found = {
             self._after([pieces[number] for number in _with_earlier(pieces, kept)]): None
@@ -256,13 +258,13 @@ class FrozenInode:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The disk and what is unsynced at one moment."""
+    """The durable state and the unsynced changes at one moment."""
 
     durable: dict[str, FrozenInode]
     namings: list[tuple[Naming, FrozenInode | None]]
 
     def images(self) -> Iterator[Image]:
-        """Every disk that a power loss at this moment may leave."""
+        """Yields every disk image that a power loss at this moment may leave."""
         contents: dict[int, list[bytes]] = {}
         for kept in _combinations(len(self.namings)):
             names = dict(self.durable)
@@ -287,7 +289,7 @@ def _frozen(inode: Inode) -> FrozenInode:
 
 
 def _pieces(change: Change) -> Iterator[Change]:
-    """A write in pieces that a disk keeps or loses whole."""
+    """Splits a write at sector boundaries. A disk keeps or loses each piece as a whole."""
     if change.data is None:
         yield change
         return
@@ -299,7 +301,7 @@ def _pieces(change: Change) -> Iterator[Change]:
 
 
 def _with_earlier(pieces: list[Change], kept: tuple[int, ...]) -> list[int]:
-    """A sector that was kept after one write to it holds the writes to it before that, too."""
+    """Extends `kept`: if a write to a sector survives, all earlier writes to that sector survive too."""
     latest = {
         pieces[number].offset // SECTOR_BYTES: number for number in kept if pieces[number].data is not None
     }
@@ -312,7 +314,7 @@ def _with_earlier(pieces: list[Change], kept: tuple[int, ...]) -> list[int]:
 
 
 def _combinations(count: int) -> Iterator[tuple[int, ...]]:
-    """Which of so many things are kept: all combinations where they are few."""
+    """Yields subsets of `range(count)`: all subsets if `count` is small, otherwise a sample."""
     everything = range(count)
     if count <= PIECES_EXHAUSTIVE_MAX:
         for size in range(count + 1):

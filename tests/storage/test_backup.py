@@ -1,4 +1,4 @@
-"""Backup files: what is written is read back, and what is not whole is refused before anything of it is used."""
+"""Tests that backup files round-trip, and that damaged files are rejected before any data is used."""
 
 from pathlib import Path
 
@@ -28,15 +28,15 @@ def path(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_backup_is_read_back_with_where_it_comes_from(path: Path) -> None:
+def test_backup_round_trips_with_its_origin(path: Path) -> None:
     found = verify_backup(path)
 
     assert (found.head, found.meta, found.end.chunks) == (HEAD, meta(7), 3)
     assert list(backup_chunks(path)) == CHUNKS
 
 
-def test_a_backup_that_is_cut_short_or_changed_anywhere_is_refused(path: Path) -> None:
-    """Known bug 59; and a download that broke off must not pass for a backup."""
+def test_truncated_or_modified_backup_is_rejected(path: Path) -> None:
+    """Known bug 59. An interrupted download must not be accepted as a backup."""
     whole = path.read_bytes()
     for offset in range(len(whole)):
         changed = whole[:offset] + bytes((whole[offset] ^ 0x55,)) + whole[offset + 1 :]
@@ -46,7 +46,7 @@ def test_a_backup_that_is_cut_short_or_changed_anywhere_is_refused(path: Path) -
                 verify_backup(path)
 
 
-def test_a_backup_of_a_newer_format_says_so(path: Path) -> None:
+def test_backup_of_a_newer_format_is_reported_as_such(path: Path) -> None:
     content = bytearray(path.read_bytes())
     content[8] = FORMAT_VERSION + 1
     path.write_bytes(content)
@@ -55,8 +55,8 @@ def test_a_backup_of_a_newer_format_says_so(path: Path) -> None:
         verify_backup(path)
 
 
-def test_an_earlier_version_reads_the_head_and_leaves_the_cluster_out(path: Path) -> None:
-    """It takes three texts and looks no further; the record must fit what it reads of the file at once."""
+def test_earlier_release_can_read_the_header_and_ignores_the_cluster_id(path: Path) -> None:
+    """That release reads three strings and ignores the rest. The record must fit into its first read of the file."""
     texts = ("cache", "n" * 64, "10.100.1000")
     path.write_bytes(BackupEncoder(BackupHead(7, *texts, "x" * CLUSTER_ID_LENGTH_MAX), meta(7)).begin())
 

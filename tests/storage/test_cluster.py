@@ -1,4 +1,4 @@
-"""Which cluster a data directory is of: kept once, and never taken for another one (raft/storage/cluster.py)."""
+"""Tests the cluster id that a data directory stores (raft/storage/cluster.py)."""
 
 from pathlib import Path
 
@@ -10,8 +10,8 @@ from raft.storage.cluster import CLUSTER_NAME, check_cluster, keep_cluster
 from services.node.ended import advice_for, describe
 
 
-def test_what_the_settings_say_holds_where_the_directory_says_nothing(tmp_path: Path) -> None:
-    """Also where there is no directory yet: it is not made here."""
+def test_configured_id_is_used_if_the_directory_has_none(tmp_path: Path) -> None:
+    """The check does not create a missing directory."""
     missing = tmp_path / "none"
 
     assert check_cluster(missing, "c-1") == ("c-1", "")
@@ -20,15 +20,15 @@ def test_what_the_settings_say_holds_where_the_directory_says_nothing(tmp_path: 
 
 
 @pytest.mark.parametrize("id", ["c", "A-z_0.9", "x" * CLUSTER_ID_LENGTH_MAX])
-def test_an_id_that_is_kept_is_found_again(tmp_path: Path, id: str) -> None:
+def test_stored_id_is_read_back(tmp_path: Path, id: str) -> None:
     keep_cluster(tmp_path, id)
 
     assert check_cluster(tmp_path, "") == (id, id)
     assert check_cluster(tmp_path, id) == (id, id)
 
 
-def test_another_id_than_the_kept_one_is_refused_with_both_and_what_to_do(tmp_path: Path) -> None:
-    """The node would speak for a cluster whose data it does not have."""
+def test_mismatch_is_rejected_with_both_ids_and_advice(tmp_path: Path) -> None:
+    """Otherwise the node would join a cluster whose data it does not have."""
     keep_cluster(tmp_path, "c-1")
 
     with pytest.raises(WrongCluster) as refusal:
@@ -39,8 +39,7 @@ def test_another_id_than_the_kept_one_is_refused_with_both_and_what_to_do(tmp_pa
 
 
 @pytest.mark.parametrize("content", [b"", b"c-1", b"a b\n", b"x" * 61 + b"\n", b"\xff\n", b"c-1\nc-2\n"])
-def test_a_file_that_holds_no_id_is_refused(tmp_path: Path, content: bytes) -> None:
-    """It is not guessed, and not overwritten."""
+def test_file_with_an_invalid_id_is_rejected_and_left_unchanged(tmp_path: Path, content: bytes) -> None:
     (tmp_path / CLUSTER_NAME).write_bytes(content)
 
     with pytest.raises(WrongCluster) as refusal:

@@ -1,4 +1,4 @@
-"""The disk queue: order, shared syncs, barriers, and what an error or a full disk does."""
+"""Tests the disk queue: ordering, batched syncs, barriers, I/O errors and a full disk."""
 
 import asyncio
 import errno
@@ -21,7 +21,7 @@ EMPTY = Persist(None, ())
 
 
 class FakeStorage:
-    """Stands in for `Storage`: records batches, and can be held up or made to fail."""
+    """A fake `Storage` that records batches. A test can block it or make it fail."""
 
     def __init__(self) -> None:
         self.batches: list[list[Persist]] = []
@@ -59,7 +59,7 @@ class FakeStorage:
 
 
 class Listener:
-    """Notes what the queue tells its owner."""
+    """Records the callbacks of the disk queue."""
 
     def __init__(self) -> None:
         self.done: list[int] = []
@@ -80,7 +80,7 @@ class Listener:
         self.changed.set()
 
     async def until(self, fact: str) -> None:
-        """Wait until an expression over this listener holds."""
+        """Waits until `fact`, a Python expression over this listener's attributes, is true."""
         async with asyncio.timeout(WITHIN_SECONDS):
             while not eval(fact, {}, vars(self)):
                 self.changed.clear()
@@ -90,7 +90,7 @@ class Listener:
 def queue_for(
     storage: FakeStorage | Storage, listener: Listener, *, seal_after_seconds: float = 3600, **options: float
 ) -> DiskQueue:
-    """A queue that seals nothing by itself where a test is not about that."""
+    """Returns a started disk queue. By default its automatic seal is so late that tests never see it."""
     queue = DiskQueue(
         storage,  # type: ignore[arg-type]
         on_fatal=listener.on_fatal,
@@ -108,8 +108,7 @@ def faked(**options: float) -> tuple[FakeStorage, Listener, DiskQueue]:
     return storage, listener, queue_for(storage, listener, **options)
 
 
-async def test_what_waits_during_a_sync_is_the_next_batch_and_order_is_kept() -> None:
-    """Group commit: one sync for all that arrived while the disk was busy."""
+async def test_writes_submitted_during_a_sync_form_the_next_batch_in_order() -> None:
     storage, listener, queue = faked()
     storage.gate.clear()
     for number in range(1, 51):
@@ -138,8 +137,8 @@ async def test_a_batch_is_bounded_by_bytes() -> None:
     assert max(map(len, storage.batches)) == 3
 
 
-async def test_a_barrier_costs_nothing_when_idle_and_waits_its_turn_when_not() -> None:
-    """`messages_after_persist` without a write of their own must not overtake the writes in the queue."""
+async def test_barrier_needs_no_sync_when_idle_and_otherwise_waits_for_earlier_writes() -> None:
+    """A barrier is an empty write for `messages_after_persist`. These messages must not overtake queued writes."""
     storage, listener, queue = faked()
     queue.submit(EMPTY, lambda: listener.durable(0))
     done_at_once = list(listener.done)
@@ -161,7 +160,7 @@ async def test_a_barrier_costs_nothing_when_idle_and_waits_its_turn_when_not() -
 
 
 async def test_a_failed_write_is_fatal_and_nothing_is_written_after_it() -> None:
-    """Known bug 54: a failed fsync is never retried, and what came before it is answered only where it is safe."""
+    """Known bug 54: a failed fsync is never retried, and only durable writes are acknowledged."""
     storage, listener, queue = faked()
     queue.submit(write_of(1, 1), lambda: listener.durable(1))
     await listener.until("done == [1]")
@@ -182,7 +181,7 @@ async def test_a_failed_write_is_fatal_and_nothing_is_written_after_it() -> None
 
 
 async def test_a_callback_that_raises_is_fatal() -> None:
-    """The callbacks after it would be lost: nothing limps."""
+    """Continuing would silently lose the remaining callbacks."""
     _, listener, queue = faked()
 
     def broken() -> None:
@@ -195,8 +194,8 @@ async def test_a_callback_that_raises_is_fatal() -> None:
     assert isinstance(listener.fatal[0], KeyError)
 
 
-async def test_a_full_disk_holds_the_batch_until_there_is_room() -> None:
-    """A full disk loses nothing and stops nothing for good; the owner hears of both ends."""
+async def test_full_disk_delays_the_batch_until_there_is_space() -> None:
+    """No write is lost. `on_full` is called when the disk fills and when it has space again."""
     storage, listener, queue = faked()
     storage.full = True
     queue.submit(write_of(1, 1), lambda: listener.durable(1))
@@ -224,7 +223,7 @@ async def test_closing_with_a_full_disk_gives_up_and_acknowledges_nothing() -> N
     assert (listener.done, listener.fatal) == ([], [])
 
 
-async def test_a_snapshot_comes_into_effect_after_the_writes_before_it() -> None:
+async def test_snapshot_takes_effect_after_the_earlier_writes() -> None:
     storage, listener, queue = faked()
     queue.submit(write_of(1, 9), lambda: listener.durable(1))
     await queue.save_snapshot(meta(9), [b"state"], compact_index=5)
@@ -233,8 +232,8 @@ async def test_a_snapshot_comes_into_effect_after_the_writes_before_it() -> None
     assert storage.calls == ["save 9", "mark 9 after 1", "compact 5", "close seal=True"]
 
 
-async def test_appends_go_on_while_a_snapshot_is_written() -> None:
-    """Known bug 50: a slow snapshot must not hold up the log."""
+async def test_appends_continue_while_a_snapshot_is_written() -> None:
+    """Known bug 50."""
     _, listener, queue = faked()
     slow = threading.Event()
 
@@ -255,8 +254,8 @@ async def test_appends_go_on_while_a_snapshot_is_written() -> None:
     assert not saved_meanwhile
 
 
-async def test_an_error_beside_the_log_stops_the_log_too() -> None:
-    """A snapshot's failed fsync says as much about the disk as the log's own."""
+async def test_io_error_outside_the_log_also_stops_the_log() -> None:
+    """A failed fsync of a snapshot indicates the same disk problem as a failed fsync of the log."""
     storage, listener, queue = faked()
 
     def fail() -> None:
@@ -270,7 +269,7 @@ async def test_an_error_beside_the_log_stops_the_log_too() -> None:
     assert (len(listener.fatal), listener.done, storage.batches) == (1, [], [])
 
 
-async def test_closing_gives_up_a_snapshot_and_its_waiter_hears_of_it() -> None:
+async def test_closing_aborts_a_snapshot_and_fails_its_caller() -> None:
     storage, _, queue = faked()
     release = threading.Event()
 
@@ -291,8 +290,8 @@ async def test_closing_gives_up_a_snapshot_and_its_waiter_hears_of_it() -> None:
     assert storage.calls == ["close seal=True"]
 
 
-async def test_a_quiet_log_is_sealed_once(tmp_path: Path) -> None:
-    """Damage to the last batch of a log that rests is then recognised as damage."""
+async def test_idle_log_is_sealed_once(tmp_path: Path) -> None:
+    """With the seal, recovery can tell damage to the last batch from a torn write."""
     storage, listener, queue = faked(seal_after_seconds=0.01)
     queue.submit(write_of(1, 1), lambda: listener.durable(1))
     await listener.until("done == [1]")
@@ -305,8 +304,8 @@ async def test_a_quiet_log_is_sealed_once(tmp_path: Path) -> None:
     assert calls == ["seal"]
 
 
-async def test_snapshots_and_a_leaders_snapshot_beside_a_stream_of_writes(tmp_path: Path) -> None:
-    """Both threads at work on one real directory: whatever interleaving, what was called back is there."""
+async def test_local_and_received_snapshots_work_concurrently_with_writes(tmp_path: Path) -> None:
+    """Both disk threads use one real directory. Every acknowledged write must be recovered."""
     storage, _ = reopen(tmp_path)
     listener = Listener()
     queue = queue_for(storage, listener, seal_after_seconds=0.0001)

@@ -1,4 +1,4 @@
-"""Looking at a data directory tells what a start would find, and changes nothing."""
+"""Tests that `verify` and `dump` report what recovery would find, and change nothing."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from tests.storage.builders import meta, reopen, segments, write_of
 
 
 def filled(directory: Path) -> None:
-    """Two snapshots, several segments, a replaced suffix."""
+    """Writes a log with two snapshots, several segments and a replaced suffix."""
     storage, _ = reopen(directory)
     storage.write([write_of(1, 6, size=700, hard_state=HardState(1, "node1"))])
     storage.save_snapshot(meta(3), [b"three"])
@@ -27,7 +27,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def test_a_sound_directory_verifies_and_is_told_record_by_record(tmp_path: Path) -> None:
+def test_intact_directory_verifies_and_is_dumped_record_by_record(tmp_path: Path) -> None:
     filled(tmp_path)
     before = contents(tmp_path)
 
@@ -44,8 +44,8 @@ def test_a_sound_directory_verifies_and_is_told_record_by_record(tmp_path: Path)
     assert contents(tmp_path) == before
 
 
-def test_a_running_nodes_directory_can_be_looked_at(tmp_path: Path) -> None:
-    """No lock is taken."""
+def test_directory_of_a_running_node_can_be_verified(tmp_path: Path) -> None:
+    """`verify` takes no lock."""
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 3)])
 
@@ -55,7 +55,7 @@ def test_a_running_nodes_directory_can_be_looked_at(tmp_path: Path) -> None:
     assert "snapshot none, entries 1 to 3" in str(verification)
 
 
-def test_a_torn_end_is_noted_and_not_cut(tmp_path: Path) -> None:
+def test_torn_tail_is_reported_but_not_truncated(tmp_path: Path) -> None:
     filled(tmp_path)
     last = segments(tmp_path)[-1]
     last.write_bytes(last.read_bytes().rstrip(b"\0") + b"MR torn")
@@ -70,7 +70,7 @@ def test_a_torn_end_is_noted_and_not_cut(tmp_path: Path) -> None:
     assert contents(tmp_path) == before
 
 
-def test_damage_is_named_and_what_follows_is_still_told(tmp_path: Path) -> None:
+def test_damage_is_reported_and_later_records_are_still_dumped(tmp_path: Path) -> None:
     filled(tmp_path)
     first = segments(tmp_path)[0]
     content = bytearray(first.read_bytes())
@@ -88,7 +88,7 @@ def test_damage_is_named_and_what_follows_is_still_told(tmp_path: Path) -> None:
     assert any("6@1 COMMAND" in line for line in lines)
 
 
-def test_a_damaged_snapshot_is_noted_or_a_problem_as_the_log_allows(tmp_path: Path) -> None:
+def test_damaged_snapshot_is_an_error_only_if_no_older_snapshot_can_replace_it(tmp_path: Path) -> None:
     filled(tmp_path)
     newest, older = sorted(tmp_path.glob("*.snapshot"), reverse=True)
     newest.write_bytes(newest.read_bytes()[:-1])
@@ -102,7 +102,7 @@ def test_a_damaged_snapshot_is_noted_or_a_problem_as_the_log_allows(tmp_path: Pa
     assert isinstance(without.problem, CorruptSnapshot)
 
 
-def test_a_snapshot_of_a_newer_format_is_named(tmp_path: Path) -> None:
+def test_snapshot_of_a_newer_format_is_reported(tmp_path: Path) -> None:
     filled(tmp_path)
     newest = max(tmp_path.glob("*.snapshot"))
     content = bytearray(newest.read_bytes())
@@ -114,7 +114,7 @@ def test_a_snapshot_of_a_newer_format_is_named(tmp_path: Path) -> None:
     assert f"has format {FORMAT_VERSION + 1}" in str(verification.problem)
 
 
-def test_a_nodes_root_is_looked_at_group_by_group(tmp_path: Path) -> None:
+def test_data_directories_finds_the_directory_of_each_group(tmp_path: Path) -> None:
     for group in ("lock", "queue"):
         filled(tmp_path / group)
     (tmp_path / "logs").mkdir()
@@ -123,7 +123,7 @@ def test_a_nodes_root_is_looked_at_group_by_group(tmp_path: Path) -> None:
     assert data_directories(tmp_path / "lock") == Found((tmp_path / "lock",))
 
 
-def test_two_directories_put_aside_in_one_second_have_two_names(tmp_path: Path) -> None:
+def test_directories_moved_aside_in_the_same_second_get_different_names(tmp_path: Path) -> None:
     asides = []
     for _ in range(3):
         filled(tmp_path / "lock")

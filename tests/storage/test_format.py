@@ -1,4 +1,7 @@
-"""What is written today is, byte for byte, what earlier versions wrote. tests/released/data shows that it is read."""
+"""Tests that the storage writes exactly the same bytes as earlier releases.
+
+The data in tests/released/data covers reading.
+"""
 
 from dataclasses import replace
 from hashlib import sha256
@@ -25,8 +28,8 @@ def take_snapshot(storage: Storage, place: SnapshotMeta) -> None:
 
 
 @pytest.mark.parametrize("life", DIGESTS, ids=["format 1", "format 2"])
-def test_every_kind_of_record_and_file_is_written_as_ever(life: str, tmp_path: Path) -> None:
-    """A change of the format comes with a new version number, and with data of its release in tests/released/data."""
+def test_every_kind_of_record_and_file_has_a_stable_format(life: str, tmp_path: Path) -> None:
+    """A format change needs a new version number, and data of its release in tests/released/data."""
     members = replace(meta(0).configuration, life=life)
     places = [replace(meta(index), configuration=members) for index in (4, 9, 20)]
     storage, _ = open_storage(tmp_path, segment_bytes=SEGMENT_BYTES, random=Random(1))

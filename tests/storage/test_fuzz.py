@@ -1,5 +1,7 @@
-"""Whatever bytes a file holds, opening it gives a state or a typed error: never a crash, a hang, or an allocation
-beyond the file's size (known bug 60: CVE-2020-15106, CVE-2020-15112)."""
+"""Fuzzes the files of a data directory. Opening the directory must return a state or raise a typed error.
+
+It must never crash, hang, or allocate much more than the file size (known bug 60: CVE-2020-15106, CVE-2020-15112).
+"""
 
 import random
 import struct
@@ -24,12 +26,12 @@ from tests.storage.builders import SEGMENT_BYTES, meta, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 
 SEEDS = range(150)
-#: Opening a file of a few kB takes well under a millisecond; this bounds a hang, not the speed.
+#: This limit only detects hangs. Opening a file of a few kB takes less than a millisecond.
 OPEN_SECONDS_MAX = 5.0
 
 
 def sound() -> MemoryFiles:
-    """Two segments, a snapshot, every kind of record."""
+    """Returns an intact directory with two segments, a snapshot and every kind of record."""
     files = MemoryFiles()
     storage, _ = open_memory_storage(files, segment_bytes=SEGMENT_BYTES)
     storage.write([write_of(1, 5, size=500, hard_state=HardState(1, "node1"))])
@@ -44,7 +46,7 @@ def sound() -> MemoryFiles:
 
 
 def mutations(content: bytes, chance: random.Random) -> Iterator[bytes]:
-    """One of each kind of spoiling."""
+    """Yields one corrupted copy of the content for each kind of corruption."""
     spoilt = bytearray(content)
     for _ in range(chance.randint(1, 8)):
         spoilt[chance.randrange(len(spoilt))] = chance.randrange(256)
@@ -60,7 +62,7 @@ def mutations(content: bytes, chance: random.Random) -> Iterator[bytes]:
 
 
 def resealed(content: bytes, chance: random.Random) -> bytes:
-    """A file whose records have right checksums and wrong bodies: what a bug would leave, not a disk."""
+    """Returns a copy with corrupted records and valid checksums, as a software bug could write it."""
     seed = struct.unpack_from("<I", content, FILE_HEADER_BYTES - 4)[0]
     spoilt = bytearray(content)
     end = FILE_HEADER_BYTES
@@ -68,7 +70,7 @@ def resealed(content: bytes, chance: random.Random) -> bytes:
         end = record.end
         if chance.random() < 0.2:
             for _ in range(chance.randint(1, 3)):
-                # Everything but the mark and the length, which would move the records behind it.
+                # Keep the mark and the length, so that the following records are still found.
                 position = chance.choice([2, 3, *range(8, record.end - record.offset - 4)])
                 spoilt[record.offset + position] = chance.choice((0, 1, 255, chance.randrange(256)))
             checksum_at = record.end - 4
@@ -78,7 +80,7 @@ def resealed(content: bytes, chance: random.Random) -> bytes:
 
 
 def open_or_refuse(files: MemoryFiles) -> Recovered | None:
-    """Open, and write where that went well. None where it was refused."""
+    """Opens the storage and checks that `verify` agrees. Returns None if the storage is rejected."""
     began = time.process_time()
     list(dump(MEMORY_DIRECTORY, files=files))
     sound_by_looks = verify(MEMORY_DIRECTORY, files=files).ok
@@ -103,7 +105,7 @@ def check_consistent(recovered: Recovered) -> None:
 
 @pytest.mark.parametrize("name", [segment_name(1), segment_name(2), snapshot_name(meta(4))])
 @pytest.mark.parametrize("spoil", [mutations, resealed], ids=lambda spoil: spoil.__name__)
-def test_a_spoilt_file_is_recovered_from_or_refused(name: str, spoil: Callable) -> None:
+def test_corrupted_file_is_recovered_or_rejected(name: str, spoil: Callable) -> None:
     original = sound().contents
     content = bytes(original[MEMORY_DIRECTORY / name])
     opened = refused = 0
@@ -124,8 +126,8 @@ def test_a_spoilt_file_is_recovered_from_or_refused(name: str, spoil: Callable) 
 
 
 @pytest.mark.parametrize("claimed", [2**32 - 1, 2**31, 10**9])
-def test_a_length_from_the_disk_is_not_believed(claimed: int) -> None:
-    """No more is allocated than a few times the file's size."""
+def test_length_field_from_the_disk_is_not_trusted(claimed: int) -> None:
+    """Memory use stays within a small multiple of the file size."""
     files = sound()
     segment = files.contents[MEMORY_DIRECTORY / segment_name(2)]
     struct.pack_into("<I", segment, FILE_HEADER_BYTES + 4, claimed)
@@ -146,8 +148,8 @@ def test_a_length_from_the_disk_is_not_believed(claimed: int) -> None:
 
 
 def test_data_that_looks_like_records_everywhere_does_not_hang_recovery() -> None:
-    """Behind a damaged place every mark could begin a record of almost the file's length: quadratic work, were it
-    not bounded. Refusing is the safe answer."""
+    """After a damaged record, every mark could start a record almost as long as the file. Checking them all would
+    take quadratic time, so recovery limits the work and rejects the log."""
     files = MemoryFiles()
     storage, _ = open_memory_storage(files, segment_bytes=64 * 1024 * 1024)
     storage.write([write_of(1, 1)])

@@ -1,4 +1,7 @@
-"""What binds a node's id to its disk: the incarnation of a data directory, and its way through snapshots."""
+"""Tests the incarnation, which binds a node id to a data directory, and the group identity (`life`).
+
+Both are stored in files and in snapshot metadata.
+"""
 
 from dataclasses import replace
 from pathlib import Path
@@ -34,8 +37,8 @@ def open_and_take(directory: Path) -> str:
 
 
 def test_a_directory_keeps_its_incarnation_as_long_as_it_has_its_log(tmp_path: Path) -> None:
-    """Whoever deletes the log and leaves the name must not get the old node back without its votes. A half-written
-    draft counts for nothing."""
+    """A node whose log was deleted has lost its votes, so it needs a new incarnation. A half-written temporary file
+    is ignored."""
     (tmp_path / (INCARNATION_NAME + ".new")).write_bytes(b"12")
     first = open_and_take(tmp_path)
     again = open_and_take(tmp_path)
@@ -45,8 +48,8 @@ def test_a_directory_keeps_its_incarnation_as_long_as_it_has_its_log(tmp_path: P
     assert first == again != open_and_take(tmp_path)
 
 
-def test_a_directory_keeps_the_life_that_its_data_is_of(tmp_path: Path) -> None:
-    """Known from the first moment after a start; of a directory whose log is gone it counts for nothing."""
+def test_directory_stores_its_group_identity(tmp_path: Path) -> None:
+    """The identity is available right after a start. It is ignored if the directory has no log."""
     open_and_take(tmp_path)
     before = kept_life(tmp_path, fresh=False)
 
@@ -58,8 +61,8 @@ def test_a_directory_keeps_the_life_that_its_data_is_of(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"0" * 32, b"0 1\n", b"0" * 80 + b"\n"])
-def test_a_damaged_incarnation_or_life_is_an_error(tmp_path: Path, content: bytes) -> None:
-    """Neither guessed nor made anew: the node would be taken for a wiped one, or for one that does not say."""
+def test_damaged_incarnation_or_identity_file_is_an_error(tmp_path: Path, content: bytes) -> None:
+    """With a new or empty value, the node would look like a wiped node or a node without a group identity."""
     for name, read in ((INCARNATION_NAME, take_incarnation), (LIFE_NAME, kept_life)):
         (tmp_path / name).write_bytes(content)
 
@@ -68,8 +71,9 @@ def test_a_damaged_incarnation_or_life_is_an_error(tmp_path: Path, content: byte
 
 
 @pytest.mark.parametrize("whole", [SnapshotMeta(), BARE, BOUND, ALIVE, AGREED])
-def test_a_snapshot_says_who_the_members_are_and_nothing_half(whole: SnapshotMeta) -> None:
-    """A follower that gets one must know whom it may trust, and where they are. A body has one meaning or none."""
+def test_snapshot_metadata_round_trips_and_is_rejected_if_truncated(whole: SnapshotMeta) -> None:
+    """A follower learns the members and their addresses from a snapshot. A prefix is valid only if it is a complete
+    encoding without the optional fields."""
     body = encode_meta(whole)
 
     assert whole == decode_meta(body)

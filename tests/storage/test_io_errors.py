@@ -1,4 +1,7 @@
-"""An error at any operation: nothing is written after it, a restart recovers, and a full disk loses nothing."""
+"""Injects an I/O error at every filesystem operation.
+
+After an error nothing more is written, and a restart recovers. A full disk loses no data.
+"""
 
 import errno
 from zlib import crc32
@@ -18,13 +21,16 @@ from tests.storage.power_loss import PowerLossFiles
 from tests.storage.work import EVERY_WORK, Work, append
 from tests.storage.work import snapshot_file as snapshot_of
 
-#: Operations that need space, and so may find none.
+#: The operations that can fail with ENOSPC.
 NEED_SPACE = ("create", "write", "preallocate")
 
 
 class Fault:
-    """Raises an error in place of one operation of these kinds, or of each from that one on; notes what is done after
-    the first."""
+    """Fails one operation of the given kinds, after letting `number` of them succeed.
+
+    With `lasts`, all later operations of these kinds fail too. `after` records the operations after the first
+    failure.
+    """
 
     def __init__(self, number: int, code: int, kinds: tuple[str, ...] = ("",), *, lasts: bool = False) -> None:
         self.left = number
@@ -50,15 +56,15 @@ def opened(files: PowerLossFiles) -> tuple[Storage, Recovered]:
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that even small snapshots take several writes, with a sync between them."""
+    """Makes even small snapshots take several writes, with a sync between them."""
     monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 1024)
     monkeypatch.setattr(snapshot_file, "SYNC_BYTES", 1500)
 
 
 @pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)
 def test_an_error_at_any_operation_stops_all_writing_and_a_restart_recovers(work: Work) -> None:
-    """Known bugs 54 and 55: after a failed sync the pages read well and are not on the disk. What the restart read
-    must survive a power loss after it."""
+    """Known bugs 54 and 55: after a failed sync, pages are readable but not on the disk. The data that a restart
+    reads must survive a later power loss."""
     number = struck = 0
     while True:
         files, fault = PowerLossFiles(), Fault(number, errno.EIO)
@@ -86,10 +92,10 @@ def test_an_error_at_any_operation_stops_all_writing_and_a_restart_recovers(work
     assert struck > 3
 
 
-def test_without_writing_the_tail_again_a_restart_trusts_what_is_not_there(
+def test_recovery_that_does_not_rewrite_the_last_batch_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Proof that the test above bites: known bug 55."""
+    """Plants known bug 55, to show that the test above detects it."""
 
     def trusting(self: Wal, contents: LogContents) -> None:
         last = contents.segments[-1]
@@ -103,8 +109,8 @@ def test_without_writing_the_tail_again_a_restart_trusts_what_is_not_there(
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-def test_after_a_failed_write_every_later_one_is_refused(operation: str) -> None:
-    """Known bug 54: a retry would "succeed" over lost pages."""
+def test_all_writes_are_rejected_after_a_failed_write(operation: str) -> None:
+    """Known bug 54: a retry would appear to succeed although pages were lost."""
     files = PowerLossFiles()
     storage, _ = opened(files)
     storage.write([write_of(1, 1)])
@@ -126,8 +132,8 @@ def test_after_a_failed_write_every_later_one_is_refused(operation: str) -> None
 
 
 @pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)
-def test_a_full_disk_at_any_operation_loses_nothing_once_there_is_room(work: Work) -> None:
-    """Known bug 61: the same call goes through later, and what is on disk is as if nothing had happened."""
+def test_full_disk_at_any_operation_loses_nothing_once_there_is_space(work: Work) -> None:
+    """Known bug 61: a retry of the call succeeds, and the recovered state is the same as without the error."""
     number = struck = 0
     while True:
         files, fault = PowerLossFiles(), Fault(number, errno.ENOSPC, NEED_SPACE)
@@ -148,8 +154,8 @@ def test_a_full_disk_at_any_operation_loses_nothing_once_there_is_room(work: Wor
 
 
 @pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)
-def test_a_disk_that_stays_full_keeps_what_was_acknowledged(work: Work) -> None:
-    """Full at some operation and for good, then the process is killed, or the power fails."""
+def test_disk_that_stays_full_keeps_all_acknowledged_data(work: Work) -> None:
+    """The disk fills permanently at some operation. Then the process is killed or the power fails."""
     number = 0
     while True:
         files = PowerLossFiles()
@@ -175,9 +181,8 @@ def test_a_disk_that_stays_full_keeps_what_was_acknowledged(work: Work) -> None:
     assert number >= 3
 
 
-def test_a_batch_that_found_no_room_half_way_leaves_nothing_behind() -> None:
-    """The disk fills while a batch is written, and another, shorter one is written in its place: what was left of
-    the first must not be read behind it."""
+def test_partly_written_batch_leaves_nothing_behind_after_a_full_disk() -> None:
+    """A shorter batch overwrites the failed batch. Recovery must not read the rest of the failed batch."""
     files = PowerLossFiles()
     storage, _ = opened(files)
     storage.write([write_of(1, 1)])
@@ -194,8 +199,7 @@ def test_a_batch_that_found_no_room_half_way_leaves_nothing_behind() -> None:
     assert recovered.entries[-1].term == 2
 
 
-def test_an_unopenable_directory_is_let_go() -> None:
-    """After an error while opening, another attempt must not find the directory in use."""
+def test_directory_is_unlocked_after_an_error_while_opening() -> None:
     files = PowerLossFiles()
     files.before = Fault(0, errno.EIO, ("sync",))
     with pytest.raises(OSError, match="sync"):
@@ -209,9 +213,9 @@ def test_an_unopenable_directory_is_let_go() -> None:
 
 
 @pytest.mark.parametrize("finds", ["preallocate", "sync"])
-def test_of_a_leaders_snapshot_that_does_not_fit_nothing_stays(finds: str) -> None:
-    """Half of it would only take room from the log. Some filesystems find only at the sync that they are full: the
-    part counts for nothing yet, so the node need not end for it."""
+def test_received_snapshot_that_does_not_fit_is_removed(finds: str) -> None:
+    """The partial file would take space from the log. Some filesystems report ENOSPC only at the sync. That is not
+    fatal here, because nothing depends on the partial file yet."""
     files = PowerLossFiles()
     storage, _ = opened(files)
     content, snapshot_id = snapshot_of(meta(9, 2))

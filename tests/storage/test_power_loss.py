@@ -1,8 +1,8 @@
-"""Every state that a power loss may leave, at every operation of every procedure, recovers to what was acknowledged.
+"""Tests that the storage recovers all acknowledged data after a power loss at any filesystem operation.
 
-Before each operation of the filesystem all disks that a power loss there may leave are built (power_loss.py) and
-opened. Each must give a state that the oracle allows; then it must take another write and give that back. Of those
-openings, every operation is in turn a place where the power may fail a second time.
+Before each operation, the test builds all disk images that a power loss could leave (power_loss.py) and opens them.
+Each image must recover to a state that the oracle allows, and must then store another write. Some of these
+recoveries are interrupted by a second power loss, again at every operation.
 """
 
 import os
@@ -32,15 +32,15 @@ from tests.storage.work import (
     seal_at_a_sectors_end,
 )
 
-#: Random series of work; more of them by the environment variable.
+#: Seeds of the random workloads. Set POWER_LOSS_SEEDS to run more.
 SEEDS = range(int(os.environ.get("POWER_LOSS_SEEDS", "6")))
-#: One of so many disks is put through a second power loss, at every operation of its recovery.
+#: Every nth disk image gets a second power loss at every operation of its recovery.
 SECOND_LOSS_EVERY = 10
 
 
 @dataclass
 class Counts:
-    """What was tried, so that an empty enumeration fails."""
+    """Counts the tested cases, so that a test fails if the enumeration is empty."""
 
     crash_points: int = 0
     states: int = 0
@@ -52,19 +52,19 @@ class Counts:
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that even small snapshots take several writes, with a sync between them."""
+    """Makes even small snapshots take several writes, with a sync between them."""
     monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 1024)
     monkeypatch.setattr(snapshot_file, "SYNC_BYTES", 1500)
 
 
 @pytest.mark.parametrize("work", [*EVERY_WORK, *map(anything, SEEDS)], ids=lambda work: work.__name__)
-def test_every_power_loss_recovers_to_what_was_acknowledged(work: Work) -> None:
+def test_every_power_loss_recovers_all_acknowledged_data(work: Work) -> None:
     """Known bugs 2, 26, 52, 53, 56, 57, 62 and 65."""
     counts = enumerate_losses(work)
 
     assert counts.states > counts.crash_points / 2
     assert counts.second_states > 0
-    if work in (append, rotate):  # writes that were not acknowledged are sometimes kept and sometimes cut
+    if work in (append, rotate):  # Unacknowledged writes are sometimes kept and sometimes truncated.
         assert 0 < counts.cut < counts.states
         assert 0 < counts.kept_unacknowledged < counts.states
 
@@ -95,19 +95,18 @@ def pretend(*words: str) -> Callable[[str], bool]:
     ],
 )
 def test_every_sync_is_needed(work: Work, pretends: Callable[[str], bool]) -> None:
-    """The proof that the enumeration bites: with any kind of sync left out, something acknowledged is lost, and it
-    says so (known bugs 52 and 53)."""
+    """Known bugs 52 and 53. The enumeration must detect data loss if any kind of sync is left out."""
     with pytest.raises((AssertionError, CorruptStorage)):
         enumerate_losses(work, pretends)
 
 
 def leave_tail(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Recovery that only skips a torn end (known bug 57)."""
+    """Plants known bug 57: recovery skips a torn tail but does not truncate it."""
     monkeypatch.setattr(PowerLossFiles, "open", lambda self, path: _Untruncated(self.open_readonly(path)))
 
 
 def claim_unsynced(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A batch after a seal that says that the seal is durable."""
+    """Plants a bug: the batch after an unsynced seal claims that the seal is durable."""
     append_ = SegmentWriter.append
 
     def patched(self: SegmentWriter, data: bytes) -> None:
@@ -118,7 +117,7 @@ def claim_unsynced(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def name_snapshot_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A snapshot that the log names before its file is there (known bug 52)."""
+    """Plants known bug 52: the log refers to a snapshot before its file exists."""
     make = Storage.__init__
 
     def patched(self: Storage, *parts) -> None:
@@ -131,7 +130,7 @@ def name_snapshot_first(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def forget_to_carry(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Segments that do not repeat the hard state."""
+    """Plants a bug: a new segment does not repeat the hard state."""
     encode = Wal._encode_start
 
     def patched(self: Wal, sequence: int, previous_bytes: int, seed: int) -> bytes:
@@ -163,7 +162,7 @@ def test_planted_bugs_are_caught(
 
 
 class _Untruncated:
-    """A file that does not shrink."""
+    """A file whose `truncate` does nothing."""
 
     def __init__(self, file) -> None:
         self._file = file
@@ -187,7 +186,7 @@ def enumerate_losses(work: Work, pretends: Callable[[str], bool] = lambda operat
 def run(
     work: Work, pretends: Callable[[str], bool] = lambda operation: False
 ) -> Iterator[tuple[Moment, list[State]]]:
-    """Do the work once; the moments before each operation, and what recovery may find then."""
+    """Runs the workload once. Yields the disk state before each operation, with the states that recovery may find."""
     files = PowerLossFiles(pretends=pretends)
     moments: list[tuple[Moment, list[State]]] = []
     oracle: Oracle | None = None
@@ -204,7 +203,7 @@ def run(
 
 
 def check_image(image: Image, allowed: list[State], counts: Counts) -> None:
-    """Open one disk, check it, write to it, open it again."""
+    """Opens a disk image, checks its state, writes to it, and opens it again."""
     identity = (hash(frozenset(image.items())), hash(tuple(allowed)))
     if identity in counts.seen:
         return
@@ -223,7 +222,7 @@ def check_image(image: Image, allowed: list[State], counts: Counts) -> None:
 
     if twice:
         check_second_loss(moments, allowed, counts)
-        # What the opening told the core is acknowledged by that.
+        # The recovered state counts as acknowledged, so it must survive a second power loss.
         check_second_loss([files.freeze()], [state], counts)
     oracle = Oracle(storage, state)
     oracle.write(in_place_of_lost(oracle, allowed))
@@ -232,7 +231,10 @@ def check_image(image: Image, allowed: list[State], counts: Counts) -> None:
 
 
 def in_place_of_lost(oracle: Oracle, allowed: list[State]) -> Persist:
-    """An entry just as long as the one that was cut, if one was: what was cut behind it must not come back."""
+    """Returns a write as long as the truncated entry, if there was one.
+
+    Old records after that entry would then line up again, and they must not reappear.
+    """
     after = allowed[min(allowed.index(oracle.state) + 1, len(allowed) - 1)].entries
     size = len(after[-1].data) if after else 20
     return write_of(oracle.last_index + 1, oracle.last_index + 1, term=99, size=size)

@@ -1,4 +1,4 @@
-"""A data directory is read as its node would, unchanged, and not beside a node that writes."""
+"""Tests read-only access to a data directory. It changes nothing and excludes a running node."""
 
 import errno
 import os
@@ -12,7 +12,7 @@ from raft.storage.reading import reading
 from tests.storage.test_dump import filled
 
 
-def test_a_directory_that_a_node_holds_is_refused_and_one_that_is_read_is_not_opened(tmp_path: Path) -> None:
+def test_reader_and_running_node_exclude_each_other(tmp_path: Path) -> None:
     filled(tmp_path)
     storage, _ = open_storage(tmp_path)
     with pytest.raises(DataDirectoryInUse), reading(tmp_path):
@@ -23,8 +23,8 @@ def test_a_directory_that_a_node_holds_is_refused_and_one_that_is_read_is_not_op
         open_storage(tmp_path)
 
 
-def test_no_lock_is_made_and_none_is_needed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A copy of a disk has none; on a folder that is not ours none can be had."""
+def test_reading_creates_no_lock_file_and_works_without_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A copy of a disk may have no lock file, and another user's directory cannot be locked."""
     filled(tmp_path)
 
     def refuse(self: RealFiles, path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A start takes seconds, not minutes."""
+"""Tests that recovering a large log takes only seconds."""
 
 import gc
 import time
@@ -11,13 +11,13 @@ from raft.core.types import Entry, EntryKind
 from raft.storage import open_storage
 
 ENTRIES = 200_000
-#: Processor time, so that a busy machine does not fail the test.
+#: CPU time, so that a busy host does not fail the test.
 RECOVERY_SECONDS_MAX = 3.0
 
 
 @pytest.mark.long
 def test_200_000_entries_recover_within_3_seconds(tmp_path: Path) -> None:
-    """What a node has to read at most between two snapshots, twice over."""
+    """This is twice the largest number of entries between two snapshots."""
     storage, _ = open_storage(tmp_path)
     for first in range(1, ENTRIES + 1, 10_000):
         batch = tuple(
@@ -27,7 +27,7 @@ def test_200_000_entries_recover_within_3_seconds(tmp_path: Path) -> None:
     storage.close()
     del batch
 
-    # What the tests before have left in memory is not to be searched for garbage on this one's time.
+    # Keep the objects of earlier tests out of garbage collections during the measurement.
     gc.collect()
     gc.freeze()
     began = time.process_time()

@@ -1,4 +1,4 @@
-"""Snapshot files: complete or absent, checked at every byte, sent in resumable chunks, two kept."""
+"""Tests snapshot files: atomic writes, checksums, resumable transfers, and retention of the last two."""
 
 from pathlib import Path
 from zlib import crc32
@@ -20,7 +20,7 @@ from tests.storage.work import snapshot_file as file_of
 
 
 def with_snapshots(directory: Path, *places: int) -> Storage:
-    """A log of 20 entries with a snapshot of our own at each of these places."""
+    """Returns a storage with 20 entries and a local snapshot at each of these indexes."""
     storage, _ = reopen(directory)
     storage.write([write_of(1, 20)])
     for index in places:
@@ -34,8 +34,8 @@ def loaded(storage: Storage) -> tuple[SnapshotMeta, list[bytes]] | None:
     return None if found is None else (found[0], list(found[1]))
 
 
-def test_chunks_come_back_one_by_one_with_the_meta(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What `restore` is given is what `snapshot` produced, chunk for chunk, however long they are."""
+def test_chunks_and_metadata_round_trip(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`restore` gets exactly the chunks that `snapshot` produced, whatever their sizes."""
     monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 10_000)
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 1)])
@@ -65,8 +65,8 @@ def test_the_last_two_are_kept(tmp_path: Path) -> None:
     assert names == ["12", "9"]
 
 
-def test_a_saved_snapshot_that_the_log_never_named_is_removed(tmp_path: Path) -> None:
-    """A crash between the file and the marker: the file is as if it had never been."""
+def test_saved_snapshot_without_a_marker_in_the_log_is_removed(tmp_path: Path) -> None:
+    """The process crashed after writing the file and before writing the marker."""
     storage = with_snapshots(tmp_path, 3)
     storage.save_snapshot(meta(9), [b"unnamed"])
     crash(storage)
@@ -79,8 +79,8 @@ def test_a_saved_snapshot_that_the_log_never_named_is_removed(tmp_path: Path) ->
     assert not (tmp_path / "left.tmp").exists()
 
 
-def test_an_older_snapshot_of_our_own_does_not_set_the_log_back(tmp_path: Path) -> None:
-    """Known bug 41: a leader's snapshot overtook the one that was being saved."""
+def test_older_local_snapshot_does_not_roll_the_log_back(tmp_path: Path) -> None:
+    """Known bug 41: a leader's snapshot was installed while the local snapshot was being saved."""
     storage = with_snapshots(tmp_path, 9)
     storage.save_snapshot(meta(5), [b"late"])
     storage.mark_snapshot(meta(5))
@@ -90,8 +90,8 @@ def test_an_older_snapshot_of_our_own_does_not_set_the_log_back(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("how", ["flipped", "cut", "missing"])
-def test_an_older_snapshot_and_more_log_stand_in_for_a_damaged_one(tmp_path: Path, how: str) -> None:
-    """Known bug 59: nothing is lost as long as the log reaches back; the damaged file is kept aside."""
+def test_damaged_snapshot_is_replaced_by_an_older_snapshot_and_the_log(tmp_path: Path, how: str) -> None:
+    """Known bug 59: nothing is lost if the log reaches back far enough. The damaged file is renamed and kept."""
     storage = with_snapshots(tmp_path, 5, 15)
     crash(storage)
     spoil(tmp_path, 15, how)
@@ -112,8 +112,8 @@ def test_an_older_snapshot_and_more_log_stand_in_for_a_damaged_one(tmp_path: Pat
 
 
 @pytest.mark.parametrize("how", ["flipped", "cut", "missing"])
-def test_a_damaged_snapshot_that_nothing_can_stand_in_for_is_refused(tmp_path: Path, how: str) -> None:
-    """The log behind it was compacted: the node must refuse, naming the file, and change nothing."""
+def test_damaged_snapshot_without_a_fallback_is_rejected(tmp_path: Path, how: str) -> None:
+    """The log was compacted. The error must name the file, and the directory must stay unchanged."""
     storage, _ = reopen(tmp_path)
     for index in range(1, 21):
         storage.write([write_of(index, index, size=1000)])
@@ -145,7 +145,7 @@ def spoil(directory: Path, index: int, how: str) -> Path:
 
 
 def test_a_flipped_bit_or_a_missing_end_is_found_at_every_byte() -> None:
-    """Known bug 59, for each byte of a file: reading it stops with the typed error, before `restore` believes it."""
+    """Known bug 59: reading must raise a typed error before `restore` uses the data."""
     files = MemoryFiles()
     storage, _ = open_memory_storage(files)
     storage.write([write_of(1, 3)])
@@ -164,7 +164,7 @@ def test_a_flipped_bit_or_a_missing_end_is_found_at_every_byte() -> None:
                 snapshot_file.inspect(files, path)
 
 
-# -- from a leader -------------------------------------------------------------------------------------------------
+# -- snapshots from a leader
 
 
 def send(storage: Storage, snapshot_id: str, content: bytes, offset: int, size: int) -> int:
@@ -172,8 +172,7 @@ def send(storage: Storage, snapshot_id: str, content: bytes, offset: int, size: 
     return storage.receive_snapshot(snapshot_id, offset, data, crc32(data))
 
 
-def test_a_leaders_snapshot_comes_in_chunks_and_replaces_the_log(tmp_path: Path) -> None:
-    """From the leader's reader to the follower's log: the same chunks, and the old entries are gone."""
+def test_leaders_snapshot_arrives_in_chunks_and_replaces_the_log(tmp_path: Path) -> None:
     leader = with_snapshots(tmp_path / "leader", 15)
     reader = leader.open_snapshot()
     assert reader is not None
@@ -201,8 +200,8 @@ def test_a_leaders_snapshot_comes_in_chunks_and_replaces_the_log(tmp_path: Path)
 
 
 @pytest.mark.parametrize("kept", [2000, 900])
-def test_a_broken_transfer_goes_on_where_it_stopped_even_after_a_restart(kept: int, tmp_path: Path) -> None:
-    """With what reads back: after a power loss the part may end in zeroes or worse."""
+def test_interrupted_transfer_resumes_even_after_a_restart(kept: int, tmp_path: Path) -> None:
+    """The transfer resumes after the valid prefix, because a power loss may leave zeroes or garbage at the end."""
     content, snapshot_id = file_of(meta(8, 2))
     storage, _ = reopen(tmp_path)
     assert send(storage, snapshot_id, content, 0, 2000) == 2000
@@ -219,8 +218,8 @@ def test_a_broken_transfer_goes_on_where_it_stopped_even_after_a_restart(kept: i
 
 
 def test_chunks_of_two_snapshots_never_mix() -> None:
-    """Known bug 47: a stray chunk of another transfer is refused and does not disturb the one under way; another
-    transfer's first chunk ends it."""
+    """Known bug 47: a stray chunk of another transfer is rejected and does not affect the current transfer. The
+    first chunk of another transfer replaces the current transfer."""
     first, first_id = file_of(meta(8, 2))
     second, second_id = file_of(meta(9, 2))
     storage, _ = open_memory_storage()
@@ -238,7 +237,7 @@ def test_chunks_of_two_snapshots_never_mix() -> None:
     assert storage.finish_snapshot(second_id) == meta(9, 2)
 
 
-def test_chunks_twice_out_of_order_or_damaged_are_refused_with_the_place_to_go_on() -> None:
+def test_duplicate_reordered_or_damaged_chunk_is_rejected_with_the_expected_offset() -> None:
     content, snapshot_id = file_of(meta(8, 2))
     storage, _ = open_memory_storage()
     send(storage, snapshot_id, content, 0, 300)
@@ -258,8 +257,8 @@ def test_chunks_twice_out_of_order_or_damaged_are_refused_with_the_place_to_go_o
 
 
 @pytest.mark.parametrize("is_whole", [True, False])
-def test_a_whole_that_is_not_what_its_id_says_is_dropped(is_whole: bool) -> None:
-    """A leader that sends something else under the id; the next try begins anew."""
+def test_received_file_that_does_not_match_its_id_is_dropped(is_whole: bool) -> None:
+    """The next attempt starts at offset 0."""
     content, snapshot_id = file_of(meta(8, 2))
     forged = file_of(meta(9, 2))[0] if is_whole else content[:-200] + bytes(200)
     files = MemoryFiles()
@@ -279,8 +278,8 @@ def test_a_whole_that_is_not_what_its_id_says_is_dropped(is_whole: bool) -> None
 @pytest.mark.parametrize(
     "snapshot_id", ["", "../../etc/passwd", "1-1-1", "1-1-1-zzzzzzzz", "1-1-1-00000000/..", "G-1-1-00000000"]
 )
-def test_an_id_that_is_none_is_refused(snapshot_id: str) -> None:
-    """It becomes part of a file's name."""
+def test_invalid_snapshot_id_is_rejected(snapshot_id: str) -> None:
+    """The id becomes part of a file name."""
     storage, _ = open_memory_storage()
 
     with pytest.raises(RejectedChunk):
@@ -289,8 +288,8 @@ def test_an_id_that_is_none_is_refused(snapshot_id: str) -> None:
         storage.finish_snapshot(snapshot_id)
 
 
-def test_no_more_comes_in_than_the_id_says() -> None:
-    """A peer cannot fill the disk."""
+def test_data_beyond_the_size_in_the_id_is_rejected() -> None:
+    """This keeps a peer from filling the disk."""
     storage, _ = open_memory_storage()
 
     with pytest.raises(RejectedChunk, match="longer"):
@@ -298,7 +297,7 @@ def test_no_more_comes_in_than_the_id_says() -> None:
 
 
 def test_a_snapshot_being_sent_stays_readable_after_it_was_pruned(tmp_path: Path) -> None:
-    """Slow followers are fed while newer snapshots are taken."""
+    """A transfer to a slow follower can outlast several newer snapshots."""
     storage = with_snapshots(tmp_path, 3)
     reader = storage.open_snapshot()
     assert reader is not None
@@ -325,7 +324,7 @@ def test_damage_is_found_before_it_is_sent(tmp_path: Path) -> None:
     storage.close()
 
 
-def test_a_raising_machine_leaves_no_half_snapshot(tmp_path: Path) -> None:
+def test_exception_in_the_state_machine_leaves_no_partial_snapshot(tmp_path: Path) -> None:
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 3)])
 

@@ -1,4 +1,4 @@
-"""A torn last write is cut at every byte, and what is damaged anywhere else is refused."""
+"""Tests that recovery truncates a last write that is torn at any byte, and rejects damage anywhere else."""
 
 import random
 
@@ -15,7 +15,7 @@ FIRST = MEMORY_DIRECTORY / segment_name(1)
 
 
 class Log:
-    """A log in memory whose segment can be spoilt, and the places where its batches end."""
+    """An in-memory log whose first segment a test can corrupt. `ends` has the end offset of each batch."""
 
     def __init__(self) -> None:
         self.files = MemoryFiles()
@@ -31,7 +31,7 @@ class Log:
         return bytes(self.files.contents[FIRST])
 
     def recover(self, content: bytes) -> Recovered:
-        """Open a copy with this content."""
+        """Recovers a copy of the log whose first segment has this content."""
         storage, recovered = open_memory_storage(self.copy(content), segment_bytes=64 * 1024)
         storage.close(seal=False)
         return recovered
@@ -44,7 +44,7 @@ class Log:
 
 
 def three_and_two_more() -> Log:
-    """Three entries and a hard state, then one entry by itself, then another."""
+    """Returns a log of three batches: three entries with a hard state, then entry 4, then entry 5."""
     log = Log()
     log.write(write_of(1, 3, hard_state=HardState(1, "node1")))
     log.write(write_of(4, 4, size=30))
@@ -53,15 +53,15 @@ def three_and_two_more() -> Log:
 
 
 def garbage(lost: bytes) -> bytes:
-    """As many bytes. The first is another than was there, or one lost byte in 256 would be the right one."""
+    """Returns random bytes of the same length. The first byte always differs, so it cannot be correct by accident."""
     if not lost:
         return b""
     return bytes([lost[0] ^ 0xFF]) + random.Random(len(lost)).randbytes(len(lost) - 1)
 
 
 @pytest.mark.parametrize("rest", ["missing", "blank", "garbage", "blank and preallocated", "other log"])
-def test_a_tail_torn_at_any_byte_of_the_last_two_records_is_cut(rest: str) -> None:
-    """Known bugs 56 and 57: everything before the torn record is kept, and what is appended then stays."""
+def test_tail_torn_at_any_byte_of_the_last_two_records_is_truncated(rest: str) -> None:
+    """Known bugs 56 and 57: all records before the torn record are kept, and later appends survive."""
     log = three_and_two_more()
     whole = log.content
     two_before = log.ends[1]
@@ -94,13 +94,13 @@ def test_a_tail_torn_at_any_byte_of_the_last_two_records_is_cut(rest: str) -> No
 
 
 def flipped(content: bytes, position: int) -> bytes:
-    """With one bit of this byte changed."""
+    """Returns the content with one bit flipped in the byte at `position`."""
     return content[:position] + bytes((content[position] ^ 1 << position % 8,)) + content[position + 1 :]
 
 
-def test_a_flipped_bit_in_any_record_but_the_last_is_refused() -> None:
-    """Known bug 58: never taken for the end of the log, and named with its place; so is one inside of the last batch,
-    because a disk that wrote a sector wrote all of it."""
+def test_flipped_bit_in_any_record_but_the_last_is_rejected() -> None:
+    """Known bug 58: the damage must not look like the end of the log, and the error gives its offset. This includes
+    earlier records of the last batch, because a disk writes a sector as a whole."""
     log = three_and_two_more()
     log.write(write_of(6, 8, size=200))
     last = log.ends[-1] - (log.ends[-1] - log.ends[-2]) // 3
@@ -114,8 +114,8 @@ def test_a_flipped_bit_in_any_record_but_the_last_is_refused() -> None:
 
 
 @pytest.mark.parametrize("end", ["in use", "idle", "closed"])
-def test_a_flipped_bit_in_the_last_record_cuts_it_unless_a_seal_follows(end: str) -> None:
-    """Only the seal says that the record ever was durable; without it, it cannot be told from a torn one."""
+def test_flipped_bit_in_the_last_record_truncates_it_unless_a_seal_follows(end: str) -> None:
+    """Only the seal proves that the record was durable. Without a seal, damage looks like a torn write."""
     log = three_and_two_more()
     if end != "in use":
         (log.storage.seal if end == "idle" else log.storage.close)()
@@ -128,8 +128,8 @@ def test_a_flipped_bit_in_the_last_record_cuts_it_unless_a_seal_follows(end: str
                 log.recover(spoilt)
 
 
-def test_lost_sectors_of_the_last_batch_are_cut_and_of_an_earlier_one_refused() -> None:
-    """Each sector of an unsynced write is kept or lost by itself; once another batch follows, none may be."""
+def test_lost_sectors_are_truncated_in_the_last_batch_and_rejected_in_earlier_ones() -> None:
+    """A power loss can lose any sector of an unsynced write. A batch with a successor was already synced."""
     log = Log()
     log.write(write_of(1, 1, size=300))
     log.write(write_of(2, 9, size=250))
@@ -149,7 +149,7 @@ def test_lost_sectors_of_the_last_batch_are_cut_and_of_an_earlier_one_refused() 
 
 
 def without(content: bytes, sectors: range, lost: int, batch: range) -> bytes:
-    """The content with some sectors as they were before the batch; `lost` is a bit set."""
+    """Returns the content with the batch's bytes zeroed in the sectors that the bit mask `lost` selects."""
     spoilt = bytearray(content)
     for number, sector in enumerate(sectors):
         if lost >> number & 1:
@@ -159,8 +159,8 @@ def without(content: bytes, sectors: range, lost: int, batch: range) -> bytes:
     return bytes(spoilt)
 
 
-def test_an_earlier_segment_must_be_whole() -> None:
-    """Only the last segment can have a torn end: the next one began after this one was durable."""
+def test_earlier_segment_must_be_complete() -> None:
+    """Only the last segment can have a torn tail, because a segment is durable before the next one is created."""
     files = MemoryFiles()
     storage, _ = open_memory_storage(files, segment_bytes=SEGMENT_BYTES)
     for index in range(1, 12):
@@ -177,8 +177,8 @@ def test_an_earlier_segment_must_be_whole() -> None:
             assert (caught.value.path, caught.value.offset <= cut) == (str(FIRST), True)
 
 
-def test_a_record_of_another_segment_or_place_is_not_taken_for_one_of_this() -> None:
-    """A misdirected write carries a right checksum for the wrong file; the file's seed tells, and the place."""
+def test_record_from_another_segment_or_offset_is_not_accepted() -> None:
+    """The checksum depends on the file's seed and on the offset, so it detects a misdirected write."""
     files = MemoryFiles()
     storage, _ = open_memory_storage(files, segment_bytes=SEGMENT_BYTES)
     for index in range(1, 9):
@@ -192,8 +192,8 @@ def test_a_record_of_another_segment_or_place_is_not_taken_for_one_of_this() -> 
     assert indexes(recovered)[-1] < 8
 
 
-def test_refusing_changes_nothing_on_disk() -> None:
-    """What is damaged is kept as it is, for `repair` and for whoever wants to look."""
+def test_rejecting_a_damaged_log_changes_nothing_on_disk() -> None:
+    """The damaged files are kept for `repair` and for inspection."""
     log = three_and_two_more()
     log.storage.save_snapshot(meta(2), [b"unnamed"])
     files = log.copy(flipped(log.content, log.ends[0] + 5))

@@ -1,4 +1,4 @@
-"""What is written to the log comes back, through rotation, replacement, compaction and restart."""
+"""Tests that the write-ahead log keeps its entries across rotation, replacement, compaction and restart."""
 
 import os
 import stat
@@ -25,7 +25,7 @@ from tests.storage.builders import (
 
 
 def test_a_new_directory_is_fresh_and_empty(tmp_path: Path) -> None:
-    """A node must be able to tell that its disk is new, or was wiped (known bug 63)."""
+    """Known bug 63: a node must be able to detect that its disk is new or was wiped."""
     storage, recovered = reopen(tmp_path / "deep" / "data")
     storage.close()
     again = recover(tmp_path / "deep" / "data")
@@ -39,7 +39,7 @@ def test_a_new_directory_is_fresh_and_empty(tmp_path: Path) -> None:
     assert not again.fresh
 
 
-def test_entries_of_every_kind_come_back_as_they_were(tmp_path: Path) -> None:
+def test_entries_of_every_kind_round_trip(tmp_path: Path) -> None:
     """Data may be empty, binary, or look like a record of the log itself."""
     written = (
         entry(1, kind=EntryKind.NOOP, data=b""),
@@ -57,8 +57,8 @@ def test_entries_of_every_kind_come_back_as_they_were(tmp_path: Path) -> None:
     assert list(written) == recovered.entries
 
 
-def test_replaced_entries_do_not_keep_their_segment(tmp_path: Path) -> None:
-    """Segments whose high entries were replaced are dropped with the rest; recovery must not miss them."""
+def test_replaced_entries_do_not_prevent_the_removal_of_their_segment(tmp_path: Path) -> None:
+    """Compaction drops a segment whose highest entries were replaced. Recovery must work without that segment."""
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 40, size=200)])
     storage.write([write_of(10, 12, term=2, size=1000)])
@@ -84,9 +84,9 @@ def test_an_empty_write_touches_nothing(tmp_path: Path) -> None:
     storage.close()
 
 
-@pytest.mark.skipif(not hasattr(os, "SEEK_HOLE"), reason="this system tells of no holes")
-def test_the_log_has_no_space_ahead_that_was_only_reserved(tmp_path: Path) -> None:
-    """On ext4, each sync there also wrote the metadata."""
+@pytest.mark.skipif(not hasattr(os, "SEEK_HOLE"), reason="this system has no SEEK_HOLE")
+def test_log_is_preallocated_by_writing_and_has_no_holes(tmp_path: Path) -> None:
+    """On ext4, every sync in space that was only reserved also wrote file metadata."""
     storage, _ = open_storage(tmp_path)
     storage.write([write_of(1, 1, size=1_100_000)])
 
@@ -96,7 +96,7 @@ def test_the_log_has_no_space_ahead_that_was_only_reserved(tmp_path: Path) -> No
     storage.close()
 
 
-def test_a_gap_is_an_error_of_the_caller_and_is_not_written(tmp_path: Path) -> None:
+def test_write_with_an_index_gap_fails_an_assertion_and_is_not_stored(tmp_path: Path) -> None:
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 3)])
 
@@ -109,8 +109,8 @@ def test_a_gap_is_an_error_of_the_caller_and_is_not_written(tmp_path: Path) -> N
     assert indexes(recover(tmp_path)) == [1, 2, 3]
 
 
-def test_a_segment_gone_from_the_middle_or_the_front_is_refused(tmp_path: Path) -> None:
-    """An operator's rm must not look like a shorter log."""
+def test_missing_first_or_middle_segment_is_rejected(tmp_path: Path) -> None:
+    """A deleted file must not look like a shorter log."""
     storage, _ = reopen(tmp_path)
     for index in range(1, 21):
         storage.write([write_of(index, index, size=1000)])
@@ -129,7 +129,7 @@ def test_a_segment_gone_from_the_middle_or_the_front_is_refused(tmp_path: Path) 
     assert str(middle) == caught.value.path
 
 
-def test_snapshots_without_a_log_are_refused(tmp_path: Path) -> None:
+def test_snapshots_without_a_log_are_rejected(tmp_path: Path) -> None:
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 3)])
     storage.save_snapshot(meta(3), [b"state"])
@@ -155,7 +155,7 @@ def test_the_directory_is_private_and_locked_within_the_process(tmp_path: Path) 
     assert {0o600} == {stat.S_IMODE(path.stat().st_mode) for path in directory.iterdir()}
 
 
-def test_a_second_process_is_refused_until_the_first_dies(tmp_path: Path) -> None:
+def test_second_process_is_rejected_until_the_first_dies(tmp_path: Path) -> None:
     """Known bug 64. SIGKILL must free the directory: the lock belongs to the process."""
     script = (
         "import sys; from pathlib import Path; from raft.storage import open_storage\n"

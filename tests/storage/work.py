@@ -1,4 +1,4 @@
-"""What a node does to its data directory, as short programs: what the power-loss and error tests interrupt."""
+"""Short storage workloads that the power loss and I/O error tests interrupt."""
 
 import random
 from collections.abc import Callable
@@ -15,7 +15,7 @@ Work = Callable[[Oracle], None]
 
 
 def append(oracle: Oracle) -> None:
-    """Batches of a few records, over several sectors, with hard state among them."""
+    """Writes small batches that span several sectors and include hard states."""
     oracle.write(Persist(HardState(1, "node1"), ()))
     oracle.write(write_of(1, 3, size=300), Persist(HardState(2), ()), write_of(4, 4, term=2, size=300))
     oracle.write(write_of(5, 5, term=2))
@@ -23,14 +23,14 @@ def append(oracle: Oracle) -> None:
 
 
 def append_much(oracle: Oracle) -> None:
-    """Batches over more sectors than all combinations of can be tried, one of them larger than a segment."""
+    """Writes batches with too many sectors to try all combinations. One batch is larger than a segment."""
     oracle.write(write_of(1, 2, size=1700))
     oracle.write(write_of(3, 4, size=9000), Persist(HardState(2, "node2"), ()))
     oracle.write(write_of(5, 30, term=2, size=100))
 
 
 def rotate(oracle: Oracle) -> None:
-    """More than a segment's worth, with replacement over the border."""
+    """Writes more than one segment and replaces entries across the segment boundary."""
     oracle.write(write_of(1, 5, size=500, hard_state=HardState(1, "node2")))
     oracle.write(write_of(6, 8, size=500))
     oracle.write(write_of(7, 9, term=2, size=700))
@@ -38,7 +38,7 @@ def rotate(oracle: Oracle) -> None:
 
 
 def own_snapshots(oracle: Oracle) -> None:
-    """Three snapshots with compaction; the first file goes with the third."""
+    """Takes three snapshots and compacts the log. The third snapshot removes the first snapshot's file."""
     for number in range(3):
         first = 6 * number + 1
         oracle.write(write_of(first, first + 3, size=600))
@@ -48,7 +48,7 @@ def own_snapshots(oracle: Oracle) -> None:
 
 
 def leaders_snapshot(oracle: Oracle) -> None:
-    """A conflicting log is replaced, with entries in the same batch; then life goes on."""
+    """Replaces a conflicting log with a leader's snapshot and entries in one batch, then continues to write."""
     oracle.write(write_of(1, 9, size=600, hard_state=HardState(1)))
     oracle.write(write_of(10, 11, size=600))
     received = meta(8, 5)
@@ -60,8 +60,10 @@ def leaders_snapshot(oracle: Oracle) -> None:
 
 
 def seal_at_a_sectors_end(oracle: Oracle) -> None:
-    """Seals are not synced, and the batch after one must not claim that they are. This one is alone in its sector: it
-    can be lost while what follows is kept."""
+    """Writes a seal at the end of a sector, so that a power loss can lose the seal and keep the next batch.
+
+    Seals are not synced, so the next batch must not claim that the seal is durable.
+    """
     end = oracle.storage.log_bytes
     oracle.write(write_of(1, 1, size=1024 - end - 40 - 16))
     assert oracle.storage.log_bytes == 1024 - 16
@@ -86,7 +88,7 @@ EVERY_WORK: tuple[Work, ...] = (
 
 
 def anything(seed: int) -> Work:
-    """A random series of the same."""
+    """Returns a random workload of writes, seals and snapshots."""
 
     def work(oracle: Oracle) -> None:
         chance = random.Random(seed)
@@ -134,7 +136,7 @@ def _receive(oracle: Oracle, chance: random.Random) -> None:
 
 @cache
 def snapshot_file(place: SnapshotMeta) -> tuple[bytes, str]:
-    """The bytes and the id of a snapshot file as a leader would send it."""
+    """Returns the bytes and the id of a snapshot file, as a leader would send it."""
     files = MemoryFiles()
     storage, _ = open_memory_storage(files)
     storage.write([write_of(1, place.index, place.term)])
