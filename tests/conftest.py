@@ -1,5 +1,4 @@
-"""What holds for all tests: who runs them, that a slow machine is no failure, and that an operation refuses only with
-what it declares."""
+"""Global pytest setup: test scheduling, tolerance for slow hosts, and a check for undeclared error reasons."""
 
 import os
 import signal
@@ -15,26 +14,26 @@ from services.catalogue import OPERATIONS
 from services.operations.refusals import ALWAYS
 from tests.cluster.tools import WORKER_VARIABLE
 
-# By default hypothesis fails a test of which one example took 200 ms, or whose examples took a second to be made:
-# a machine that stands still for a moment does both.
+# By default, hypothesis fails a test if one example takes 200 ms or if generating examples takes a second. A short
+# stall of the host can trigger both.
 settings.register_profile("unhurried", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("unhurried")
 
 
-# Whoever starts the tests in the background (`nohup`, many build servers) lets them ignore these, and so would the
-# programs that tests start and end with them. A handler, however little it does, is not inherited.
+# `nohup` and many CI servers start the tests with these signals ignored. Child processes would inherit that, and
+# tests could not stop them with the signals. A no-op handler has the same effect here, but is not inherited.
 for _number in (signal.SIGINT, signal.SIGHUP):
     if signal.getsignal(_number) is signal.SIG_IGN:
         signal.signal(_number, lambda *_: None)
 
 
 def pytest_xdist_auto_num_workers() -> int:
-    """One more than there are processors: many tests wait for something most of the time."""
+    """Uses one worker more than there are CPUs, because many tests mostly wait."""
     return (os.cpu_count() or 1) + 1
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Whatever starts nodes measures time, so it runs on one worker, one after the other, and begins first."""
+    """Schedules the `cluster` tests first and on a single worker, because they are sensitive to timing."""
     items.sort(key=lambda item: item.get_closest_marker("cluster") is None)
     for item in items:
         group = "clusters" if item.get_closest_marker("cluster") else str(item.path)
@@ -42,14 +41,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """What starts no nodes lets those that do have the processors."""
+    """Lowers the CPU priority of other workers in favor of the `cluster` tests."""
     if WORKER_VARIABLE in os.environ and not item.get_closest_marker("cluster") and not os.nice(0):
         os.nice(10)
 
 
 @pytest.fixture(autouse=True)
 def undeclared(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[str, str]]]:
-    """Refusals that an operation gave and its row does not name: there must be none."""
+    """Fails a test in which an operation returns an error reason that it does not declare."""
     found: list[tuple[str, str]] = []
     answer = middleware._error_response
 

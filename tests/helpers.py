@@ -1,4 +1,4 @@
-"""What tests of several parts share: waiting for a state with a bound, a clock that a test turns, a served app."""
+"""Shared test helpers: polling with a timeout, a manual clock and a test server."""
 
 import asyncio
 import inspect
@@ -18,17 +18,17 @@ from aiohttp.test_utils import TestClient, TestServer
 from common.direct import Find
 from common.listener import Limits, ListenerRunner
 
-#: How often a state is looked at again, in seconds.
+#: Polling interval of `eventually`, in seconds.
 POLL_SECONDS = 0.005
-#: How long a state is waited for, in seconds. Only a test that fails waits so long; slow machines need the room.
+#: Default timeout of `eventually`, in seconds. It is generous for slow hosts, and only failing tests reach it.
 WITHIN_SECONDS = 30.0
 
 
 async def eventually(predicate: Callable[[], Any], within_s: float = WITHIN_SECONDS) -> Any:
-    """Wait until `predicate()` (awaited where it is a coroutine function) is true, and return what it answered.
+    """Polls `predicate()` until its result is true, and returns the result. `predicate` may be async.
 
     Raises:
-        AssertionError: it was still false after `within_s` seconds; the text holds its last answer.
+        AssertionError: the result was still false after `within_s` seconds. The message includes the last result.
     """
     deadline = monotonic() + within_s
     while True:
@@ -37,13 +37,13 @@ async def eventually(predicate: Callable[[], Any], within_s: float = WITHIN_SECO
             answer = await answer
         if answer:
             return answer
-        assert monotonic() < deadline, f"not within {within_s} s: {predicate!r} last answered {answer!r}"
+        assert monotonic() < deadline, f"not within {within_s} s: {predicate!r} last returned {answer!r}"
         await asyncio.sleep(POLL_SECONDS)
 
 
 def lead_names_to(*ports: int) -> None:
-    """From now on, who looks up any name in this event loop is led to the next of these ports of this machine,
-    whichever port is asked for; in the end always to the last."""
+    """Patches DNS resolution in the running event loop. Each lookup returns 127.0.0.1 with the next of `ports`, for
+    any name and port. The last port is then repeated."""
     left = list(ports)
 
     async def look_up(*_: object, **__: object) -> list[Any]:
@@ -54,7 +54,7 @@ def lead_names_to(*ports: int) -> None:
 
 
 class ManualClock:
-    """A `common.clock.Clock` that moves only when the test says so."""
+    """A `common.clock.Clock` that moves only when the test calls `advance`."""
 
     def __init__(self, now_ms: int = 1_000) -> None:
         self.now_ms = now_ms
@@ -63,12 +63,12 @@ class ManualClock:
         return self.now_ms
 
     def advance(self, milliseconds: int) -> None:
-        assert milliseconds >= 0, "no clock of ours runs backward"
+        assert milliseconds >= 0, "the clock must not run backward"
         self.now_ms += milliseconds
 
 
 class NodeServer(TestServer):
-    """Serves as a node does; see `ListenerRunner` and `serving`."""
+    """A test server that uses the same listener as a real node. See `ListenerRunner` and `serving`."""
 
     def __init__(
         self, app: web.Application, find: Find | None = None, *, refused: list[str] | None = None, **limits: Any
@@ -87,20 +87,23 @@ class NodeServer(TestServer):
 async def serving(
     app: web.Application, find: Find | None = None, *, refused: list[str] | None = None, **limits: Any
 ) -> AsyncIterator[TestClient]:
-    """`app` on a loopback port behind a listener of ours, and a client for it. `limits` are those of the listener,
-    and `refused` takes the words for what it refuses. `find` finds who answers ahead of `app`."""
+    """Serves `app` on a loopback port with the node's listener, and yields a client.
+
+    `limits` configures the listener, and `refused` collects the reasons for its rejections. `find` looks up fast
+    path handlers, which take precedence over `app`.
+    """
     async with TestClient(NodeServer(app, find, refused=refused, **limits)) as client:
         yield client
 
 
 def programs_of(page: str, language: str) -> list[str]:
-    """The blocks of code of a page of the docs."""
+    """Returns the code blocks in `language` from a page in docs/."""
     text = (Path(__file__).parents[1] / "docs" / page).read_text("utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
 def steps_of(call: Callable[[], Any]) -> int:
-    """How many instructions of Python it takes."""
+    """Returns the number of Python bytecode instructions that `call` executes."""
     counted = 0
 
     def trace(frame: FrameType, event: str, _: Any) -> Any:

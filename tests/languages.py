@@ -1,7 +1,10 @@
-"""Small programs in several languages, by clients that others maintain. They work while a leader dies.
+"""Builds and runs small programs that use third-party clients in several languages, and kills a node while they
+run.
 
-A program has a folder, named by its language in `LANGUAGES`. It says `working` once it has done a part of its work.
-Then the node dies, and it is told. It does as much again, and says what it saw as JSON.
+Each program has a folder that is named after its language in `LANGUAGES`. The protocol is:
+1. The program does half of its work and prints `working`.
+2. The test kills a node and writes `dead` to the program's stdin.
+3. The program does the other half and prints its results as JSON.
 """
 
 import json
@@ -19,7 +22,7 @@ import pytest
 
 from tests.cluster.tools import Cluster, kill_process_of
 
-#: What fetches the packages that a program names, what makes it, and what runs it.
+#: The commands to fetch dependencies, to build and to run, per language.
 LANGUAGES = {
     "python": ([], [], [sys.executable, "work.py"]),
     "node": (["npm", "install", "--no-audit", "--no-fund", "--no-package-lock"], [], ["node", "work.js"]),
@@ -30,13 +33,13 @@ LANGUAGES = {
         ["java", "-cp", "jars/*:.", "Work"],
     ),
 }
-#: The first time, Go compiles for minutes.
+#: The first Go build takes minutes.
 MAKE_SECONDS_MAX = 600
 WORK_SECONDS_MAX = 60
 
 
 def fetch(command: Sequence[str], folder: Path) -> None:
-    """Get packages into this folder. The test is skipped where that cannot be done."""
+    """Runs a command that downloads packages into `folder`. Skips the test if the command is missing or fails."""
     if not shutil.which(command[0]):
         pytest.skip(f"{command[0]} is not installed")
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=MAKE_SECONDS_MAX)
@@ -45,7 +48,7 @@ def fetch(command: Sequence[str], folder: Path) -> None:
 
 
 def fetch_python(package: str, folder: Path) -> Path:
-    """Install a package that our own Python does not have. It is found where this folder is in `PYTHONPATH`."""
+    """Installs a package outside the test environment. Returns the folder to add to `PYTHONPATH`."""
     installed = folder / "libs"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
     fetch([*pip, "--target", str(installed), package], folder)
@@ -54,7 +57,7 @@ def fetch_python(package: str, folder: Path) -> Path:
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """One that can be run."""
+    """A program that is built and ready to run."""
 
     command: Sequence[str]
     folder: Path
@@ -62,7 +65,8 @@ class Program:
     def work(
         self, given: Sequence[str], halfway: Callable[[], object], environ: Mapping[str, str] | None = None
     ) -> Any:
-        """What it saw. Calls `halfway` once a part of the work is done; fails if the program does not go on."""
+        """Runs the program with the arguments `given` and returns its results. Calls `halfway` after the first
+        half."""
         with subprocess.Popen(
             [*self.command, *given],
             cwd=self.folder,
@@ -83,12 +87,12 @@ class Program:
     def work_while_a_node_dies(
         self, cluster: Cluster, victim: str, given: Sequence[str], environ: Mapping[str, str] | None = None
     ) -> Any:
-        """As `work`."""
+        """Like `work`, but kills the node `victim` halfway."""
         return self.work(given, partial(kill_process_of, cluster, victim), environ)
 
 
 def make_program(source: Path, folder: Path) -> Program:
-    """Args: folder: does not exist yet. The packages and what is made lie there."""
+    """Copies `source` to the new directory `folder`, fetches its dependencies and builds it there."""
     get, make, run = LANGUAGES[source.name]
     shutil.copytree(source, folder)
     if get:

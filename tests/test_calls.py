@@ -1,10 +1,10 @@
-"""That a request does not become dearer unnoticed."""
+"""Guards against increases in the number of Python calls per request."""
 
 from bench.calls import CEILINGS, count_all
 
 
-def test_no_request_costs_more_calls_of_python_functions_than_it_did():
-    """The figures are the same in each run: the nodes run in the simulated world."""
+def test_python_calls_per_request_stay_within_their_ceilings():
+    """The counts are deterministic, because the nodes run in the simulation."""
     found = count_all()
 
     assert {kind: calls for kind, calls in found.items() if calls > CEILINGS[kind]} == {}

@@ -1,4 +1,4 @@
-"""tests/CHECKLIST.md has a row for every known bug of other Raft systems, and what a row names exists."""
+"""Tests that tests/CHECKLIST.md has a row for each known bug of other Raft systems, and that its references exist."""
 
 import re
 from functools import cache
@@ -12,12 +12,12 @@ from tests.sim.planted import load_bugs
 TESTS = Path(__file__).parent
 PAGE = (TESTS.parent / "docs" / "testing.md").read_text("utf-8")
 CHECKLIST = (TESTS / "CHECKLIST.md").read_text("utf-8")
-#: Number, and the one thing that catches the bug.
+#: Pairs of (bug number, the test or planted bug that covers it).
 ROWS = [
     (int(number), catcher)
     for number, catcher in re.findall(r"^\| (\d+) \| [^|]+ \| `([^`|]+)` \|$", CHECKLIST, re.MULTILINE)
 ]
-#: By name, the numbers of the known bugs that a planted one is; those around the core have none.
+#: Maps each planted bug to the numbers of the known bugs that it reproduces. Bugs outside the core have no numbers.
 PLANTED = {
     **{name: () for name in load_planted()},
     **{bug.name: bug.known for bug in load_bugs().values()},
@@ -30,7 +30,11 @@ def source(path: str) -> str:
 
 
 def catches(number: int, catcher: str) -> bool:
-    """`planted: NAME`, `core/test_log: NAME` for test_NAME in tests/core/test_log.py, or a file under tests/."""
+    """Returns True if the reference `catcher` is valid for the known bug `number`.
+
+    A reference is `planted: NAME`, a file under tests/, or `core/test_log: NAME` for test_NAME in
+    tests/core/test_log.py.
+    """
     place, _, name = catcher.partition(": ")
     if place == "planted":
         return name in PLANTED and (not PLANTED[name] or number in PLANTED[name])
@@ -40,24 +44,23 @@ def catches(number: int, catcher: str) -> bool:
 
 
 def test_every_known_bug_has_a_row():
-    """1 to 82, each once, in order."""
     assert [number for number, _ in ROWS] == list(range(1, 83))
 
 
-def test_what_a_row_names_exists():
-    """And a planted bug is the one of that number."""
+def test_every_reference_in_a_row_exists():
+    """A planted bug must also have the number of its row."""
     assert [row for row in ROWS if not catches(*row)] == []
 
 
 @pytest.mark.parametrize(
     "wrong", ["planted: no_such_bug", "planted: no_noop", "core/test_log: no_such", "core/no.txt"]
 )
-def test_a_row_that_is_wrong_is_seen(wrong):
+def test_an_invalid_reference_is_detected(wrong):
     assert not catches(1, wrong)
 
 
-def test_the_files_that_the_page_names_exist():
-    """Outside the rows they are named from the root on."""
+def test_the_paths_in_the_testing_page_exist():
+    """Paths in docs/testing.md are relative to the repository root."""
     named = re.findall(r"`((?:tests|services|raft|common)/[\w./*]+)`", PAGE)
 
     assert named
@@ -65,5 +68,5 @@ def test_the_files_that_the_page_names_exist():
 
 
 @pytest.mark.parametrize("folder", sorted(path.parent.name for path in TESTS.glob("*/__init__.py")))
-def test_every_part_is_told(folder):
+def test_the_testing_page_mentions_every_test_package(folder):
     assert f"`tests/{folder}/`" in PAGE

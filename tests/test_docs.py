@@ -1,5 +1,7 @@
-"""The pages say what the code does: operations, refusals, metrics and limits are compared. (Settings and commands are
-compared in tests/cluster/test_files_agree.py.)"""
+"""Tests that the docs match the code for operations, error reasons, metrics and limits.
+
+tests/cluster/test_files_agree.py does the same for settings and commands.
+"""
 
 import re
 from pathlib import Path
@@ -23,13 +25,13 @@ REFERENCE = (ROOT / "docs" / "http-api.md").read_text()
 
 
 @pytest.mark.parametrize("page", tables.PAGES)
-def test_tables_are_made_from_the_code(page):
-    """Operations, refusals, what is promised, limits: `make docs` writes them."""
+def test_generated_tables_are_up_to_date(page):
+    """If this test fails, run `make docs`."""
     assert tables.page(page) == (ROOT / "docs" / page).read_text()
 
 
-def test_no_page_is_forgotten_that_has_such_a_table():
-    """`make docs` would not write it."""
+def test_every_page_with_a_generated_table_is_registered():
+    """`make docs` updates only the registered pages."""
     marked = {path.name for path in (ROOT / "docs").glob("*.md") if "<!-- end -->" in path.read_text()}
 
     assert marked == set(tables.PAGES)
@@ -42,7 +44,6 @@ def test_every_family_of_operations_has_a_table():
 
 
 def test_the_reference_names_every_metric_with_its_labels():
-    """The table of metrics is the code's."""
     table = REFERENCE.partition("### Metrics")[2].partition("\n## ")[0]
     named = " ".join(re.findall(r"^\|([^|]*)\|", table, re.MULTILINE))
     documented = sorted(re.findall(r"`([^`]+)`", named))
@@ -67,14 +68,14 @@ def test_the_reference_names_every_metric_with_its_labels():
         f"its answer is kept for {idempotency.KEEP_MS // 60_000} minutes",
     ],
 )
-def test_the_page_of_limits_has_the_numbers_of_the_code(sentence):
-    """Those that stand in no table that is made."""
+def test_the_limits_page_matches_the_constants_in_the_code(sentence):
+    """These numbers are not part of a generated table."""
     assert sentence in " ".join((ROOT / "docs" / "limits.md").read_text().split())
 
 
 @pytest.mark.parametrize("walk", ["## One write", "## One read"])
-def test_the_way_through_the_code_is_straight(walk):
-    """A stranger follows it file by file: each exists, and none is entered twice."""
+def test_the_design_walkthroughs_name_existing_files_once_each(walk):
+    """A newcomer reads the files in this order."""
     text = (ROOT / "docs" / "design.md").read_text().partition(f"{walk}\n")[2].partition("\n## ")[0]
     files = re.findall(r"`((?:common|raft|services)/[\w/]+\.py)`", text)
 
@@ -83,8 +84,7 @@ def test_the_way_through_the_code_is_straight(walk):
     assert sorted(files) == sorted(set(files))
 
 
-def test_clients_are_told_what_each_refusal_means():
-    """docs/clients.md has every reason once, at its status."""
+def test_the_clients_page_lists_every_error_reason_with_its_status():
     page = (ROOT / "docs" / "clients.md").read_text()
     rows = re.findall(r"^\| ([\d, ]+) \| ([`\w, ]+) \|", page, re.MULTILINE)
     told = {reason: statuses for statuses, reasons in rows for reason in re.findall(r"\w+", reasons)}

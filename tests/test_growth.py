@@ -1,4 +1,5 @@
-"""That a request costs the same however much a group holds: calls of Python functions in the simulated world."""
+"""Tests that the cost of a request does not grow with the amount of data. It counts Python calls in the simulation.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -14,10 +15,10 @@ from services.queue.replicated.commands import Enqueue
 from services.replicated.envelope import encode_command
 from services.testing.world import mufakat_world
 
-#: How many locks, queues or keys there are besides.
+#: Number of existing locks, queues or keys in the large case.
 MANY = 2_000
 
-#: What fills a group, and requests of which each is about another one.
+#: Per group: a function that makes a command to fill the group, and request templates. `%d` differs per request.
 USES: dict[str, tuple[Callable[[str], Any], tuple[tuple[str, str], ...]]] = {
     "lock": (
         lambda name: Acquire(name, "other"),
@@ -35,7 +36,7 @@ USES: dict[str, tuple[Callable[[str], Any], tuple[tuple[str, str], ...]]] = {
 
 
 def costs(group: str, there: int) -> list[float]:
-    """What each request costs the nodes where there is so much."""
+    """Returns the number of Python calls for each request, in a group with `there` existing items."""
     make, requests = USES[group]
     with mufakat_world(seed=1, groups=(group,)) as world:
         world.sleep(SETTLED_SECONDS)
@@ -59,7 +60,7 @@ def costs(group: str, there: int) -> list[float]:
 
 
 @pytest.mark.parametrize("group", USES)
-def test_a_request_costs_no_more_where_there_are_thousands(group):
+def test_a_request_costs_the_same_with_thousands_of_items(group):
     few, many = costs(group, 30), costs(group, MANY)
 
     assert [more / less < 1.03 for less, more in zip(few, many, strict=True)] == [True] * len(few), (few, many)

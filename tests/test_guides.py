@@ -1,7 +1,7 @@
-"""What the pages for users show is so, as far as that needs no cluster: calls, statements, messages.
+"""Tests the examples in the user guides that need no cluster: curl calls, SQL statements and error messages.
 
-(What they show of a shell is typed in tests/cluster/test_pages.py, and what they show of PowerShell in
-tests/shell/test_powershell_pages.py.)
+tests/cluster/test_pages.py runs the shell examples, and tests/shell/test_powershell_pages.py runs the PowerShell
+examples.
 """
 
 import ast
@@ -22,7 +22,7 @@ ROOT = Path(__file__).parent.parent
 
 
 class Call(NamedTuple):
-    """One request as somebody types it; `where` begins with the port, which may be `*`."""
+    """A request from a curl example. `where` is the port and the path, and the port may be `*`."""
 
     method: str
     where: str
@@ -38,21 +38,21 @@ def by_curl(page: str) -> Iterator[Call]:
         yield Call(method, address.removeprefix("http://127.0.0.1:").replace("$port", "*"), body)
 
 
-def test_the_quickstart_in_indonesian_shows_the_same():
+def test_the_indonesian_quickstart_has_the_same_examples():
     for language in ("sh", "json"):
         assert programs_of("quickstart.md", language) == programs_of("quickstart-id.md", language)
 
 
-def test_the_readme_shows_nothing_that_the_quickstart_does_not():
-    """Which is typed."""
+def test_every_curl_call_of_the_readme_is_also_in_the_quickstart():
+    """The quickstart's examples are run by a test, so this covers the README too."""
     calls = {repr(call).replace("PUT THE ID HERE", "MSG_ID") for call in by_curl("../README.md")}
 
     assert len(calls) == 8
     assert calls <= {repr(call) for call in by_curl("quickstart.md")}
 
 
-def test_no_page_finds_what_another_has_left_in_a_queue():
-    """People read one after the other, with the same cluster."""
+def test_each_page_uses_its_own_queue_names():
+    """Readers try several pages on the same cluster, and must not find messages from an earlier page."""
     used = []
     for page in ("../README.md", "queues.md", "python.md", "recipes.md"):
         programs = "".join(programs_of(page, "sh") + programs_of(page, "python"))
@@ -62,8 +62,8 @@ def test_no_page_finds_what_another_has_left_in_a_queue():
     assert sorted({*used}) == sorted(used)
 
 
-def test_a_former_holder_changes_no_row():
-    """Fencing, as docs/locks.md shows it: its statements on a database, with the tokens of its table."""
+def test_the_fencing_example_rejects_a_former_holder():
+    """Runs the SQL from docs/locks.md on SQLite, with the tokens from the table on that page."""
     schema, update = programs_of("locks.md", "sql")
     page = (ROOT / "docs" / "locks.md").read_text("utf-8")
     rows = re.findall(r"^\| \w+ \| `(\w+)` \| (\d+) \| (\d) \|", page, re.MULTILINE)
@@ -75,8 +75,8 @@ def test_a_former_holder_changes_no_row():
     assert [1, 1, 0] == changed == [int(told) for *_, told in rows]
 
 
-def test_a_message_that_comes_twice_has_its_effect_once():
-    """As docs/queues.md shows it."""
+def test_the_deduplication_example_applies_a_message_once():
+    """Runs the SQL from docs/queues.md on SQLite."""
     schema, transaction = programs_of("queues.md", "sql")
     database = sqlite3.connect(":memory:", isolation_level=None)
     database.executescript(schema)
@@ -95,7 +95,7 @@ def test_a_message_that_comes_twice_has_its_effect_once():
 
 @cache
 def texts() -> str:
-    """All that the programs may say, a line each; a question mark stands for what differs each time."""
+    """Returns the Makefile and all string literals of the product, one per line. `?` replaces f-string fields."""
     found = [(ROOT / "Makefile").read_text("utf-8")]
     for folder in ("raft", "common", "services", "clients/python"):
         for path in (ROOT / folder).rglob("*.py"):
@@ -108,15 +108,15 @@ def texts() -> str:
 
 
 def explained(page: str) -> Iterator[str]:
-    """The messages of nodes and commands in the first column of its tables; other programs have one of their own."""
+    """Yields the messages in the first column of the page's tables, except in the section on third-party tools."""
     for section in page.split("\n## ")[1:]:
         if not section.startswith("curl, PowerShell and pip"):
             for cell in re.findall(r"^\| (.+?) \|", section, re.MULTILINE):
                 yield from re.findall(r"`([^`]* [^`]*)`", cell)
 
 
-def test_the_messages_that_are_explained_are_said():
-    """Somebody searches for what he sees."""
+def test_every_message_in_the_troubleshooting_page_exists_in_the_code():
+    """Users search the page for the exact message that they see."""
     page = (ROOT / "docs" / "troubleshooting.md").read_text("utf-8")
     patterns = {message: ".*?".join(map(re.escape, message.strip(".").split("..."))) for message in explained(page)}
 

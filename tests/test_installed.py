@@ -1,7 +1,7 @@
-"""The two lines of the README that install, away from the checkout: from wheels and from a git URL, by pip and by uv.
+"""Tests the README's two install commands outside the checkout: from wheels and from a git URL, with pip and uv.
 
-They run where an application has packages that are called as ours are in a checkout. The main features run against
-one such installation.
+The tests run in a sample application that has its own packages named `common`, `raft` and `services`. The main
+features are then tested on one installation.
 """
 
 import json
@@ -37,7 +37,7 @@ ROOT = Path(__file__).parent.parent
 LIBRARY = ROOT / "clients" / "python"
 UV = Path(sys.executable).with_name("uv")
 
-#: An application with such packages, and what it does with the library. The address comes as an argument.
+#: The sample application. It uses the library and takes the node's address as its argument.
 APPLICATION = """
 import sys
 
@@ -71,7 +71,7 @@ with mufakat.sync.connect(sys.argv[1]) as client:
     print(client.cache().get("user"))
 """
 
-#: The test of the application, with nodes that are processes, and with simulated ones.
+#: The sample application's tests. They use a real cluster and a simulated cluster.
 TEST = """
 import asyncio
 import time
@@ -120,7 +120,7 @@ def output(*command: str | Path, cwd: Path, **environ: str) -> str:
 
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """One that has what lies here, committed or not."""
+    """Returns a new git repository with a copy of the working tree, including uncommitted changes."""
     folder = tmp_path_factory.mktemp("repository") / "mufakat"
     copytree(ROOT, folder, ignore=ignore_patterns(".*", "__pycache__", "build", "*.egg-info"))
     git = ("git", "-c", "user.name=tests", "-c", "user.email=tests@localhost")
@@ -131,7 +131,7 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def wheels(repository: Path) -> dict[str, str]:
-    """The server and the library, each as a wheel that was built here."""
+    """Builds the wheels of the server and the library, and returns their paths."""
     folder = repository.parent
     pip = (sys.executable, "-m", "pip", "wheel", "--no-index", "--no-deps", "--no-build-isolation", "--quiet")
     output(*pip, "--wheel-dir", folder, repository, repository / "clients" / "python", cwd=folder)
@@ -147,7 +147,8 @@ def url(repository: Path) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def locked(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The versions in the lock file, so that nothing changes here when others release something."""
+    """Returns a constraints file with the locked versions, so that new third-party releases do not affect the
+    tests."""
     path = tmp_path_factory.mktemp("locked") / "versions.txt"
     pinned = re.findall(r"^[\w.-]+==[^\\\n]+", (ROOT / "requirements" / "dev.txt").read_text("utf-8"), re.MULTILINE)
     path.write_text("\n".join(pinned))
@@ -170,7 +171,7 @@ def make_application(parent: Path) -> Path:
 
 
 def environment(folder: Path, by: str, *packages: str | Path) -> Path:
-    """A new environment that has these packages. Returns where its programs are."""
+    """Creates a virtual environment, installs the packages with pip or uv, and returns its `bin` folder."""
     scripts = folder / "bin"
     if by == "pip":
         output(sys.executable, "-m", "venv", "--without-pip", folder, cwd=folder.parent)
@@ -182,13 +183,13 @@ def environment(folder: Path, by: str, *packages: str | Path) -> Path:
     return scripts
 
 
-#: As many build servers have it.
+#: Many CI servers put the working directory on the import path.
 HERE = {"PYTHONPATH": "."}
 
 
 @contextmanager
 def new_cluster(mufakat: Path, application: Path) -> Iterator[int]:
-    """One that this command starts where the application lies, and stops. Yields its port offset."""
+    """Runs a cluster with the installed `mufakat` command in the application's folder. Yields its port offset."""
     offset = free_port_offset("combined")
     try:
         output(
@@ -201,7 +202,7 @@ def new_cluster(mufakat: Path, application: Path) -> Iterator[int]:
 
 
 def lock_in_a_new_cluster(server: Path, library: Path, application: Path) -> None:
-    """Take a lock by the command and by the library."""
+    """Starts a cluster, then acquires one lock with the command and one with the library."""
     mufakat = server / "mufakat"
     with new_cluster(mufakat, application) as offset:
         output(mufakat, "lock", "acquire", "A", cwd=application, **HERE)
@@ -213,7 +214,7 @@ def lock_in_a_new_cluster(server: Path, library: Path, application: Path) -> Non
 
 @pytest.mark.parametrize("source", ["wheels", "url"])
 @pytest.mark.parametrize("by", ["pip", "uv"])
-def test_one_line_installs_a_cluster_and_another_one_the_library(by, source, request, tmp_path, locked, application):
+def test_server_and_library_each_install_with_one_command(by, source, request, tmp_path, locked, application):
     packages = request.getfixturevalue(source)
     server = environment(tmp_path / "server", by, "--constraint", locked, packages["server"])
     library = environment(tmp_path / "library", by, "--constraint", locked, packages["library"])
@@ -222,13 +223,13 @@ def test_one_line_installs_a_cluster_and_another_one_the_library(by, source, req
 
 
 def test_an_editable_installation_of_a_clone_has_the_command(repository, tmp_path, locked):
-    """As `uv run mufakat` makes it."""
+    """`uv run mufakat` creates this kind of installation."""
     scripts = environment(tmp_path / "editable", "uv", "--constraint", locked, "--editable", repository)
 
     assert "mufakat-server, version" in output(scripts / "mufakat", "--version", cwd=tmp_path)
 
 
-def test_the_oldest_versions_that_are_allowed_do(wheels, tmp_path, application):
+def test_the_oldest_allowed_dependency_versions_work(wheels, tmp_path, application):
     oldest = ("--resolution", "lowest-direct")
     server = environment(tmp_path / "server", "uv", *oldest, wheels["server"])
     library = environment(tmp_path / "library", "uv", *oldest, wheels["library"])
@@ -242,7 +243,7 @@ def test_the_oldest_versions_that_are_allowed_do(wheels, tmp_path, application):
 
 @pytest.fixture(scope="module")
 def installed(wheels: dict[str, str], locked: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder with the programs of an environment that has both wheels."""
+    """Returns the `bin` folder of an environment with both wheels installed."""
     packages = (wheels["library"], f"{wheels['server']}[certs,world]", "pytest")
     return environment(tmp_path_factory.mktemp("installed") / "venv", "uv", "--constraint", locked, *packages)
 
@@ -310,8 +311,8 @@ def test_the_installed_library_uses_locks_queues_schedules_and_the_cache(install
     assert ["True", "hello", "tick", "True", "{'name': 'Arya'}"] == printed.splitlines()
 
 
-async def test_an_installed_node_answers_on_the_stream(running):
-    """The library would fall back to plain HTTP without it."""
+async def test_an_installed_node_serves_the_stream(running):
+    """Without this test, a broken stream would go unnoticed, because the library falls back to plain HTTP."""
     async with aiohttp.ClientSession() as session, session.ws_connect(f"{running.address}/stream") as socket:
         await socket.receive_json()
         await socket.send_json([[1, "lock.status", {"key": "free"}]])
@@ -320,8 +321,8 @@ async def test_an_installed_node_answers_on_the_stream(running):
     assert (1, 200, False) == (request, status, answer["held"])
 
 
-def test_libraries_that_use_scripts_of_redis_run_on_an_installed_cluster(running, tmp_path):
-    """The server brings all that they need."""
+def test_redis_libraries_that_use_scripts_work_with_an_installed_cluster(running, tmp_path):
+    """The server's wheel must include all files and dependencies that scripts need."""
     limiters = [make_limiter(language, tmp_path / language) for language in ("node", "go", "java")]
     ports = [REDIS_PORT + running.offset + node for node in range(3)]
 
@@ -331,7 +332,7 @@ def test_libraries_that_use_scripts_of_redis_run_on_an_installed_cluster(running
     check_django_redis(ports, lambda: None)
 
 
-def test_an_installed_node_answers_clients_of_sqs(running):
+def test_an_installed_node_serves_sqs_clients(running):
     sqs = client_of(running.port)
     url = sqs.create_queue(QueueName="letters")["QueueUrl"]
 
@@ -355,7 +356,7 @@ def test_the_installed_command_writes_a_backup_and_restores_it(installed, runnin
     assert b"backed-up" in b"".join(load_backup(tmp_path / "restored.backup").chunks)
 
 
-def test_an_application_tests_itself_where_the_server_is_installed(installed, application):
+def test_an_application_can_use_the_installed_test_clusters(installed, application):
     told = output(installed / "pytest", "-q", "--rootdir", application, application, cwd=application, **HERE)
 
     assert "3 passed" in told

@@ -1,4 +1,4 @@
-"""That the benchmarks count right. The load generator runs against a server of this process that answers lines."""
+"""Tests the measurements of the benchmark load generator against an in-process server with a line protocol."""
 
 import asyncio
 from collections import Counter
@@ -8,12 +8,12 @@ from contextlib import asynccontextmanager
 from bench.compare import is_beyond_noise
 from bench.users import Load, Refused, Work, run_load
 
-#: What the server does with a line from a client.
+#: The server's handler for one line from a client.
 Answer = Callable[[asyncio.StreamWriter, bytes], None]
 
 
 class Lines:
-    """A system that is spoken with in lines."""
+    """A line-based protocol for the load generator."""
 
     greet = None
 
@@ -26,7 +26,7 @@ def echo(writer: asyncio.StreamWriter, line: bytes) -> None:
 
 
 def say(place: object) -> Work:
-    """One line, which has to come back."""
+    """Sends one line and expects its echo."""
     answer = yield b"yes\n"
     if answer != b"yes\n":
         raise Refused(answer.decode())
@@ -43,7 +43,7 @@ async def served(answer: Answer) -> AsyncIterator[tuple[str, int]]:
         yield server.sockets[0].getsockname()
 
 
-async def test_each_user_of_a_closed_loop_without_time_does_one_piece_of_work():
+async def test_a_closed_loop_of_zero_seconds_sends_one_request_per_user():
     async with served(echo) as address:
         seen = await run_load([address], Lines(), say, Load(users=5, seconds=0))
 
@@ -63,8 +63,8 @@ async def test_users_are_spread_evenly_over_the_addresses():
     assert {first[1]: 2, second[1]: 2, third[1]: 2} == asked
 
 
-async def test_an_open_loop_counts_from_when_the_work_was_due():
-    """The first answer takes longer than work falls due. All further work waits for it, and that is in its time."""
+async def test_an_open_loop_measures_latency_from_the_scheduled_time():
+    """The first response is delayed. The later requests queue behind it, and their latency includes that wait."""
     is_first = True
 
     def stall_once(writer: asyncio.StreamWriter, line: bytes) -> None:
@@ -79,22 +79,22 @@ async def test_an_open_loop_counts_from_when_the_work_was_due():
     assert min(seen.latencies) > 0.04
 
 
-async def test_an_open_loop_ends_when_the_last_answer_is_there():
-    """Here that is before its time is over: on average a piece of work falls due each 1,000 s."""
+async def test_an_open_loop_ends_after_the_last_response():
+    """At one request per 1,000 s, the last response arrives long before the 10 s are over."""
     async with served(echo) as address, asyncio.timeout(5):
         seen = await run_load([address], Lines(), say, Load(users=2, seconds=10, rate=0.001))
 
     assert (1, []) == (len(seen.latencies), seen.refusals)
 
 
-async def test_work_that_was_refused_is_a_failure_and_has_no_time():
+async def test_a_rejected_request_counts_as_a_failure_without_a_latency():
     async with served(lambda writer, line: writer.write(b"no\n")) as address:
         seen = await run_load([address], Lines(), say, Load(users=3, seconds=0))
 
     assert ([], ["no\n"] * 3) == (seen.latencies, [str(each) for each in seen.refusals])
 
 
-async def test_a_connection_that_breaks_is_one_failure_and_the_others_go_on():
+async def test_a_broken_connection_counts_as_one_failure_and_the_others_continue():
     is_first = True
 
     def break_once(writer: asyncio.StreamWriter, line: bytes) -> None:
@@ -120,7 +120,7 @@ async def test_a_run_ends_when_no_connection_is_left():
     assert {"the connection was closed", "no connection is left"} >= {str(each) for each in seen.refusals}
 
 
-async def test_a_system_that_speaks_first_is_heard():
+async def test_a_server_greeting_is_passed_to_the_workload():
     class Polite(Lines):
         def greet(self) -> Work:
             greeting = yield b""
@@ -144,7 +144,7 @@ async def test_a_system_that_speaks_first_is_heard():
     assert ["welcome\n"] * 3 == told
 
 
-def test_a_ratio_is_beyond_the_noise_if_at_most_one_of_nine_pairs_says_otherwise():
+def test_a_ratio_is_significant_if_eight_of_nine_pairs_agree():
     assert is_beyond_noise([0.9] * 8 + [1.1])
     assert is_beyond_noise([1.1] * 9)
     assert not is_beyond_noise([0.9] * 7 + [1.1] * 2)

@@ -1,7 +1,7 @@
-"""Whatever is installed is locked: the lock files satisfy pyproject.toml, and nothing is installed past them.
+"""Tests that the lock files satisfy pyproject.toml, and that every install command uses them.
 
-`make lock` writes requirements/run.txt, for the nodes, requirements/dev.txt, for the tests as well, and
-requirements/bench.txt, for Locust.
+`make lock` writes requirements/run.txt (nodes), requirements/dev.txt (nodes and tests) and requirements/bench.txt
+(Locust).
 """
 
 import re
@@ -21,18 +21,18 @@ LIBRARY = tomllib.loads((ROOT / "clients" / "python" / "pyproject.toml").read_te
 
 BUILD = PYPROJECT["build-system"]["requires"]
 NEEDED = PYPROJECT["project"]["dependencies"]
-#: The server brings the library along, which says itself what it needs.
+#: The server includes the library, which declares its own dependencies.
 RUN = [*BUILD, *NEEDED, *LIBRARY["project"]["dependencies"]]
 DEV = [*RUN, *PYPROJECT["project"]["optional-dependencies"]["dev"]]
 LOCUST = PYPROJECT["project"]["optional-dependencies"]["bench"]
 
-#: Where our package is installed: what a marker may ask for.
+#: The supported platforms, as values for environment markers.
 SURROUNDINGS = [
     {"python_version": f"3.{minor}", "python_full_version": f"3.{minor}.0", "sys_platform": system}
     for minor in range(11, 15)
     for system in ("linux", "darwin", "win32")
 ]
-#: Files by which somebody installs something.
+#: Files that contain install commands.
 INSTALLERS = ["Makefile", "docker/Dockerfile", ".ci/run"]
 
 
@@ -49,13 +49,13 @@ class Pin:
 
 
 def unfolded(text: str) -> Iterator[str]:
-    """Its lines without comments, those that end in a backslash joined with the next."""
+    """Returns the lines without comments, with backslash continuations joined."""
     kept = [line for line in text.splitlines() if not line.lstrip().startswith("#")]
     return filter(None, map(str.strip, "\n".join(kept).replace("\\\n", " ").splitlines()))
 
 
 def pins(name: str) -> dict[str, Pin]:
-    """A lock file, by the names of its packages."""
+    """Parses a lock file into pins by package name."""
     found = {}
     for line in unfolded((ROOT / "requirements" / name).read_text("utf-8")):
         text, *hashes = re.split(r"\s+--hash=sha256:", line)
@@ -75,8 +75,8 @@ def pins(name: str) -> dict[str, Pin]:
     ],
     ids=lambda text: re.split("[<>=;]", text)[0],
 )
-def test_a_lock_file_satisfies_what_pyproject_names(name, needed):
-    """Where this fails: `make lock`."""
+def test_the_lock_files_satisfy_pyproject(name, needed):
+    """If this test fails, run `make lock`."""
     requirement = Requirement(needed)
 
     pin = pins(name).get(canonicalize_name(requirement.name))
@@ -88,8 +88,7 @@ def test_a_lock_file_satisfies_what_pyproject_names(name, needed):
             assert pin.holds_in(surroundings), f"{needed} is left out in {surroundings}: make lock"
 
 
-def test_the_docs_say_of_every_dependency_why_it_is_there():
-    """And of no other."""
+def test_the_dependencies_page_lists_exactly_the_declared_dependencies():
     tables = (ROOT / "docs" / "dependencies.md").read_text("utf-8").partition("## What is locked")[0]
 
     documented = re.findall(r"^\| \[([\w-]+)\]", tables, re.MULTILINE)
@@ -98,8 +97,9 @@ def test_the_docs_say_of_every_dependency_why_it_is_there():
     assert sorted(documented) == sorted(named)
 
 
-def test_the_server_needs_all_that_the_library_in_it_needs():
-    """And not the library: nobody is to fetch what a stranger may have put under that name."""
+def test_the_server_declares_the_dependencies_of_the_bundled_library():
+    """The server must not depend on the library by name, because a third party could publish a package with that
+    name."""
     ours = {LIBRARY["project"]["name"], PYPROJECT["project"]["name"]}
     needed = {Requirement(text).name for text in NEEDED}
 
@@ -109,12 +109,11 @@ def test_the_server_needs_all_that_the_library_in_it_needs():
 
 @pytest.mark.parametrize("name", ["run.txt", "dev.txt", "bench.txt"])
 def test_every_package_has_the_hashes_of_its_files(name):
-    """A package without one would make pip refuse all of them."""
+    """pip rejects the whole file if one package has no hash."""
     assert [package for package, pin in pins(name).items() if not pin.hashes] == []
 
 
-def test_the_nodes_run_with_what_was_tested():
-    """Both files name one version of a package, with the same files."""
+def test_runtime_and_test_lock_files_pin_the_same_versions():
     run, dev = pins("run.txt"), pins("dev.txt")
 
     assert {name: (pin.version, pin.hashes) for name, pin in run.items()} == {
@@ -123,14 +122,14 @@ def test_the_nodes_run_with_what_was_tested():
 
 
 def test_locust_changes_no_package_of_the_tests():
-    """It is installed beside them."""
+    """Locust is installed into the same environment as the tests."""
     dev, bench = pins("dev.txt"), pins("bench.txt")
 
     assert [name for name in dev.keys() & bench.keys() if dev[name].version != bench[name].version] == []
 
 
-#: What may stand behind `pip install` and `pip download`, less flags about what is printed and where it goes: others'
-#: packages by a lock file, ours without anything fetched.
+#: The allowed arguments of `pip install` and `pip download`, without the output and destination flags.
+#: Third-party packages must come from a lock file. This project's packages must install without downloads.
 LOCKED = re.compile(r"--only-binary :all: --require-hashes --requirement (/src/)?requirements/(run|dev|bench)\.txt")
 OURS = re.compile(
     r"--no-index --no-deps --no-build-isolation (--editable clients/python --editable \.|/src)"
@@ -138,8 +137,7 @@ OURS = re.compile(
 
 
 def installs(text: str) -> list[str]:
-    """What stands behind each `pip install` and `pip download` of a file, its variables (as make writes them) filled
-    in."""
+    """Returns the arguments of each `pip install` and `pip download` in the text, with make variables expanded."""
     values = dict(re.findall(r"^(\w+) := (.*)$", text, flags=re.MULTILINE))
     found = []
     for line in unfolded(text):
@@ -154,8 +152,8 @@ def installs(text: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", INSTALLERS)
-def test_nothing_is_installed_but_what_is_locked(name):
-    """Neither by its name, nor to build something with."""
+def test_only_locked_packages_are_installed(name):
+    """This includes build dependencies."""
     text = (ROOT / name).read_text("utf-8")
 
     wrong = [what for what in installs(text) if not (LOCKED.fullmatch(what) or OURS.fullmatch(what))]
@@ -164,8 +162,8 @@ def test_nothing_is_installed_but_what_is_locked(name):
     assert not re.search(r"pip3? (wheel|sync)|\buvx?\b (pip install|run|sync|tool)|easy_install|pipx", text)
 
 
-def test_the_makefile_and_the_image_install_by_the_lock_files():
-    """The test above finds what it looks for."""
+def test_the_makefile_and_the_image_install_from_the_lock_files():
+    """Also proves that `installs` finds the commands, which the previous test relies on."""
     found = {name: installs((ROOT / name).read_text("utf-8")) for name in INSTALLERS}
 
     named = [what.split("/")[-1] for what in found["Makefile"] if LOCKED.fullmatch(what)]
@@ -184,8 +182,8 @@ def test_the_makefile_and_the_image_install_by_the_lock_files():
         "PIP := pip install\n\t$(PIP) leftpad",
     ],
 )
-def test_what_is_not_locked_is_found(line):
-    """By its name, built with what is fetched, beside what is locked, or through a variable."""
+def test_an_unlocked_install_is_detected(line):
+    """The cases cover unlocked build dependencies, source builds, an extra package and a make variable."""
     (what,) = installs(f"all:\n\t{line}\n") if ":=" not in line else installs(f"{line}\n")
 
     assert not (LOCKED.fullmatch(what) or OURS.fullmatch(what))

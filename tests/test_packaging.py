@@ -1,4 +1,4 @@
-"""What is installed is what the two pyproject.toml say: the names, the versions, the types, the command."""
+"""Tests the packaging of the server and the library: names, versions, type information and the `mufakat` command."""
 
 import os
 import re
@@ -30,8 +30,8 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
 PACKAGES = ("raft", "common", "services")
 
 
-def test_the_installed_distribution_tells_its_version():
-    """The distribution is `mufakat-server`; whoever asked for another name would be told `unknown`."""
+def test_the_installed_distribution_reports_its_version():
+    """The distribution is `mufakat-server`. A lookup under another name would give the version `unknown`."""
     printed = CliRunner().invoke(main, ["--version"], prog_name="mufakat").output
 
     assert "mufakat-server" == PROJECT["project"]["name"]
@@ -40,14 +40,14 @@ def test_the_installed_distribution_tells_its_version():
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_a_package_says_that_it_is_typed(package):
-    """Else a type checker believes nothing of what it says (PEP 561)."""
+def test_each_package_has_a_py_typed_marker(package):
+    """Type checkers ignore the annotations of a package without the marker (PEP 561)."""
     assert (ROOT / package / "py.typed").is_file()
     assert "py.typed" in PROJECT["tool"]["setuptools"]["package-data"]["*"]
 
 
 def test_pages_are_installed_with_all_their_files():
-    """Licences included: others have written some of them."""
+    """This includes the licences of the third-party files."""
     patterns = PROJECT["tool"]["setuptools"]["package-data"]["*"]
 
     assert {f"*{suffix}" for suffix in pages.CONTENT_TYPES} <= set(patterns)
@@ -61,7 +61,7 @@ def output(*command: str | Path) -> str:
 
 
 def needed(name: str) -> dict[str, Distribution]:
-    """A distribution that is installed here, by name, and all that it needs."""
+    """Returns an installed distribution and its transitive dependencies, by name."""
     found = {name: distribution(name)}
     for requirement in map(Requirement, found[name].requires or ()):
         if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
@@ -71,8 +71,8 @@ def needed(name: str) -> dict[str, Distribution]:
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An environment with nothing but the library, from its wheel, and what that needs: the files that the lock file
-    brought here. So nothing is fetched."""
+    """Returns the Python of a new environment with only the library's wheel and its dependencies. The dependencies
+    are copied from the test environment, so no download is needed."""
     folder = tmp_path_factory.mktemp("application")
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check")
     shutil.copytree(LIBRARY, folder / "source", ignore=shutil.ignore_patterns("*.egg-info", "build", "__pycache__"))
@@ -92,15 +92,15 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return python
 
 
-def test_the_library_is_used_where_nothing_else_is_installed(python):
-    """It needs what it says, and neither it nor what it needs warns of anything."""
+def test_the_library_works_with_only_its_declared_dependencies(python):
+    """Neither the library nor its dependencies may emit a warning."""
     told = output(python, "-W", "error", "-c", "import mufakat, mufakat.sync; print(mufakat.connect('a:1').name)")
 
     assert told.strip()
 
 
 def test_the_command_comes_with_the_library(python):
-    """Whoever misses the commands of the server is told what to install."""
+    """A server command fails with a hint to install the server."""
     mufakat = python.with_name("mufakat")
     missing = subprocess.run([mufakat, "up"], capture_output=True, text=True, check=False)
 
@@ -111,7 +111,7 @@ def test_the_command_comes_with_the_library(python):
     assert "`up`" in missing.stderr and "pip install mufakat-server" in missing.stderr
 
 
-def test_with_the_server_the_command_shows_the_commands_of_both():
+def test_with_the_server_installed_help_lists_server_and_library_commands():
     mufakat = Path(sys.executable).with_name("mufakat")
 
     commands = re.findall(r"^  ([a-z][a-z-]+)  ", output(mufakat, "--help"), re.MULTILINE)
@@ -120,14 +120,15 @@ def test_with_the_server_the_command_shows_the_commands_of_both():
     assert ["mufakat", "mufakat-server"] == re.findall("^(.*), version ", output(mufakat, "--version"), re.MULTILINE)
 
 
-def test_the_commands_of_the_server_do_not_wait_for_the_library():
-    """It imports aiohttp, which takes a moment that `mufakat up` has no use for."""
+def test_server_commands_do_not_import_the_library():
+    """The library imports aiohttp, which would slow down the start of `mufakat up`."""
     program = "import sys; from services.cli import main; print({'aiohttp', 'mufakat'} & set(sys.modules))"
 
     assert "set()\n" == output(sys.executable, "-c", program)
 
 
-#: What Windows has not is taken away; Python's own modules and those of others have looked for it before.
+#: Simulates Windows by removing Unix-only modules and names. The standard library and third-party packages are
+#: imported first, because they detect the real platform.
 LIKE_WINDOWS = """
 import asyncio, importlib, os, signal, subprocess, sys
 import aiohttp, click, rich.console
@@ -142,21 +143,21 @@ for name in sys.argv[1:]:
 
 
 def test_library_and_commands_can_be_imported_on_windows():
-    """Nodes run in containers there, and whoever asks them, or simulates them, does not."""
+    """On Windows, nodes run in containers, but the library, the commands and the simulation run natively."""
     ours = ("mufakat.sync", "services.cli.main", "services.testing.world")
     modules = [*ours, *(f"mufakat_cli.{name}" for name in COMMANDS)]
 
     subprocess.run([sys.executable, "-c", LIKE_WINDOWS, *modules], check=True)
 
 
-def test_the_public_surface_of_the_library_has_types_throughout(python):
-    """As a type checker sees it that finds the wheel installed, and the frameworks of the extras beside it."""
+def test_the_public_api_of_the_library_is_fully_typed(python):
+    """The type checker sees the installed wheel and the frameworks of the optional extras."""
     site = Path(output(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip())
     (site / "frameworks.pth").write_text(sysconfig.get_path("purelib"))
     checker = Path(sys.executable).with_name("basedpyright")
     command = (checker, "--verifytypes", "mufakat", "--ignoreexternal")
 
-    # It looks at the environment whose Python is the first on the path.
+    # The type checker uses the environment of the first Python on PATH.
     env = {**os.environ, "PATH": f"{python.parent}:{os.environ['PATH']}"}
     told = subprocess.run(command, env=env, capture_output=True, text=True, check=False).stdout
 

@@ -1,5 +1,6 @@
-"""What `make bench-peers` rests on: the protocols of other systems, as recorded from them, and ratios that are the
-right way round. None of these systems is started.
+"""Tests the building blocks of `make bench-peers`: the protocol parsers for other systems, and the ratios.
+
+The tests use recorded replies and do not start these systems.
 """
 
 import pytest
@@ -35,15 +36,15 @@ ANSWERS = {
 
 
 @pytest.mark.parametrize(("answer_length", "answer"), ANSWERS.values(), ids=ANSWERS)
-def test_an_answer_ends_where_the_next_one_begins(answer_length, answer):
-    """However its bytes arrive, and whatever follows."""
+def test_answer_length_finds_the_end_of_a_reply(answer_length, answer):
+    """The length is 0 while the reply is incomplete, and it ignores the bytes after the reply."""
     assert [answer_length(answer[:arrived]) for arrived in range(len(answer))] == [0] * len(answer)
     assert answer_length(answer) == len(answer)
     assert answer_length(answer + answer[:7]) == len(answer)
 
 
-def test_a_server_that_asks_whether_a_client_is_there_is_answered():
-    """NATS closes the connection of one who is silent. Its question may come before the answer."""
+def test_a_nats_ping_gets_a_pong():
+    """NATS disconnects a client that ignores a PING, and the PING may arrive before the expected reply."""
     work = nats.put(1)(b"inbox")
 
     assert next(work) == b"PUB bench inbox 1\r\n\0\r\n"
@@ -53,7 +54,7 @@ def test_a_server_that_asks_whether_a_client_is_there_is_answered():
 
 
 def test_a_batch_is_done_when_all_its_messages_are_confirmed():
-    """RabbitMQ confirms several at once, or one alone, in any order."""
+    """RabbitMQ confirms messages one by one or several at once, in any order."""
 
     def confirmation(number: int, *, several: bool) -> bytes:
         return marshal(Basic.Ack(number, several), 1)
@@ -67,8 +68,8 @@ def test_a_batch_is_done_when_all_its_messages_are_confirmed():
         work.send(confirmation(13, several=False))
 
 
-def test_each_row_is_work_that_both_can_do():
-    """And has a name of its own, by which the report finds its points."""
+def test_each_comparison_uses_a_workload_that_both_systems_support():
+    """Each row also needs a unique name, which the report uses to find its measurements."""
     rows = [(peer, row) for peer in PEERS for row in peer.rows()]
 
     assert len({row.name for _, row in rows}) == len(rows)
@@ -77,8 +78,8 @@ def test_each_row_is_work_that_both_can_do():
 
 
 @pytest.mark.parametrize(("users", "ratio"), [(1, "0.50"), (64, "2.00")])
-def test_a_ratio_is_ours_by_theirs(users, ratio):
-    """Of the time with one user, of the rate with more: here we are twice as fast."""
+def test_a_ratio_is_our_value_divided_by_theirs(users, ratio):
+    """The ratio compares latency for one user and throughput for more users. Here Mufakat is twice as fast."""
     row = Row(name="row", ours=WRITE, theirs=WRITE, users=users)
     ours, theirs = (
         Point(

@@ -1,4 +1,4 @@
-"""The report of the benchmarks: its figures are those of the files beside it, and what it makes of them is right."""
+"""Tests that the benchmark report matches the stored result files, and that its calculations are correct."""
 
 import math
 import re
@@ -28,7 +28,7 @@ def cost(users: int) -> float:
 
 
 def measured(case: Case) -> Point:
-    """On processors that are always busy, with users that take 50 us."""
+    """Returns a synthetic measurement with saturated CPUs, where the load generator takes 50 us per request."""
     processor_us = 50.0 if case.system != "mufakat" else cost(case.users)
     per_second = 2e6 / (processor_us + 50) * case.load
     return Point(
@@ -41,7 +41,8 @@ def measured(case: Case) -> Point:
 
 
 def peers() -> Run:
-    """64 users of ours do three times as much, and one waits half as long."""
+    """Returns a synthetic comparison: Mufakat has 3 times the throughput at 64 users, and half the latency at 1
+    user."""
     points = [
         Point(scenario=f"{users} users", system=system, work=WRITE, users=users, per_second=rate * turn, round=turn,
               p50=1 / rate, p90=1, p99=1, p999=1)
@@ -60,8 +61,8 @@ def whole() -> Measured:
     return Measured(run_of(*points), peers(), timeline)
 
 
-def test_the_page_has_the_figures_of_the_files_beside_it():
-    """Where this fails: `make bench-report`."""
+def test_the_page_matches_the_stored_results():
+    """If this test fails, run `make bench-report`."""
     page = PAGE.read_text("utf-8")
     try:
         kept = read_kept()
@@ -71,7 +72,7 @@ def test_the_page_has_the_figures_of_the_files_beside_it():
     assert filled_in(page, kept) == page
 
 
-def test_each_picture_has_its_place_on_the_page():
+def test_each_chart_has_a_placeholder_on_the_page():
     places = re.findall(r"<!-- measured: (\w+) -->", PAGE.read_text("utf-8"))
 
     assert set(CHARTS) <= set(places)
@@ -79,8 +80,8 @@ def test_each_picture_has_its_place_on_the_page():
 
 
 @pytest.mark.long
-def test_all_pictures_are_drawn_from_the_files_alone(whole):
-    """With text that is text, in the colours of the page, and without names that two of them share."""
+def test_all_charts_are_drawn_from_the_result_files(whole):
+    """The SVG charts must use text elements, the page's colours and unique ids."""
     drawn = dict(drawings(whole))
 
     assert list(drawn) == list(CHARTS)
@@ -89,14 +90,14 @@ def test_all_pictures_are_drawn_from_the_files_alone(whole):
     assert all("<text" in drawing and not re.search("#0.0.0.", drawing) for drawing in drawn.values())
 
 
-def test_the_law_is_found_in_what_follows_it():
+def test_the_fit_recovers_the_parameters_of_the_cost_model():
     found = fit([(users, cost(users)) for users in (1, 10, 100, 1000)])
 
     assert (100, 1000, 0) == pytest.approx((found.own_us, found.shared_us, found.error), abs=1e-6)
 
 
-def test_the_model_gives_the_rate_of_busy_processors(whole):
-    """And with more of them that of a leader which has no time left."""
+def test_the_model_predicts_the_throughput_of_saturated_cpus(whole):
+    """With many more CPUs, the leader's CPU time limits the throughput."""
     found = limit(whole, WRITE)
 
     assert found is not None
@@ -109,7 +110,7 @@ def test_a_ratio_above_one_means_that_we_are_faster(whole):
 
 
 def test_the_newest_run_of_all_scenarios_is_kept(whole, tmp_path):
-    """One that was made to look at something goes by."""
+    """A newer run with only some of the scenarios is ignored."""
     whole.results.write(tmp_path / "2026-01-01.json")
     run_of(whole.results.points[0]).write(tmp_path / "2026-01-02.json")
 

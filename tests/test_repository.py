@@ -1,4 +1,4 @@
-"""What stands at the root of the repository says what is there: targets of make, hooks, and the pages for people."""
+"""Tests the files at the repository root: make targets, git hooks and the references in Markdown pages."""
 
 import re
 import shutil
@@ -15,12 +15,12 @@ ROOT = Path(__file__).parent.parent
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 PAGES = [path.relative_to(ROOT).as_posix() for path in (*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md"))]
 
-#: By target of make, what `make help` says.
+#: The help text of each make target.
 HELP = dict(re.findall(r"^([a-z-]+):.*?## (.+)$", MAKEFILE, re.MULTILINE))
 
 
-def test_every_target_is_explained_and_phony():
-    """A target that is not phony does nothing where a file has its name."""
+def test_every_target_has_help_and_is_phony():
+    """make skips a target that is not phony if a file with that name exists."""
     targets = re.findall(r"^([a-z-]+):(?!=)", MAKEFILE, re.MULTILINE)
     phony = " ".join(re.findall(r"^\.PHONY: (.*)$", MAKEFILE, re.MULTILINE)).split()
 
@@ -29,8 +29,7 @@ def test_every_target_is_explained_and_phony():
 
 
 @pytest.mark.parametrize("page", sorted(PAGES))
-def test_a_page_names_targets_that_exist(page):
-    """In a block of commands, and in a sentence."""
+def test_make_targets_in_the_docs_exist(page):
     text = (ROOT / page).read_text("utf-8")
 
     named = set(re.findall(r"(?:^ *|[`(\"]|&& )make ([a-z][a-z-]+)", text, re.MULTILINE))
@@ -38,8 +37,8 @@ def test_a_page_names_targets_that_exist(page):
     assert named <= set(HELP)
 
 
-def test_the_image_is_built_from_all_that_the_server_is():
-    """An engine sees only what .dockerignore lets through."""
+def test_dockerignore_includes_all_sources_of_the_server():
+    """The container engine receives only the files that .dockerignore allows."""
     given = re.findall(r"^!(.+?)/?$", (ROOT / ".dockerignore").read_text("utf-8"), re.MULTILINE)
 
     needed = {"server_wheel.py", *server_wheel.FILES, *server_wheel.OURS, server_wheel.LIBRARY.as_posix()}
@@ -47,14 +46,14 @@ def test_the_image_is_built_from_all_that_the_server_is():
 
 
 def anchors_of(page: Path) -> set[str]:
-    """What code hosts and the site make of its headings."""
+    """Returns the anchors that code hosts and the docs site generate from the page's headings."""
     headings = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", ["README.md", "clients/python/README.md"])
-def test_links_of_a_page_lead_somewhere(page):
-    """(All others are on the site of the docs: tests/test_site.py.)"""
+def test_readme_links_resolve(page):
+    """tests/test_site.py checks the links of all other pages."""
     links = re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", (ROOT / page).read_text("utf-8"))
     targets = [((ROOT / page).parent / name if name else ROOT / page, anchor) for name, anchor in links]
 
@@ -63,10 +62,9 @@ def test_links_of_a_page_lead_somewhere(page):
 
 
 @pytest.mark.parametrize("page", sorted(page for page in PAGES if "/" not in page))
-def test_files_that_a_page_names_exist(page):
-    """What somebody copies from it works."""
+def test_paths_in_top_level_pages_exist(page):
     text = (ROOT / page).read_text("utf-8")
-    # What is in build/ was made, and may not be there yet.
+    # build/ contains generated files, which may not exist yet.
     folders = "|".join(
         path.name for path in ROOT.iterdir() if path.is_dir() and not path.name.startswith((".", "build"))
     )
@@ -78,14 +76,14 @@ def test_files_that_a_page_names_exist(page):
     assert [name for name in modules if not list((ROOT / name).parent.glob(f"{Path(name).name}*"))] == []
 
 
-def test_the_planted_bugs_that_a_page_names_are_planted() -> None:
+def test_planted_bugs_in_the_contributing_guide_exist() -> None:
     named = re.findall(r"--bug (\w+)", (ROOT / "CONTRIBUTING.md").read_text("utf-8"))
 
     assert named and set(named) <= set(load_bugs()) | set(load_planted())
 
 
-def test_the_hook_before_a_commit_is_make_lint_and_fetches_nothing():
-    """Whoever uses pre-commit sees what everybody sees."""
+def test_the_pre_commit_hook_runs_make_lint_without_downloads():
+    """Developers then get the same results with and without pre-commit."""
     text = (ROOT / ".pre-commit-config.yaml").read_text("utf-8")
 
     assert ["local"] == re.findall(r"^ *-? *repo: (.+)$", text, re.MULTILINE)
@@ -93,12 +91,12 @@ def test_the_hook_before_a_commit_is_make_lint_and_fetches_nothing():
     assert ["system"] == re.findall(r"^ *language: (.+)$", text, re.MULTILINE)
 
 
-#: The longest path of a file from the root on. Windows takes 260 characters, and the clone is in some folder, too.
+#: Maximum path length relative to the repository root. Windows allows 260 characters, including the clone's path.
 PATH_CHARACTERS_MAX = 120
 
 
 def test_a_checkout_on_windows_has_the_same_files():
-    """A script with CR at its line ends does not run in a container; a name that Windows refuses stops the clone."""
+    """A script with CRLF line endings fails in a container, and a name that Windows rejects breaks the clone."""
     if shutil.which("git") is None or not (ROOT / ".git").exists():
         pytest.skip("this is no clone")
     listed = subprocess.check_output(["git", "ls-files", "--eol"], cwd=ROOT, text=True).splitlines()

@@ -1,4 +1,4 @@
-"""The site of the docs (`make docs`) is made without a warning, and needs nobody but the host that it lies on."""
+"""Tests that the docs site (`make docs`) builds without warnings and loads no resources from other hosts."""
 
 import re
 import subprocess
@@ -17,7 +17,7 @@ ROOT = Path(__file__).parent.parent
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
-    """Where the site is, made as the Makefile does it, and what was said meanwhile."""
+    """Builds the site with the Makefile's options. Returns its folder and the build's stderr."""
     folder = tmp_path_factory.mktemp("site")
     makefile = (ROOT / "Makefile").read_text("utf-8")
     (options,) = re.findall(r"^SITE := \$\(BIN\)/sphinx-build (.*)$", makefile, re.MULTILINE)
@@ -31,27 +31,25 @@ def site(made: tuple[Path, str]) -> Path:
     return made[0]
 
 
-def test_the_site_is_made_without_a_warning(made):
-    """A warning is a link or an anchor that leads nowhere, or a page that is not on the front page and so not in the
-    sidebar."""
+def test_the_site_builds_without_warnings(made):
+    """Warnings report broken links and anchors, and pages that are missing from the front page and the sidebar."""
     assert "" == made[1]
 
 
-def test_the_site_begins_with_the_front_page(site):
-    """Whoever opens the folder, or its address, comes there."""
+def test_the_index_redirects_to_the_front_page(site):
     (front,) = re.findall(r'url=([\w/.]+)"', (site / "index.html").read_text("utf-8"))
 
     assert "<h1>Mufakat" in (site / front).read_text("utf-8")
 
 
 def fetched(page: str) -> Iterator[str]:
-    """What a browser asks for by itself when it shows a page."""
+    """Yields the URLs that a browser loads automatically for this page."""
     yield from re.findall(r"<(?:script|img|source|iframe)\b[^>]* src=\"([^\"]+)", page)
     yield from re.findall(r"<link\b[^>]* href=\"([^\"]+)", page)
 
 
-def test_no_page_asks_another_host(site):
-    """It works offline, and tells nobody who reads it."""
+def test_no_page_loads_resources_from_another_host(site):
+    """The site must work offline and must not reveal its readers to third parties."""
     pages = list(site.rglob("*.html"))
     styles = [path.read_text("utf-8") for path in site.rglob("*.css")]
 
@@ -62,8 +60,8 @@ def test_no_page_asks_another_host(site):
     assert [found for text in styles for found in re.findall(r"(?:@import|url\()\W*(?:https?:)?//", text)] == []
 
 
-def test_the_drawings_are_what_is_drawn():
-    """To mend them: `make docs`."""
+def test_the_generated_drawings_are_up_to_date():
+    """If this test fails, run `make docs`."""
     drawn = drawings()
 
     assert drawn == {name: (FOLDER / name).read_text("utf-8") for name in drawn}

@@ -1,4 +1,4 @@
-"""The version follows the commit, however the code got to where it is built or run (mufakat_cli/version.py)."""
+"""Tests that the version is derived from the git commit in clones, archives and builds (mufakat_cli/version.py)."""
 
 import os
 import re
@@ -14,16 +14,16 @@ from packaging.version import Version
 from mufakat_cli.version import RELEASE
 
 ROOT = Path(__file__).parent.parent
-#: What says the version.
+#: The paths that are needed to compute the version.
 SAYING = (".gitattributes", "clients", "services")
-#: What else both distributions are built from.
+#: The additional paths that are needed to build both distributions.
 SOURCES = ("LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "server_wheel.py", "setup.py", "common", "raft")
 SAYS = "clients/python/mufakat_cli/version.py"
 PYTHON = (sys.executable, "-I")
 WHEEL = ("-m", "pip", "wheel", "--quiet", "--no-index", "--no-deps", "--no-build-isolation", "--wheel-dir")
 SDIST = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
 RUNNING = "from services.version import VERSION; print(VERSION)"
-#: Seconds since 1970 at which the first commit is made.
+#: Time of the first commit, in seconds since the epoch.
 FIRST = 1_700_000_000
 
 pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="there is no git")
@@ -37,7 +37,7 @@ def output(*command: str | Path, cwd: Path, **environ: str) -> str:
 
 
 def commit(clone: Path, seconds: int) -> str:
-    """Commit all there is; returns the version then."""
+    """Commits all files with the commit time `seconds`, and returns the new version."""
     who = ("-c", "user.name=A", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false")
     made = f"{seconds} +0700"
     output("git", "add", "--all", cwd=clone)
@@ -46,7 +46,7 @@ def commit(clone: Path, seconds: int) -> str:
 
 
 def copy(names: tuple[str, ...], clone: Path) -> None:
-    """From this repository."""
+    """Copies the named files and folders from this repository into `clone`."""
     ignore = shutil.ignore_patterns("__pycache__", "*.egg-info", "build", "web", "examples")
     for name in names:
         if (ROOT / name).is_dir():
@@ -61,7 +61,7 @@ def said(folder: Path) -> str:
 
 @pytest.fixture
 def clone(tmp_path: Path) -> Path:
-    """A repository with this code and one commit."""
+    """Returns a new git repository with one commit of this code."""
     clone = tmp_path / "clone"
     clone.mkdir()
     copy(SAYING, clone)
@@ -71,14 +71,14 @@ def clone(tmp_path: Path) -> Path:
 
 
 def test_a_later_commit_has_a_higher_version(clone):
-    """By the clock of the world; the zone of whoever made it does not count."""
+    """The version uses UTC, regardless of the committer's time zone."""
     first, second = said(clone), commit(clone, FIRST + 1)
 
     assert re.fullmatch(r"0\.1\.0\.post20231114221320\+g[0-9a-f]{9}", first)
     assert Version(RELEASE) < Version(first) < Version(second)
 
 
-def test_a_shallow_clone_and_an_archive_say_the_same(clone, tmp_path):
+def test_a_shallow_clone_and_an_archive_have_the_same_version(clone, tmp_path):
     latest = commit(clone, FIRST + 60)
 
     output("git", "clone", "--quiet", "--depth=1", clone.as_uri(), tmp_path / "shallow", cwd=tmp_path)
@@ -89,8 +89,8 @@ def test_a_shallow_clone_and_an_archive_say_the_same(clone, tmp_path):
     assert [latest, latest] == [said(tmp_path / "shallow"), said(tmp_path / "archive")]
 
 
-def test_who_runs_a_clone_has_the_version_that_is_checked_out(clone):
-    """`git pull` installs nothing."""
+def test_a_clone_reports_the_version_that_is_checked_out(clone):
+    """The version must change after `git pull` without a reinstall."""
     path = os.pathsep.join((str(clone), str(clone / "clients" / "python")))
 
     told = [output(sys.executable, "-c", RUNNING, cwd=clone, PYTHONPATH=path)]
@@ -101,8 +101,8 @@ def test_who_runs_a_clone_has_the_version_that_is_checked_out(clone):
 
 
 @pytest.mark.long
-def test_both_distributions_are_built_with_it(clone, tmp_path):
-    """As wheels, and as sources from which a wheel can be built without git."""
+def test_both_distributions_are_built_with_the_version(clone, tmp_path):
+    """This applies to wheels, to sdists, and to wheels that are built from the sdists without git."""
     copy(SOURCES, clone)
     version = commit(clone, FIRST + 60)
     for project in (clone, clone / "clients" / "python"):
@@ -118,15 +118,15 @@ def test_both_distributions_are_built_with_it(clone, tmp_path):
     assert [[f"{name}-py3-none-any.whl" for name in names]] * 2 == wheels
 
 
-def test_a_build_without_git_is_told_the_version(clone):
-    """As that of the image. Whoever is told nothing has the release alone."""
+def test_a_build_without_git_reads_the_version_from_the_environment(clone):
+    """The image is built this way. Without `MUFAKAT_VERSION`, the version is the plain release number."""
     shutil.rmtree(clone / ".git")
 
     assert [RELEASE, "7.1"] == [said(clone), output(*PYTHON, SAYS, cwd=clone, MUFAKAT_VERSION="7.1")]
 
 
-def test_the_repository_of_a_program_that_has_it_installed_says_nothing(clone, tmp_path):
-    """`pip install --target .`"""
+def test_an_applications_own_repository_is_not_used_for_the_version(clone, tmp_path):
+    """`pip install --target .` puts the packages into the application's repository."""
     for folder in ("clients/python/mufakat_cli", "services"):
         shutil.move(clone / folder, tmp_path / "program" / Path(folder).name)
     shutil.move(clone / ".git", tmp_path / "program" / ".git")
@@ -137,8 +137,8 @@ def test_the_repository_of_a_program_that_has_it_installed_says_nothing(clone, t
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a folder away")
-def test_a_clone_of_somebody_else_says_its_version(clone):
-    """Git does not look into one by itself. A container often runs what a user of its machine has cloned."""
+def test_a_clone_owned_by_another_user_reports_its_version(clone):
+    """By default, git rejects such a repository. Containers often run a clone that belongs to a user of the host."""
     version = said(clone)
     for path in (clone, *clone.rglob("*")):
         os.chown(path, 12_345, 12_345)

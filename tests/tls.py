@@ -1,4 +1,4 @@
-"""Certificates for tests, as files, and a port that serves by them."""
+"""TLS helpers for tests: certificate files and a TLS server."""
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -17,7 +17,7 @@ from common.tls_site import TlsSite
 
 
 class Authority:
-    """One that nobody trusts but who is told to. It writes into `folder`."""
+    """A test certificate authority that writes its files into `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -27,7 +27,7 @@ class Authority:
         self._trusted.cert_pem.write_to_path(self.ca)
 
     def issue(self, *names: str, file: str = "node", **options: Any) -> TlsFiles:
-        """A certificate with these names, in the place of one that may be in these files."""
+        """Issues a certificate for `names`. Writes `file`.pem and `file`.key, replacing existing files."""
         made = self._trusted.issue_cert(*names, **options)
         files = TlsFiles(str(self.folder / f"{file}.pem"), str(self.folder / f"{file}.key"), self.ca)
         made.private_key_pem.write_to_path(files.key)
@@ -35,7 +35,7 @@ class Authority:
         return files
 
     def forget_key_usage(self) -> None:
-        """Be the one that `openssl req -x509` would have made."""
+        """Rewrites the CA certificate without the key usage extension, as `openssl req -x509` creates it."""
         made = x509.load_pem_x509_certificate(self._trusted.cert_pem.bytes())
         again = x509.CertificateBuilder().subject_name(made.subject).issuer_name(made.issuer)
         again = again.public_key(made.public_key()).serial_number(made.serial_number)
@@ -48,7 +48,7 @@ class Authority:
 
 
 def environ_of(files: TlsFiles, prefix: str = "MUFAKAT_TLS_") -> Mapping[str, str]:
-    """The settings that name these files."""
+    """Returns the environment variables that configure these files."""
     return {f"{prefix}CERT": files.cert, f"{prefix}KEY": files.key, f"{prefix}CA": files.ca}
 
 
@@ -56,8 +56,8 @@ def environ_of(files: TlsFiles, prefix: str = "MUFAKAT_TLS_") -> Mapping[str, st
 async def serving_tls(
     app: web.Application, tls: Tls, *, refused: list[str] | None = None, is_plain_served: bool = False, **limits: Any
 ) -> AsyncIterator[int]:
-    """The port at which `app` is served. `limits` are those of the listener, and `refused` takes the words for what
-    it refuses."""
+    """Serves `app` with TLS and yields the port. `limits` configures the listener, and `refused` collects the
+    reasons for its rejections."""
     bounds = Limits(**{"connections_max": 100, "connections_per_address_max": 100, **limits})
     runner = ListenerRunner(app, bounds, count_refused=([] if refused is None else refused).append)
     await runner.setup()

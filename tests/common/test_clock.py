@@ -1,4 +1,4 @@
-"""common/clock.py: one clock, in milliseconds, that does not run backward."""
+"""Tests the monotonic clock and the wall clock (common/clock.py)."""
 
 import runpy
 import time
@@ -10,7 +10,7 @@ from common.clock import now_ms, wall_us
 
 
 def test_the_clock_never_runs_backward():
-    """Goal: leases and timeouts may subtract two readings."""
+    """Leases and timeouts rely on this when they subtract two readings."""
     readings = [now_ms() for _ in range(1000)]
 
     assert sorted(readings) == readings
@@ -21,8 +21,8 @@ def test_the_clock_never_runs_backward():
     [({"CLOCK_BOOTTIME": 7, "CLOCK_MONOTONIC_RAW": 4}, 7), ({"CLOCK_MONOTONIC_RAW": 4}, 4), ({}, 1)],
     ids=["Linux", "macOS", "Windows"],
 )
-def test_the_clock_counts_suspend(has, told_ms, monkeypatch):
-    """Goal: a lease also ends while the machine sleeps, so each system's clock is the one that goes on."""
+def test_the_clock_keeps_running_during_suspend(has, told_ms, monkeypatch):
+    """A lease must also expire while the host is suspended, so each platform needs a clock that keeps running."""
     for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW"):
         monkeypatch.delattr(time, name, raising=False)
     for name, value in has.items():
@@ -33,8 +33,8 @@ def test_the_clock_counts_suspend(has, told_ms, monkeypatch):
     assert runpy.run_path(clock.__file__)["now_ms"]() == told_ms
 
 
-def test_the_wall_clock_counts_microseconds_since_1970():
-    """Goal: names that begin with it are in the order of their days."""
+def test_the_wall_clock_returns_microseconds_since_the_epoch():
+    """Names that start with this timestamp sort by date."""
     before = time.time_ns() // 1_000
 
     assert before <= wall_us() <= time.time_ns() // 1_000

@@ -1,4 +1,4 @@
-"""common/config.py: defaults, reading, and a refusal that names the variable."""
+"""Tests the defaults, parsing and validation of settings (common/config.py)."""
 
 import pytest
 
@@ -9,7 +9,7 @@ THREE = "node1=127.0.0.1:8000,node2=Host2:8001,node3=[::1]:8002"
 
 
 def test_a_node_starts_without_any_setting():
-    """Goal: `adev runserver` needs nothing: one node that is its own cluster."""
+    """The default is a single-node cluster, so `adev runserver` needs no configuration."""
     settings = load_settings({})
 
     assert (settings.node_id, settings.client_port, settings.peer_port) == ("node1", 8000, 18000)
@@ -19,8 +19,8 @@ def test_a_node_starts_without_any_setting():
     assert settings.peers == ()
 
 
-def test_a_cluster_tells_every_node_its_ports_and_peers():
-    """Goal: one MUFAKAT_CLUSTER for all nodes; who I am decides the rest."""
+def test_ports_and_peers_are_derived_from_the_cluster_setting():
+    """All nodes share one `MUFAKAT_CLUSTER` value and differ only in their node id."""
     settings = load_settings(
         {"MUFAKAT_CLUSTER": THREE, "MUFAKAT_NODE_ID": "node2", "MUFAKAT_CLUSTER_SECRET": SECRET}
     )
@@ -30,8 +30,8 @@ def test_a_cluster_tells_every_node_its_ports_and_peers():
     assert settings.peers == ("node1", "node3")
 
 
-def test_a_node_that_joins_by_itself_need_not_be_named_by_the_cluster():
-    """Goal: all pods of a StatefulSet have the same settings, however many there are."""
+def test_a_joining_node_need_not_be_in_the_cluster_setting():
+    """All pods of a StatefulSet can then use the same cluster setting, for any number of pods."""
     environ = {"MUFAKAT_CLUSTER": THREE, "MUFAKAT_CLUSTER_SECRET": SECRET}
 
     founder = load_settings({**environ, "MUFAKAT_NODE_ID": "node1", "MUFAKAT_JOIN_AS": "127.0.0.1:8000"})
@@ -42,14 +42,14 @@ def test_a_node_that_joins_by_itself_need_not_be_named_by_the_cluster():
     assert later.client_port == 8003
 
 
-def test_a_node_that_joins_by_itself_has_one_address_and_knows_whom_to_ask():
+def test_join_as_rejects_a_conflicting_address_and_an_empty_cluster():
     for cluster, wrong in ((THREE, "MUFAKAT_JOIN_AS"), ("", "MUFAKAT_CLUSTER")):
         with pytest.raises(SettingsError, match=wrong):
             load_settings({"MUFAKAT_CLUSTER": cluster, "MUFAKAT_JOIN_AS": "host9:8000"})
 
 
 def test_overrides_win_over_variables():
-    """Goal: a flag beats the environment, as text or as a value; a flag that was not given does not count."""
+    """An override may be text or a parsed value. None means that the flag was not given."""
     environ = {"MUFAKAT_HEARTBEAT_MS": "60", "MUFAKAT_LOG_LEVEL": "error", "MUFAKAT_GROUPS": "lock"}
 
     settings = load_settings(environ, {"heartbeat_ms": 70, "log_level": "debug", "groups": None})
@@ -57,13 +57,13 @@ def test_overrides_win_over_variables():
     assert (settings.heartbeat_ms, settings.log_level, settings.groups) == (70, "debug", ("lock",))
 
 
-def test_a_variable_set_to_nothing_counts_as_not_set():
-    """Goal: compose files pass variables on that are empty where nobody set them."""
+def test_an_empty_variable_counts_as_unset():
+    """Compose files pass unset variables as empty strings."""
     assert load_settings({"MUFAKAT_HEARTBEAT_MS": ""}).heartbeat_ms == 50
 
 
-def test_secrets_are_not_in_the_text_of_the_settings():
-    """Goal: a log line or a trace may show settings, never secrets."""
+def test_the_repr_of_the_settings_hides_secrets():
+    """Settings may appear in logs and tracebacks."""
     settings = load_settings({}, {"cluster_secret": SECRET, "auth_tokens": "admin:token-of-admin"})
 
     assert SECRET not in repr(settings)
@@ -116,8 +116,7 @@ def test_secrets_are_not_in_the_text_of_the_settings():
         ("MUFAKAT_TLS_OPTIONAL", "true"),
     ],
 )
-def test_a_value_that_cannot_be_right_is_refused_by_the_name_of_its_variable(variable, text):
-    """Goal: a wrong set-up stops at once, and the message says where to look."""
+def test_an_invalid_value_is_rejected_with_the_variable_name(variable, text):
     with pytest.raises(SettingsError, match=variable) as caught:
         load_settings({variable: text})
 
@@ -136,18 +135,18 @@ def test_a_value_that_cannot_be_right_is_refused_by_the_name_of_its_variable(var
         ("MUFAKAT_TOPOLGY", "MUFAKAT_TOPOLOGY"),
     ],
 )
-def test_a_misspelt_setting_is_refused_with_the_one_that_was_meant(written, meant):
-    """Goal: no node is open to everybody because of a letter."""
+def test_a_misspelt_setting_is_rejected_with_a_suggestion(written, meant):
+    """A typo must not silently disable authentication."""
     with pytest.raises(SettingsError, match=f"^{written}: there is no such setting; perhaps you mean {meant}$"):
         load_settings({written: "admin:change-this-too"})
 
 
-def test_what_belongs_to_others_is_no_misspelt_setting():
+def test_unrelated_variables_are_not_treated_as_typos():
     load_settings(dict.fromkeys(("RAFT_ELECTION_TIMEOUT_MAX_MS", "mufakat_version", "NODE_ID"), "1"))
 
 
-def test_a_node_does_not_start_where_another_one_belongs():
-    """Goal: a file of settings that was copied from another machine does not make a second node of that name."""
+def test_listening_on_another_nodes_address_is_rejected():
+    """A settings file that was copied from another host must not start a second node with the same id."""
     environ = {"MUFAKAT_CLUSTER": THREE, "MUFAKAT_CLUSTER_SECRET": SECRET, "MUFAKAT_LISTEN_HOST": "host2"}
 
     with pytest.raises(SettingsError, match=r"MUFAKAT_NODE_ID: is node1, but .* host2:8001, where node2 is"):
@@ -155,13 +154,13 @@ def test_a_node_does_not_start_where_another_one_belongs():
 
 
 def test_several_nodes_need_a_secret():
-    """Goal: no cluster listens to strangers because a variable was forgotten."""
+    """A forgotten variable must not leave the peer port unauthenticated."""
     with pytest.raises(SettingsError, match="MUFAKAT_CLUSTER_SECRET"):
         load_settings({"MUFAKAT_CLUSTER": THREE})
 
 
-def test_an_election_timeout_leaves_room_for_a_late_heartbeat():
-    """Goal: times that would make a healthy cluster vote are refused."""
+def test_the_election_timeout_must_allow_for_a_late_heartbeat():
+    """Otherwise a healthy cluster would hold needless elections."""
     with pytest.raises(SettingsError, match="MUFAKAT_ELECTION_TIMEOUT_MIN_MS"):
         load_settings({"MUFAKAT_HEARTBEAT_MS": "300"})
 
@@ -175,16 +174,16 @@ def test_an_election_timeout_leaves_room_for_a_late_heartbeat():
         ("PEER_TLS_CA", "PEER_TLS_CERT"),
     ],
 )
-def test_half_of_what_tls_needs_is_refused_by_the_name_of_what_is_missing(given, missing):
-    """Goal: nobody believes that something is encrypted which is not."""
+def test_incomplete_tls_settings_name_the_missing_variable(given, missing):
+    """Otherwise an operator could believe that unencrypted traffic is encrypted."""
     with pytest.raises(SettingsError) as caught:
         load_settings({f"MUFAKAT_{given}": "/a"})
 
     assert f"MUFAKAT_{missing}" == caught.value.variable
 
 
-def test_all_nodes_may_have_the_same_settings_for_certificates():
-    """Goal: a cluster's settings are one list, and each node has a certificate of its own."""
+def test_certificate_paths_expand_the_node_placeholder():
+    """All nodes can then share their settings and still use their own certificates."""
     files = {"MUFAKAT_TLS_CERT": "/c/{node}.pem", "MUFAKAT_TLS_KEY": "/c/{node}.key", "MUFAKAT_TLS_CA": "/c/ca.pem"}
 
     settings = load_settings({"MUFAKAT_NODE_ID": "node7", **files})
@@ -192,42 +191,42 @@ def test_all_nodes_may_have_the_same_settings_for_certificates():
     assert ("/c/node7.pem", "/c/node7.key", "/c/ca.pem") == (settings.tls_cert, settings.tls_key, settings.tls_ca)
 
 
-def test_messages_about_tokens_do_not_repeat_them():
-    """Goal: start-up errors end up in logs."""
+def test_errors_about_tokens_do_not_include_the_token():
+    """Startup errors are written to logs."""
     with pytest.raises(SettingsError) as caught:
         load_settings({"MUFAKAT_AUTH_TOKENS": "admin:hush"})
 
     assert "hush" not in str(caught.value)
 
 
-def test_variables_of_the_command_line_are_left_alone():
-    """Goal: a node started by `mufakat up` inherits its environment."""
+def test_variables_of_the_command_line_tool_are_ignored():
+    """A node that `mufakat up` starts inherits these variables."""
     variables = [*COMMAND_VARIABLES, "MUFAKAT_PORT_NODE1"]
     assert load_settings(dict.fromkeys(variables, "x")).node_id == "node1"
 
 
-def test_the_table_lists_every_field_with_a_sentence():
-    """Goal: docs and flags are made from the table."""
+def test_the_settings_table_documents_every_field():
+    """The docs and the command line flags are generated from this table."""
     assert list(Settings.__dataclass_fields__) == [setting.field for setting in SETTINGS]
     assert all(setting.doc.endswith(".") for setting in SETTINGS)
     assert all(setting.variable == f"MUFAKAT_{setting.field.upper()}" for setting in SETTINGS)
 
 
-def test_a_site_is_where_the_other_groups_are():
-    """Goal: what `up` and the compose files tell every node."""
+def test_the_site_setting_maps_groups_to_addresses():
+    """`mufakat up` and the compose files pass this setting to every node."""
     settings = load_settings({"MUFAKAT_SITE": "queue=127.0.0.1:8100, queue2:8101; cache=[::1]:8200;"})
 
     assert settings.site == {"queue": ("127.0.0.1:8100", "queue2:8101"), "cache": ("[::1]:8200",)}
 
 
 @pytest.mark.parametrize("text", ["queue", "queue=8100", "quque=127.0.0.1:8100", "queue=a:1;queue=b:2"])
-def test_a_site_that_cannot_be_read_is_refused(text):
+def test_a_malformed_site_is_rejected(text):
     with pytest.raises(SettingsError, match="MUFAKAT_SITE"):
         load_settings({"MUFAKAT_SITE": text})
 
 
-def test_a_node_without_the_cache_has_no_port_for_redis():
-    """Goal: one list of settings fits all nodes, and nobody finds a port at which nothing can be asked."""
+def test_a_node_without_the_cache_opens_no_redis_port():
+    """All nodes can then share their settings, and no node opens a port that it cannot serve."""
     environ = {"MUFAKAT_REDIS_PORT": "6380", "MUFAKAT_REDIS_SITE": "cache1=127.0.0.1:6380,cache2=[::1]:6381"}
 
     cache, lock = (load_settings({**environ, "MUFAKAT_GROUPS": group}) for group in ("lock,cache", "lock"))

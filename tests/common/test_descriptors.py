@@ -1,4 +1,4 @@
-"""common/descriptors.py: a node keeps what it needs for itself, whatever clients do."""
+"""Tests how a node divides its file descriptors, so that clients cannot use them all (common/descriptors.py)."""
 
 import pytest
 
@@ -8,8 +8,8 @@ resource = pytest.importorskip("resource")
 
 
 @pytest.mark.parametrize("limit", [150, 256, 1_024, 4_096, 20_000, 1 << 20])
-def test_all_shares_fit_the_limit(limit: int) -> None:
-    """Goal: clients are refused before descriptors run out; also while a burst of them is being turned away."""
+def test_all_quotas_fit_into_the_limit(limit: int) -> None:
+    """Clients must be rejected before the descriptors run out, even during a burst of connections."""
     shares = share(limit, 10_000)
 
     parts = (shares.clients, shares.spare, shares.peers, shares.relays, shares.backlog)
@@ -17,17 +17,17 @@ def test_all_shares_fit_the_limit(limit: int) -> None:
     assert min(parts) >= 1
 
 
-def test_clients_get_what_is_set_where_there_is_room() -> None:
+def test_clients_get_the_configured_quota_if_the_limit_allows_it() -> None:
     assert share(20_000, 10_000).clients == 10_000
     assert share(1_024, 10_000).clients == 624
 
 
-def test_where_hardly_any_are_left_somebody_is_served_still() -> None:
+def test_a_very_low_limit_still_allows_one_client() -> None:
     assert share(32, 10_000).clients == 1
 
 
-def test_a_process_takes_as_many_as_it_may_have() -> None:
-    """Goal: 1,024 is a default of shells, not a wish."""
+def test_the_process_raises_its_soft_limit() -> None:
+    """A soft limit of 1,024 is usually a shell default, not the operator's choice."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     soft, hard = min(256, before[0]), before[1]
     try:

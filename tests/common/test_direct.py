@@ -1,4 +1,7 @@
-"""common/direct.py: requests that are answered ahead of the application keep the rules of those behind them."""
+"""Tests the HTTP fast path (common/direct.py), which handles requests before they reach the aiohttp application.
+
+Ordering, timeouts and shutdown must work the same as for requests that the application handles.
+"""
 
 import asyncio
 import socket
@@ -20,7 +23,8 @@ HEAD = b"Host: localhost\r\n"
 
 
 class Served:
-    """Answers `/direct/...` directly, and everything else by an application: with the path, the way and the body."""
+    """Handles `/direct...` on the fast path and all other paths in the application. Each response contains the
+    path, the kind of handler and the request body."""
 
     node: TestServer
 
@@ -58,7 +62,7 @@ class Served:
 
 @asynccontextmanager
 async def connected(**bounds: float) -> AsyncIterator[tuple[Served, asyncio.StreamReader, asyncio.StreamWriter]]:
-    """A client's connection to what is served."""
+    """Starts the server and yields it with a raw client connection."""
     served = Served()
     async with serving(served.app, served.find, **bounds) as client:
         served.node = client.server
@@ -68,7 +72,7 @@ async def connected(**bounds: float) -> AsyncIterator[tuple[Served, asyncio.Stre
 
 
 class Closing:
-    """A transport that has been told to close, and still has something to send."""
+    """A fake transport that is closing but still has data to send."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self.close = transport.close
@@ -78,7 +82,7 @@ class Closing:
 
 
 async def answers(reader: asyncio.StreamReader, count: int) -> list[str]:
-    """What the next answers say."""
+    """Reads `count` responses and returns their bodies."""
     said = []
     for _ in range(count):
         head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 20)
@@ -91,8 +95,8 @@ def post(path: bytes, body: bytes = b"") -> bytes:
     return b"POST %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (path, HEAD, len(body), body)
 
 
-async def test_each_request_takes_its_way_and_answers_keep_the_order() -> None:
-    """Goal: requests that come while one is answered directly wait for it, whichever way they go."""
+async def test_responses_keep_their_order_across_both_paths() -> None:
+    """Requests that arrive during a fast path request must wait for it."""
     async with connected() as (served, reader, writer):
         writer.write(post(b"/direct/1", b"a"))
         first = await answers(reader, 1)
@@ -108,14 +112,14 @@ async def test_each_request_takes_its_way_and_answers_keep_the_order() -> None:
         last = await answers(reader, 1)
 
     assert first == ["/direct/1 directly a;"]
-    # Where several have come, aiohttp takes them one after the other.
+    # If several requests are queued, aiohttp handles them one by one.
     assert then == ["/direct/wait directly b;", "/2 by the application c;", "/direct/3 by the application d;"]
     assert together == ["/direct/4 by the application ;", "/direct/5 by the application ;"]
     assert last == ["/direct/6 directly ;"]
 
 
-async def test_a_body_that_follows_its_head_is_answered_directly() -> None:
-    """Goal: most clients send the two one after the other."""
+async def test_a_body_sent_after_its_headers_uses_the_fast_path() -> None:
+    """Most clients write the headers and the body separately."""
     async with connected() as (served, reader, writer):
         for body in (b"first", b"second"):
             head = post(b"/direct", body).removesuffix(body)
@@ -128,8 +132,8 @@ async def test_a_body_that_follows_its_head_is_answered_directly() -> None:
             assert await answers(reader, 1) == [f"/direct directly {body.decode()};"]
 
 
-async def test_a_head_that_came_before_is_not_parsed_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: clients say the same of themselves in every request, and to read it took a fifth of a read's time."""
+async def test_a_repeated_request_head_is_not_parsed_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients send the same headers with every request. Parsing them took a fifth of the time of a read."""
     parsed = []
     parse = RequestHandler.data_received
     monkeypatch.setattr(RequestHandler, "data_received", lambda self, data: (parsed.append(data), parse(self, data)))
@@ -143,8 +147,8 @@ async def test_a_head_that_came_before_is_not_parsed_again(monkeypatch: pytest.M
     assert parsed == [post(b"/direct/again", b"first")]
 
 
-async def test_a_head_is_known_again_where_the_first_request_came_too_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a busy node hears a new client's request before aiohttp waits for one."""
+async def test_heads_are_still_cached_if_the_first_request_arrives_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy node, a new client's request can arrive before aiohttp starts to wait for it."""
     parsed = []
     parse, made = RequestHandler.data_received, DirectHandler.connection_made
     early = post(b"/direct/early", b"0")
@@ -160,15 +164,15 @@ async def test_a_head_is_known_again_where_the_first_request_came_too_early(monk
 
             assert await answers(reader, 1) == [f"/direct/early directly {body.decode()};"]
 
-    # aiohttp asks its parser for more after a request of its own.
+    # aiohttp calls its parser with empty data after it has handled a request.
     assert [each for each in parsed if each] == [early, post(b"/direct/early", b"1")]
 
 
-async def test_half_a_head_behind_a_request_that_came_too_early_is_not_forgotten(
+async def test_a_partial_head_after_an_early_request_is_not_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Goal: the length of the request that waits says nothing of the bytes behind it. What follows these looks like a
-    request, and is the end of a header."""
+    """The early request is followed by an incomplete header line. The next bytes look like a cached request, but
+    they must be parsed as the rest of that header."""
     inner = post(b"/direct/inner")
     async with connected() as (_, reader, writer):
         writer.write(inner)
@@ -185,8 +189,8 @@ async def test_half_a_head_behind_a_request_that_came_too_early_is_not_forgotten
         assert await answers(reader, 1) == ["/2 by the application ;"]
 
 
-async def test_a_length_of_thousands_of_digits_is_read() -> None:
-    """Goal: it is odd but in order, and a client must not lose its connection for it without an answer."""
+async def test_a_content_length_with_thousands_of_digits_is_accepted() -> None:
+    """Leading zeros are valid, so the request must get a response."""
     length = b"0" * 5_000 + b"4"
     async with connected() as (_, reader, writer):
         for path, way in ((b"/direct", "directly"), (b"/2", "by the application")):
@@ -195,8 +199,8 @@ async def test_a_length_of_thousands_of_digits_is_read() -> None:
             assert await answers(reader, 1) == [f"{path.decode()} {way} body;"]
 
 
-async def test_a_connection_that_idles_holds_no_long_head() -> None:
-    """Goal: thousands of clients that once sent a long head must not fill the memory."""
+async def test_an_idle_connection_does_not_keep_a_long_head() -> None:
+    """Otherwise thousands of clients that once sent long headers could fill the memory."""
     async with connected() as (served, reader, writer):
         for path in (b"/direct", b"/2"):
             writer.write(post(path + b"?" + b"long" * HEAD_BYTES_MAX))
@@ -206,8 +210,8 @@ async def test_a_connection_that_idles_holds_no_long_head() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_requests_are_answered_alike_however_their_bytes_come(seed: int) -> None:
-    """Goal: no byte of a body is ever taken for a head, and no head for a body, where heads are known."""
+async def test_responses_do_not_depend_on_how_the_bytes_are_split(seed: int) -> None:
+    """The cache of request heads must never confuse a body with a head."""
     random = Random(seed)
     inner = post(b"/direct/inner", b"body")
     bodies = [b"", b"body", inner, inner[:-1], b"\r\n\r\n", inner[:-4], *(inner * size for size in range(2, 6))]
@@ -225,8 +229,8 @@ async def test_requests_are_answered_alike_however_their_bytes_come(seed: int) -
                 assert (answer.startswith(f"{path.decode()} "), answer.endswith(f" {body.decode()};")) == (True, True)
 
 
-async def test_many_requests_in_one_packet_are_all_answered_after_a_body_that_came_late() -> None:
-    """Goal: aiohttp's parser counts a request whose body came late once too often, and then stops one too early."""
+async def test_all_pipelined_requests_get_a_response_after_a_late_body() -> None:
+    """aiohttp's parser counts a request with a late body twice, and would then stop one request too early."""
     async with connected() as (served, reader, writer):
         writer.write(post(b"/late", b"body").removesuffix(b"body"))
         await eventually(lambda: any(each._current_request for each in served.connections()))
@@ -238,8 +242,7 @@ async def test_many_requests_in_one_packet_are_all_answered_after_a_body_that_ca
         assert await asyncio.wait_for(answers(reader, 100), 5) == ["/next by the application ;"] * 100
 
 
-async def test_a_body_that_does_not_follow_goes_the_ordinary_way_with_all_its_bounds() -> None:
-    """Goal: a client that sends half a request and nothing more is refused as ever."""
+async def test_an_incomplete_body_falls_back_to_aiohttp_and_times_out() -> None:
     async with connected(body_timeout_s=0.2) as (_, reader, writer):
         writer.write(post(b"/direct", b"half").removesuffix(b"lf"))
 
@@ -248,7 +251,7 @@ async def test_a_body_that_does_not_follow_goes_the_ordinary_way_with_all_its_bo
         assert '"reason":"too_slow"' in said
 
 
-async def test_a_node_that_stops_refuses_a_request_whose_body_has_not_come() -> None:
+async def test_shutdown_rejects_a_request_with_an_incomplete_body() -> None:
     async with connected() as (served, reader, writer):
         writer.write(post(b"/direct", b"half").removesuffix(b"lf"))
         await eventually(lambda: any(each._messages for each in served.connections()))
@@ -261,8 +264,8 @@ async def test_a_node_that_stops_refuses_a_request_whose_body_has_not_come() -> 
         await asyncio.wait_for(stopping, 20)
 
 
-async def test_a_node_that_stops_refuses_a_request_that_is_about_to_begin_without_its_body() -> None:
-    """Goal: between aiohttp's loop and the application a request is on no list, and nobody must wait for its body."""
+async def test_shutdown_rejects_an_incomplete_request_that_is_about_to_start() -> None:
+    """A request is not tracked between aiohttp's loop and the application. Shutdown must not wait for its body."""
     async with connected() as (served, reader, writer):
         writer.write(post(b"/1"))
         await answers(reader, 1)
@@ -279,7 +282,7 @@ async def test_a_node_that_stops_refuses_a_request_that_is_about_to_begin_withou
 
 
 @pytest.mark.parametrize(("further", "way"), [(0, "directly"), (1, "by the application")])
-async def test_a_long_body_goes_the_ordinary_way(further: int, way: str) -> None:
+async def test_a_large_body_falls_back_to_aiohttp(further: int, way: str) -> None:
     body = "a" * (SMALL_BODY_BYTES_MAX + further)
     async with connected() as (_, reader, writer):
         writer.write(post(b"/direct", body.encode()))
@@ -287,7 +290,7 @@ async def test_a_long_body_goes_the_ordinary_way(further: int, way: str) -> None
         assert await answers(reader, 1) == [f"/direct {way} {body};"]
 
 
-async def test_a_client_that_goes_cancels_what_it_waits_for() -> None:
+async def test_a_disconnect_cancels_the_pending_request() -> None:
     async with connected() as (served, _, writer):
         writer.write(post(b"/direct/wait"))
         await eventually(lambda: served.waiting)
@@ -298,23 +301,22 @@ async def test_a_client_that_goes_cancels_what_it_waits_for() -> None:
 
 
 @pytest.mark.parametrize("how", [b"cancelled", b"fails"])
-async def test_a_request_that_ends_without_an_answer_ends_its_connection(how: bytes) -> None:
-    """Goal: no client waits for an answer that never comes."""
+async def test_a_request_that_ends_without_a_response_closes_the_connection(how: bytes) -> None:
+    """Otherwise the client would wait forever."""
     async with connected() as (_, reader, writer):
         writer.write(post(b"/direct/" + how))
 
         assert await asyncio.wait_for(reader.read(), 5) == b""
 
 
-async def test_nothing_is_carried_out_for_a_client_that_gets_no_answers() -> None:
-    """Goal: where an answer found the connection closing, the requests behind it are not done."""
+async def test_queued_requests_do_not_run_on_a_closing_connection() -> None:
     async with connected() as (served, _, writer):
         writer.write(post(b"/direct/wait"))
         await eventually(lambda: served.waiting)
         connection = next(iter(served.connections()))
         writer.write(post(b"/direct/wait"))
         await eventually(lambda: connection._messages)
-        # So it is between the client's end and the last bytes for it, which it may take slowly.
+        # A transport is in this state after the client has closed its side, until the last bytes are sent.
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(connection, "transport", Closing(connection.transport))
             served.go_on.set()
@@ -324,7 +326,7 @@ async def test_nothing_is_carried_out_for_a_client_that_gets_no_answers() -> Non
     assert served.waiting == 1
 
 
-async def test_a_node_that_stops_lets_the_request_end_and_closes() -> None:
+async def test_shutdown_finishes_the_pending_request_and_then_closes() -> None:
     async with connected() as (served, reader, writer):
         writer.write(post(b"/direct/wait"))
         await eventually(lambda: served.waiting)
@@ -340,8 +342,8 @@ async def test_a_node_that_stops_lets_the_request_end_and_closes() -> None:
 
 
 @pytest.mark.long
-async def test_the_pause_between_two_requests_is_measured_from_the_answer() -> None:
-    """Goal: who waits longer than a connection may idle is answered, and is closed only when it idles."""
+async def test_the_idle_timeout_starts_after_the_response() -> None:
+    """A request that waits longer than the idle timeout must still get its response."""
     async with connected(idle_timeout_s=0.05) as (served, reader, writer):
         writer.write(post(b"/direct/wait"))
         await eventually(lambda: served.waiting)
@@ -355,8 +357,8 @@ async def test_the_pause_between_two_requests_is_measured_from_the_answer() -> N
 
 
 @pytest.mark.parametrize("goes", [True, False])
-async def test_an_answer_that_is_not_taken_holds_up_the_next_request_only(goes: bool) -> None:
-    """Goal: a client that takes too little of a large answer makes the node keep that one, and no further one."""
+async def test_an_unread_response_delays_the_next_request(goes: bool) -> None:
+    """The node buffers at most one large response for a slow client."""
     served = Served()
     async with serving(served.app, served.find) as client:
         with socket.create_connection((client.host, client.port)) as raw:

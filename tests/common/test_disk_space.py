@@ -1,4 +1,4 @@
-"""common/disk_space.py: the room on the disk, asked for so that a disk that hangs holds up nobody."""
+"""Tests the monitoring of free disk space (common/disk_space.py). A hanging disk must not block the node."""
 
 import asyncio
 import threading
@@ -10,7 +10,7 @@ from tests.helpers import eventually
 
 
 class Watched:
-    """What a watch told."""
+    """Runs `watch_disk` and records its callbacks."""
 
     def __init__(self, *directories: Path, **options: Any) -> None:
         self.told: list[DiskSpace | None] = []
@@ -33,7 +33,7 @@ class Watched:
         await asyncio.gather(self.task, return_exceptions=True)
 
 
-async def test_the_space_is_told_again_and_again(tmp_path: Path) -> None:
+async def test_disk_space_is_reported_periodically(tmp_path: Path) -> None:
     async with Watched(tmp_path) as watched:
         await eventually(lambda: len(watched.told) >= 3)
 
@@ -43,8 +43,8 @@ async def test_the_space_is_told_again_and_again(tmp_path: Path) -> None:
     assert watched.missing == []
 
 
-async def test_a_disk_that_hangs_is_asked_once_and_holds_up_nobody(tmp_path: Path) -> None:
-    """statvfs(2) on a dead network disk does not return: one thread may wait there, the loop and others not."""
+async def test_a_hanging_disk_blocks_only_one_thread(tmp_path: Path) -> None:
+    """statvfs(2) never returns on a dead network disk. The event loop must continue and start no more threads."""
     answers, asked = threading.Event(), []
 
     def hang(directories: object) -> DiskSpace:
@@ -65,7 +65,7 @@ async def test_a_disk_that_hangs_is_asked_once_and_holds_up_nobody(tmp_path: Pat
     assert all(thread.daemon for thread in asked)
 
 
-async def test_a_file_system_that_answers_with_an_error_is_told_as_unknown(tmp_path: Path) -> None:
+async def test_a_file_system_error_is_reported_as_unknown_space(tmp_path: Path) -> None:
     def fail(directories: object) -> DiskSpace:
         raise OSError(5, "Input/output error")
 
@@ -76,8 +76,8 @@ async def test_a_file_system_that_answers_with_an_error_is_told_as_unknown(tmp_p
     assert watched.missing == []
 
 
-async def test_a_directory_that_is_gone_is_told_with_its_name(tmp_path: Path) -> None:
-    """Files in it can still be written, and are gone at the next start."""
+async def test_a_removed_directory_is_reported_with_its_path(tmp_path: Path) -> None:
+    """Open files in a removed directory can still be written, but they are missing at the next start."""
     folder = tmp_path / "lock"
     folder.mkdir()
     async with Watched(tmp_path, folder) as watched:

@@ -1,6 +1,6 @@
-"""common/env_file.py: files of settings as people and their editors write them.
+"""Tests the parser for settings files (common/env_file.py).
 
-The values are those that systemd.exec(5) names for `EnvironmentFile=`.
+The expected values follow `EnvironmentFile=` in systemd.exec(5).
 """
 
 from pathlib import Path
@@ -21,8 +21,8 @@ def read(folder: Path, text: str, encoding: str = "utf-8") -> dict[str, str]:
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_an_editor_changes_no_value(tmp_path: Path, encoding: str, line_end: str) -> None:
-    """Goal: a byte order mark costs no node its name, and no address ends in a carriage return."""
+def test_encoding_and_line_endings_do_not_change_values(tmp_path: Path, encoding: str, line_end: str) -> None:
+    """A byte order mark must not hide the first variable, and no value may end in a carriage return."""
     assert read(tmp_path, LINES.replace("\n", line_end), encoding) == MEANT
 
 
@@ -38,7 +38,7 @@ def test_an_editor_changes_no_value(tmp_path: Path, encoding: str, line_end: str
         ("# X=b\n;X=c\n\nX=b\nX=a", "a"),
     ],
 )
-def test_a_line_gives_what_it_gives_with_systemd(tmp_path: Path, line: str, value: str) -> None:
+def test_lines_are_parsed_like_in_systemd(tmp_path: Path, line: str, value: str) -> None:
     assert read(tmp_path, line) == {"X": value}
 
 
@@ -56,8 +56,8 @@ def test_a_line_gives_what_it_gives_with_systemd(tmp_path: Path, line: str, valu
         ('X="hush', "the whole value of X in single quotes"),
     ],
 )
-def test_what_may_mean_several_things_is_refused_and_not_repeated(tmp_path: Path, line: str, problem: str) -> None:
-    """Goal: no line is left out, for it may be the one that turns authentication on."""
+def test_an_ambiguous_line_is_rejected_without_showing_it(tmp_path: Path, line: str, problem: str) -> None:
+    """The parser must not skip a line, because that line might enable authentication."""
     with pytest.raises(EnvFileError, match=f"^line 2.*{problem}") as caught:
         read(tmp_path, f"# first\n{line}\n")
 
@@ -74,7 +74,7 @@ def test_what_may_mean_several_things_is_refused_and_not_repeated(tmp_path: Path
         ("# nothing", "utf-8", "no setting"),
     ],
 )
-def test_a_file_that_says_something_else_than_it_shows_is_refused(
+def test_bad_encodings_invisible_characters_and_empty_files_are_rejected(
     tmp_path: Path, text: str, encoding: str, problem: str
 ) -> None:
     with pytest.raises(EnvFileError, match=problem):

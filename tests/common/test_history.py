@@ -1,4 +1,4 @@
-"""common/history.py: columns of numbers, one for each interval, and what is measured for them."""
+"""Tests the in-memory time series of common/history.py, which have one sample per interval."""
 
 import pytest
 
@@ -9,18 +9,17 @@ INTERVAL_MS = INTERVAL_SECONDS * 1000
 
 
 def counting(history: History) -> None:
-    """A column that says how many intervals were measured."""
+    """Adds a column whose value is the number of measurements."""
     numbers = iter(range(1, 10_000))
     history.watch(("count",), lambda seconds: [next(numbers)])
 
 
-def test_each_interval_adds_a_number_to_every_column_and_the_oldest_go() -> None:
-    """Memory is bounded."""
+def test_each_interval_adds_a_sample_and_the_oldest_are_dropped() -> None:
     history = History(0)
     counting(history)
 
     for number in range(1, SAMPLES_MAX + 6):
-        # The loop wakes a little late each time, and that does not add up.
+        # The loop wakes slightly late each time, but the delays must not accumulate.
         history.look(number * INTERVAL_MS + number % 90)
 
     assert history.columns() == {"count": list(range(6, SAMPLES_MAX + 6))}
@@ -28,8 +27,8 @@ def test_each_interval_adds_a_number_to_every_column_and_the_oldest_go() -> None
     assert history.ended_ms == (SAMPLES_MAX + 5) * INTERVAL_MS
 
 
-def test_a_node_that_stood_still_has_a_gap() -> None:
-    """What happened meanwhile, and when, nobody can say; and a chart's times must stay right."""
+def test_a_stall_leaves_a_gap() -> None:
+    """The values during the stall are unknown, and the time axis of a chart must stay correct."""
     history = History(0)
     counting(history)
     history.look(INTERVAL_MS)
@@ -40,7 +39,7 @@ def test_a_node_that_stood_still_has_a_gap() -> None:
     assert history.columns() == {"count": [1, None, None, None, 3]}
 
 
-def test_a_gap_of_days_costs_no_more_than_all_there_is() -> None:
+def test_a_very_long_gap_is_limited_to_the_history_size() -> None:
     history = History(0)
     counting(history)
 
@@ -49,7 +48,7 @@ def test_a_gap_of_days_costs_no_more_than_all_there_is() -> None:
     assert history.columns() == {"count": [None] * SAMPLES_MAX}
 
 
-def test_a_look_that_comes_too_early_changes_nothing() -> None:
+def test_no_sample_is_taken_before_the_interval_ends() -> None:
     history = History(0)
     counting(history)
 
@@ -58,7 +57,7 @@ def test_a_look_that_comes_too_early_changes_nothing() -> None:
     assert history.columns() == {"count": []}
 
 
-def test_rates_are_of_the_time_that_has_passed() -> None:
+def test_rates_are_per_second_since_the_last_sample() -> None:
     counted = [0, 100]
     rates = Rates(lambda: tuple(counted))
     counted[:] = [50, 100]
@@ -67,8 +66,7 @@ def test_rates_are_of_the_time_that_has_passed() -> None:
     assert rates(5.0) == [0, 0]
 
 
-def test_percentiles_are_of_what_was_timed_since_the_last_look() -> None:
-    """A slow hour must not colour the next one."""
+def test_percentiles_cover_only_the_last_interval() -> None:
     histogram = Histogram()
     histogram.observe(3.0)
     durations = Durations(lambda: histogram.counts)
@@ -84,7 +82,7 @@ def test_percentiles_are_of_what_was_timed_since_the_last_look() -> None:
     assert durations(5.0) == [None, None]
 
 
-def test_what_is_above_all_bounds_counts_as_the_last_one() -> None:
+def test_a_duration_above_all_buckets_counts_as_the_highest_bound() -> None:
     histogram = Histogram()
     durations = Durations(lambda: histogram.counts)
     histogram.observe(100.0)

@@ -1,11 +1,11 @@
-"""Dicts that grow in parts."""
+"""Tests the sharded dicts of common/large_dict.py."""
 
 import random
 
 from common.large_dict import PART_BITS, NumberDict, TextDict
 
 
-def test_they_hold_what_a_dict_holds():
+def test_sharded_dicts_behave_like_a_dict():
     choose, texts, numbers = random.Random(1), TextDict(), NumberDict()
     expected: dict[int, int] = {}
 
@@ -22,7 +22,7 @@ def test_they_hold_what_a_dict_holds():
     assert sorted(numbers.values()) == sorted(expected.values())
 
 
-def test_a_copy_stays_as_it_was():
+def test_a_copy_is_independent_of_the_original():
     numbers = NumberDict()
     for number in range(3 << PART_BITS):
         numbers[number] = "old"
@@ -39,7 +39,7 @@ def test_a_copy_stays_as_it_was():
     assert (numbers[1], numbers[2], numbers.get(3), numbers[1 << PART_BITS]) == ("new", "old", None, "again")
 
 
-def test_numbers_that_rise_stay_in_order():
+def test_ascending_keys_keep_their_order():
     numbers = NumberDict()
     for number in range(0, 5 << PART_BITS, 100):
         numbers[number] = number

@@ -20,7 +20,7 @@ HEAD = b"Host: localhost\r\n"
 
 
 class Served:
-    """An application with one route of each kind, and what became of its requests."""
+    """A test application that records the bodies and errors of its requests."""
 
     def __init__(self) -> None:
         self.go_on = asyncio.Event()
@@ -58,7 +58,7 @@ class Served:
 
 
 class Raw:
-    """A client that sends bytes as it likes."""
+    """A client that sends raw bytes."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -67,7 +67,7 @@ class Raw:
         self.writer.write(b"\r\n".join((*lines, b"", b"")) + body)
 
     async def answer(self) -> tuple[str, dict[str, str], Any]:
-        """First line, headers and decoded body of the next answer."""
+        """Reads the next response and returns its status line, headers and decoded body."""
         head = (await asyncio.wait_for(self.reader.readuntil(b"\r\n\r\n"), 20)).decode()
         first, *lines = head.strip().split("\r\n")
         headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
@@ -76,7 +76,7 @@ class Raw:
         return first, headers, json.loads(body)
 
     async def ended(self) -> bytes:
-        """What still comes until the other side closes."""
+        """Reads until the server closes the connection, and returns the remaining bytes."""
         try:
             return await asyncio.wait_for(self.reader.read(), 20)
         except ConnectionResetError:
@@ -96,14 +96,14 @@ def open_connections(client: TestClient) -> int:
     return client.server.runner.server.connection_count
 
 
-# Bodies that are encoded
+# Compressed bodies
 
 
 @pytest.mark.parametrize("line", [b"POST /read HTTP/1.1", b"POST /nowhere HTTP/1.1", b"GET /livez HTTP/1.1"])
 @pytest.mark.parametrize("encoding", [b"deflate", b"gzip", b"GZip", b"br", b"identity, gzip", b"nonsense", b"\xff"])
-async def test_an_encoded_body_is_refused_before_it_comes(line: bytes, encoding: bytes) -> None:
-    """Goal: 204 kB become 200 MiB on the event loop, and the leader is deposed. The answer is there while the body is
-    not: nothing waits for it, nothing unpacks it."""
+async def test_a_compressed_body_is_rejected_before_it_arrives(line: bytes, encoding: bytes) -> None:
+    """Decompressing 204 kB into 200 MiB would block the event loop and cause a leader change. The test never sends
+    the body, so the response proves that the server does not wait for it."""
     served, refused = Served(), []
     async with serving(served.app, refused=refused) as client, raw(client) as sender:
         sender.send(line, HEAD + b"Content-Length: 204000", b"Content-Encoding: " + encoding)
@@ -118,7 +118,7 @@ async def test_an_encoded_body_is_refused_before_it_comes(line: bytes, encoding:
 
 
 @pytest.mark.parametrize("encoding", ["identity", "", "Identity"])
-async def test_a_body_that_is_encoded_in_no_way_is_read(encoding: str) -> None:
+async def test_a_body_with_identity_encoding_is_accepted(encoding: str) -> None:
     served = Served()
     async with serving(served.app) as client:
         response = await client.post("/read", data=b"{}", headers={"Content-Encoding": encoding})
@@ -126,7 +126,7 @@ async def test_a_body_that_is_encoded_in_no_way_is_read(encoding: str) -> None:
     assert (response.status, served.bodies) == (200, [b"{}"])
 
 
-# Refusals of aiohttp
+# Errors that aiohttp detects
 
 
 MALFORMED = {
@@ -154,8 +154,8 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("kind", MALFORMED)
-async def test_what_is_not_http_is_told_so_in_json(kind: str, caplog: pytest.LogCaptureFixture) -> None:
-    """Goal: one form for all refusals, and one line in the log without what the client sent; then the end."""
+async def test_malformed_http_gets_a_json_error(kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    """The server also closes the connection, and logs at most one line without a traceback."""
     sent, told = MALFORMED[kind]
     refused: list[str] = []
     async with serving(Served().app, refused=refused) as client, raw(client) as sender:
@@ -174,8 +174,8 @@ async def test_what_is_not_http_is_told_so_in_json(kind: str, caplog: pytest.Log
 
 
 @pytest.mark.parametrize("parts", [(b"zz\r\nabc\r\n",), (b"3\r\nab", b"cdefg\r\n0\r\n\r\n")])
-async def test_a_chunk_that_goes_wrong_later_is_answered(parts: tuple[bytes, ...]) -> None:
-    """Goal: the body's reader is told; else it waits for a body that cannot come, and the client for its answer."""
+async def test_a_malformed_later_chunk_gets_an_error_response(parts: tuple[bytes, ...]) -> None:
+    """The handler must receive an exception. Otherwise the handler and the client would wait for each other."""
     served = Served()
     async with serving(served.app, body_timeout_s=0.4) as client, raw(client) as sender:
         sender.send(b"POST /read HTTP/1.1", HEAD + b"Transfer-Encoding: chunked")
@@ -191,7 +191,7 @@ async def test_a_chunk_that_goes_wrong_later_is_answered(parts: tuple[bytes, ...
     assert len(served.errors) == 1
 
 
-async def test_an_expectation_that_is_not_known_is_417() -> None:
+async def test_an_unknown_expect_header_returns_417() -> None:
     async with serving(Served().app) as client, raw(client) as sender:
         sender.send(b"POST /read HTTP/1.1", HEAD + b"Content-Length: 3", b"Expect: foo")
 
@@ -201,7 +201,7 @@ async def test_an_expectation_that_is_not_known_is_417() -> None:
     assert (answer["reason"], "`Expect: foo`" in answer["detail"]) == ("bad_request", True)
 
 
-async def test_a_fault_outside_of_the_middleware_is_json_as_well() -> None:
+async def test_an_error_outside_the_middleware_is_also_json() -> None:
     async with serving(Served().app) as client:
         response = await client.get("/fault")
 
@@ -212,8 +212,8 @@ async def test_a_fault_outside_of_the_middleware_is_json_as_well() -> None:
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET /livez HTTP/1.1\r\nHost: loc"])
-async def test_who_sends_no_request_is_closed(sent: bytes) -> None:
-    """Goal: after 60 s, 400 of 400 silent clients were still there."""
+async def test_a_client_that_sends_no_request_is_disconnected(sent: bytes) -> None:
+    """Regression test: 400 of 400 silent clients were still connected after 60 s."""
     async with serving(Served().app, header_timeout_s=0.2) as client, raw(client) as sender:
         sender.writer.write(sent)
 
@@ -221,7 +221,7 @@ async def test_who_sends_no_request_is_closed(sent: bytes) -> None:
         await eventually(lambda: open_connections(client) == 0)
 
 
-async def test_headers_that_trickle_do_not_put_the_end_off() -> None:
+async def test_trickling_headers_do_not_extend_the_timeout() -> None:
     async with serving(Served().app, header_timeout_s=0.3) as client, raw(client) as sender:
         sender.writer.write(b"GET /livez HTTP/1.1\r\n")
 
@@ -235,8 +235,8 @@ async def test_headers_that_trickle_do_not_put_the_end_off() -> None:
         trickling.cancel()
 
 
-async def test_who_asks_no_more_is_closed() -> None:
-    """Goal: the pause between two requests has a bound of its own."""
+async def test_an_idle_client_is_disconnected() -> None:
+    """The pause between two requests has its own timeout."""
     async with serving(Served().app, header_timeout_s=20.0, idle_timeout_s=0.2) as client, raw(client) as sender:
         sender.send(b"GET /livez HTTP/1.1", HEAD)
         assert (await sender.answer())[0] == "HTTP/1.1 200 OK"
@@ -244,8 +244,8 @@ async def test_who_asks_no_more_is_closed() -> None:
         assert await sender.ended() == b""
 
 
-async def test_who_waits_for_an_answer_is_not_closed() -> None:
-    """Goal: `wait` may be an hour, and event streams have no end."""
+async def test_a_client_that_waits_for_a_response_stays_connected() -> None:
+    """`wait` may be an hour, and event streams never end."""
     served = Served()
     bounds = {"header_timeout_s": 0.1, "idle_timeout_s": 0.1, "body_timeout_s": 0.1}
     async with serving(served.app, **bounds) as client, raw(client) as sender:
@@ -258,8 +258,7 @@ async def test_who_waits_for_an_answer_is_not_closed() -> None:
 
 
 @pytest.mark.parametrize("trickle", [b"", b"a"])
-async def test_a_body_that_does_not_get_on_is_408(trickle: bytes) -> None:
-    """Goal: not done, said in JSON, and the connection is free again."""
+async def test_a_stalled_body_returns_408(trickle: bytes) -> None:
     served, refused = Served(), []
     bounds = {"body_timeout_s": 0.4, "bytes_per_second_min": 10_000}
     async with serving(served.app, refused=refused, **bounds) as client, raw(client) as sender:
@@ -277,8 +276,7 @@ async def test_a_body_that_does_not_get_on_is_408(trickle: bytes) -> None:
     assert (served.bodies, refused) == ([], ["too_slow"])
 
 
-async def test_an_end_does_not_wait_for_a_body() -> None:
-    """Goal: who has sent half a request is told at once; nobody reads the rest."""
+async def test_shutdown_does_not_wait_for_an_incomplete_body() -> None:
     served = Served()
     async with serving(served.app) as client, raw(client) as sender:
         sender.send(b"POST /read HTTP/1.1", HEAD + b"Content-Length: 1000", body=b"a" * 100)
@@ -295,8 +293,8 @@ async def test_an_end_does_not_wait_for_a_body() -> None:
 
 
 @pytest.mark.long
-async def test_a_body_on_a_slow_line_arrives() -> None:
-    """Goal: what bounds is the rate, not the whole: five times the timeout, and it is taken."""
+async def test_a_slow_but_steady_body_is_accepted() -> None:
+    """The limit applies to the transfer rate, not to the total time. This body takes five times the timeout."""
     served = Served()
     bounds = {"body_timeout_s": 0.4, "bytes_per_second_min": 1_000}
     async with serving(served.app, **bounds) as client, raw(client) as sender:
@@ -310,12 +308,12 @@ async def test_a_body_on_a_slow_line_arrives() -> None:
     assert served.bodies == [b"a" * 40_000]
 
 
-async def test_who_does_not_take_its_answer_is_cut_off() -> None:
-    """Goal: an answer of 16 MiB stays in memory for as long as nobody takes it."""
+async def test_a_client_that_does_not_read_its_response_is_disconnected() -> None:
+    """Otherwise a large response would stay in memory indefinitely."""
     refused: list[str] = []
     async with serving(Served().app, refused=refused, body_timeout_s=0.4) as client, raw(client) as sender:
         sender.send(b"GET /large HTTP/1.1", HEAD)
-        # Take the head, and no more than the buffers on the way do.
+        # Read the headers, then stop, so that only the socket buffers take more data.
         await sender.reader.readuntil(b"\r\n\r\n")
         sender.writer.transport.pause_reading()
 
@@ -325,8 +323,8 @@ async def test_who_does_not_take_its_answer_is_cut_off() -> None:
 
 
 @pytest.mark.long
-async def test_who_takes_one_answer_after_the_other_is_not_cut_off() -> None:
-    """Goal: each is under way whenever somebody looks, but never the same one."""
+async def test_a_client_that_reads_consecutive_responses_stays_connected() -> None:
+    """Each timeout check finds a response in progress, but never the same response."""
     refused: list[str] = []
     async with serving(Served().app, refused=refused, body_timeout_s=0.2, bytes_per_second_min=100) as client:
         for _ in range(8):
@@ -340,7 +338,7 @@ async def test_who_takes_one_answer_after_the_other_is_not_cut_off() -> None:
     assert refused == []
 
 
-# As many as there may be
+# Connection limits
 
 
 PATHS = frozenset({"/livez"})
@@ -351,8 +349,8 @@ PATHS = frozenset({"/livez"})
     [{"connections_max": 3}, {"connections_max": 100, "connections_per_address_max": 3}],
     ids=["in all", "from one address"],
 )
-async def test_what_is_too_much_may_only_ask_how_it_goes(bounds: dict[str, int]) -> None:
-    """Goal: clients cannot use up what a health check needs, nor what the node does."""
+async def test_a_connection_over_the_limit_may_only_call_health_checks(bounds: dict[str, int]) -> None:
+    """Clients must not use up the connections that health checks and the node itself need."""
     refused: list[str] = []
     limits = {**bounds, "spare_connections": 1, "spare_paths": PATHS}
     async with serving(Served().app, refused=refused, **limits) as client:
@@ -378,8 +376,8 @@ async def test_what_is_too_much_may_only_ask_how_it_goes(bounds: dict[str, int])
     assert refused == ["too_many_connections"] * 2
 
 
-async def test_a_health_check_takes_the_place_of_who_says_nothing() -> None:
-    """Goal: silent clients cannot hold the spare connections either, and there are never more than these."""
+async def test_a_health_check_evicts_a_silent_spare_connection() -> None:
+    """Silent clients must not occupy the spare connections or exceed their limit."""
     limits = {"connections_max": 1, "spare_connections": 2, "spare_paths": PATHS}
     async with serving(Served().app, **limits) as client:
         silent = [await asyncio.open_connection(client.host, client.port) for _ in range(40)]
@@ -392,7 +390,7 @@ async def test_a_health_check_takes_the_place_of_who_says_nothing() -> None:
             writer.close()
 
 
-async def test_without_spare_connections_what_is_too_much_is_closed() -> None:
+async def test_without_spares_a_connection_over_the_limit_is_closed() -> None:
     async with serving(Served().app, connections_max=1) as client, raw(client) as one, raw(client) as two:
         assert await two.ended() == b""
         one.send(b"GET /livez HTTP/1.1", HEAD)
@@ -410,8 +408,8 @@ async def test_without_spare_connections_what_is_too_much_is_closed() -> None:
         (None, ""),
     ],
 )
-def test_whose_connections_are_counted_together(peername: Any, counted: str) -> None:
-    """Goal: who has an address of IPv6 has 2^64 of them."""
+def test_ipv6_connections_are_counted_per_64_bit_prefix(peername: Any, counted: str) -> None:
+    """A client with one IPv6 address usually controls 2^64 addresses."""
     assert counted_address(peername) == counted
 
 
@@ -422,7 +420,7 @@ async def test_a_request_that_ends_at_the_timeout_of_a_shutdown_logs_no_error(mo
         sender.send(b"GET /wait HTTP/1.1", HEAD.strip())
         await eventually(lambda: served.waiting)
         loop = asyncio.get_running_loop()
-        # The loop is blocked past both timers, so the request ends in the same turn as the timeout.
+        # Block the loop past both timers, so that the request ends in the same loop iteration as the timeout.
         loop.call_later(0.01, time.sleep, 0.1)
         loop.call_later(0.04, served.go_on.set)
 

@@ -1,5 +1,4 @@
-"""common/logs.py and log_file.py: one JSON object a line for machines, and one form for all libraries; the file of a
-node that runs for months, on a disk that may be full."""
+"""Tests log formatting (common/logs.py) and log files (common/log_file.py), including rotation and a full disk."""
 
 import errno
 import io
@@ -31,8 +30,7 @@ def root_logger_as_before() -> Iterator[None]:
     root.setLevel(level)
 
 
-def test_lines_are_json_where_nobody_watches():
-    """Goal: a stream that is no terminal gets one object a line, with the node and the caller's fields."""
+def test_logs_are_json_lines_unless_the_stream_is_a_terminal():
     stream = io.StringIO()
     configure_logs(stream=stream, node="node1")
 
@@ -44,8 +42,8 @@ def test_lines_are_json_where_nobody_watches():
     assert line["timestamp"].endswith("Z")
 
 
-def test_a_logger_made_early_obeys_a_later_configuration():
-    """Goal: modules make their logger at import."""
+def test_an_existing_logger_follows_a_later_configuration():
+    """Modules create their loggers at import time."""
     early = get_logger("early")
     stream = io.StringIO()
     configure_logs(stream=stream, level="warning")
@@ -56,8 +54,7 @@ def test_a_logger_made_early_obeys_a_later_configuration():
     assert [json.loads(line)["event"] for line in stream.getvalue().splitlines()] == ["heard"]
 
 
-def test_libraries_log_in_the_same_form():
-    """Goal: a line of aiohttp's can be searched like ours."""
+def test_libraries_log_in_the_same_format():
     stream = io.StringIO()
     configure_logs(stream=stream, node="node1")
 
@@ -67,8 +64,7 @@ def test_libraries_log_in_the_same_form():
     assert {"node": "node1", "event": "odd request", "logger": "aiohttp.server"}.items() <= line.items()
 
 
-def test_an_exception_stays_on_its_line():
-    """Goal: one event is one line, its trace included."""
+def test_an_exception_and_its_traceback_are_one_log_line():
     stream = io.StringIO()
     configure_logs(stream=stream)
 
@@ -78,8 +74,7 @@ def test_an_exception_stays_on_its_line():
     assert "ZeroDivisionError: by zero" in line["exception"]
 
 
-def test_text_is_for_people():
-    """Goal: `text` wins over what the stream is."""
+def test_the_text_format_overrides_terminal_detection():
     stream = io.StringIO()
     configure_logs(stream=stream, format="text")
 
@@ -89,8 +84,8 @@ def test_text_is_for_people():
     assert not stream.getvalue().startswith("{")
 
 
-def test_what_others_can_cause_is_logged_now_and_then():
-    """Goal: a client that is refused a thousand times a second does not fill a disk; what was left out is counted."""
+def test_repeated_warnings_are_rate_limited_and_counted():
+    """A client that is rejected a thousand times per second must not fill the disk."""
     lines: list[tuple[str, dict]] = []
     logger = SimpleNamespace(warning=lambda event, **fields: lines.append((event, fields)))
     clock = ManualClock(0)
@@ -109,7 +104,7 @@ def test_what_others_can_cause_is_logged_now_and_then():
     ]
 
 
-def test_kinds_of_lines_are_bounded():
+def test_the_rate_limiter_tracks_a_bounded_number_of_kinds():
     logger = SimpleNamespace(warning=lambda event, **fields: None)
     sparse = SparseLog(logger)
 
@@ -119,15 +114,15 @@ def test_kinds_of_lines_are_bounded():
     assert len(sparse._kinds) <= SPARSE_KINDS_MAX
 
 
-# The file
+# Log files
 
 
 def events(path: Path) -> list[str]:
     return [json.loads(line)["event"] for line in path.read_text().splitlines()]
 
 
-def test_a_log_rolls_over_while_it_is_written_and_keeps_one_older_file(tmp_path: Path) -> None:
-    """Goal: however long a node runs, its log takes twice the limit at most, and no line is cut."""
+def test_the_log_rotates_and_keeps_one_older_file(tmp_path: Path) -> None:
+    """The files use at most twice the size limit, and no line is split."""
     path = tmp_path / "node.log"
     configure_logs(file=str(path), file_bytes_max=4_096, node="node1")
 
@@ -141,7 +136,7 @@ def test_a_log_rolls_over_while_it_is_written_and_keeps_one_older_file(tmp_path:
     assert numbers == list(range(numbers[0], 200))
 
 
-def test_a_file_that_cannot_be_opened_is_an_error_at_once(tmp_path: Path) -> None:
+def test_a_file_that_cannot_be_opened_fails_immediately(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         configure_logs(file=str(tmp_path / "nowhere" / "node.log"))
 
@@ -158,9 +153,9 @@ for number in range(200):
 
 
 @pytest.mark.parametrize("shares", [True, False])
-def test_what_a_process_prints_into_its_log_moves_along_at_each_roll_over(tmp_path: Path, shares: bool) -> None:
-    """Goal: an interpreter's last words stand at the end of the log, and not in a file that was set aside. Output
-    that goes elsewhere stays there."""
+def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, shares: bool) -> None:
+    """Crash output of the interpreter must appear in the current log file, not in a rotated file. Output that was
+    not directed to the log file is unaffected."""
     path = tmp_path / "node.log"
     output = path if shares else tmp_path / "terminal"
 
@@ -179,8 +174,8 @@ def test_what_a_process_prints_into_its_log_moves_along_at_each_roll_over(tmp_pa
         assert len(output.read_text().splitlines()) == 400
 
 
-def test_a_log_that_was_renamed_is_begun_anew(tmp_path: Path) -> None:
-    """Goal: `logrotate` renames it, and may then compress what it renamed."""
+def test_a_renamed_log_file_is_reopened(tmp_path: Path) -> None:
+    """`logrotate` renames the file and may then compress it."""
     path, renamed = tmp_path / "node.log", tmp_path / "node.log-1"
     configure_logs(file=str(path))
     get_logger("x").info("before")
@@ -192,7 +187,7 @@ def test_a_log_that_was_renamed_is_begun_anew(tmp_path: Path) -> None:
     assert (events(renamed), events(path)) == (["before"], ["log file opened anew", "after"])
 
 
-def test_a_log_that_cannot_be_begun_anew_goes_on_and_says_so(tmp_path: Path) -> None:
+def test_a_failed_reopen_is_logged_to_the_old_file(tmp_path: Path) -> None:
     path, renamed = tmp_path / "node.log", tmp_path / "node.log-1"
     configure_logs(file=str(path))
     path.rename(renamed)
@@ -204,7 +199,7 @@ def test_a_log_that_cannot_be_begun_anew_goes_on_and_says_so(tmp_path: Path) -> 
 
 
 class Disk:
-    """The system's write, which takes `room` bytes until it has none."""
+    """Replaces `os.write` with a version that fails with ENOSPC after `room` bytes."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.room = 1 << 40
@@ -219,10 +214,10 @@ class Disk:
         return written
 
 
-def test_a_full_disk_costs_lines_and_nothing_else(
+def test_a_full_disk_only_loses_log_lines(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """Goal: no exception, no traceback for each line; and afterwards the log says what it lacks, in whole lines."""
+    """Logging raises no exception and prints no traceback. Later, the log reports the number of lost lines."""
     path = tmp_path / "node.log"
     configure_logs(file=str(path), file_bytes_max=1 << 20)
     logger = get_logger("x")
@@ -245,8 +240,8 @@ def test_a_full_disk_costs_lines_and_nothing_else(
     assert capfd.readouterr() == ("", "")
 
 
-def test_a_file_that_cannot_be_renamed_grows_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Goal: a folder that has become read-only costs no line."""
+def test_a_file_that_cannot_be_rotated_keeps_growing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No line may be lost if the folder becomes read-only."""
     path = tmp_path / "node.log"
     configure_logs(file=str(path), file_bytes_max=4_096)
 
@@ -260,8 +255,8 @@ def test_a_file_that_cannot_be_renamed_grows_on(tmp_path: Path, monkeypatch: pyt
     assert events(path) == ["line"] * 200
 
 
-def test_a_stream_that_takes_nothing_is_no_reason_to_complain(capfd: pytest.CaptureFixture[str]) -> None:
-    """Goal: a terminal that is gone, a pipe whose reader ended."""
+def test_a_broken_stream_is_ignored(capfd: pytest.CaptureFixture[str]) -> None:
+    """This happens when the terminal is closed or the reader of a pipe exits."""
 
     class Gone:
         def write(self, text: str) -> None:
@@ -279,8 +274,8 @@ def test_a_stream_that_takes_nothing_is_no_reason_to_complain(capfd: pytest.Capt
     assert capfd.readouterr() == ("", "")
 
 
-def test_a_line_that_cannot_be_made_ends_nobody(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    """Goal: a fault in a line of a library's is told once, on stderr, as ever."""
+def test_a_formatting_error_does_not_raise(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    """The error is printed to stderr, as with the standard handlers of `logging`."""
     handler = LogFile(str(tmp_path / "node.log"), bytes_max=0)
 
     handler.emit(logging.makeLogRecord({"msg": "%d", "args": ("no number",)}))

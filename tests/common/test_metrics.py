@@ -1,4 +1,4 @@
-"""common/metrics.py: right buckets, what is read at a scrape. tests/released/programs know the names."""
+"""Tests histograms and scrape-time values (common/metrics.py). tests/released/programs checks the metric names."""
 
 import pytest
 from prometheus_client import generate_latest
@@ -21,15 +21,14 @@ def samples(metrics: Metrics, name: str) -> dict[tuple[str, ...], float]:
     }
 
 
-def test_the_three_rpcs_are_there_from_the_start():
-    """Goal: a scrape of a node that has sent nothing yet shows all series of rpc_latency_seconds."""
+def test_all_rpc_latency_series_exist_before_the_first_rpc():
     counts = samples(Metrics(), "rpc_latency_seconds_count")
 
     assert counts == {("request_vote",): 0.0, ("append_entries",): 0.0, ("install_snapshot",): 0.0}
 
 
-def test_a_value_on_a_bound_counts_under_that_bound():
-    """Goal: Prometheus' `le` means less or equal."""
+def test_a_value_equal_to_a_bucket_bound_counts_in_that_bucket():
+    """In Prometheus, `le` means less than or equal."""
     histogram = Histogram()
 
     for value in (SECONDS_BOUNDS[0], SECONDS_BOUNDS[1], SECONDS_BOUNDS[-1] * 2):
@@ -40,8 +39,7 @@ def test_a_value_on_a_bound_counts_under_that_bound():
     assert buckets["+Inf"] == 3.0
 
 
-def test_histograms_are_rendered_as_prometheus_reads_them():
-    """Goal: count, sum and cumulative buckets agree."""
+def test_histograms_are_rendered_in_the_prometheus_format():
     metrics = Metrics()
     child = metrics.rpc_latency_seconds.labels("append_entries")
 
@@ -54,7 +52,7 @@ def test_histograms_are_rendered_as_prometheus_reads_them():
 
 
 def test_watched_values_are_read_at_each_scrape():
-    """Goal: a term that lives in the core is never copied into a gauge that goes stale."""
+    """Reading a value such as the Raft term at scrape time prevents a stale gauge."""
     metrics = Metrics()
     term = {"lock": 3}
     metrics.raft_term.watch(lambda: [((group,), value) for group, value in term.items()])
@@ -66,7 +64,7 @@ def test_watched_values_are_read_at_each_scrape():
 
 
 def test_counted_and_watched_parts_of_a_counter_add_up():
-    """Goal: what a machine counts and what a route counts may share a name."""
+    """A state machine and a route can contribute to the same counter."""
     metrics = Metrics()
     metrics.lock_deadlocks_total.add(2)
 

@@ -1,4 +1,4 @@
-"""common/runtime.py: the loop, the signals, and tasks whose death is heard."""
+"""Tests the event loop runner, signal handling and supervised background tasks (common/runtime.py)."""
 
 import asyncio
 import errno
@@ -16,8 +16,6 @@ from tests.helpers import eventually
 
 
 def test_run_returns_the_exit_status():
-    """Goal: a process's status is what its main coroutine answers."""
-
     async def main() -> int:
         await asyncio.sleep(0)
         return 3
@@ -25,8 +23,7 @@ def test_run_returns_the_exit_status():
     assert run(main()) == 3
 
 
-async def test_tasks_that_end_or_are_stopped_are_no_failure():
-    """Goal: a graceful stop does not look like a death."""
+async def test_finished_and_stopped_tasks_are_not_failures():
     tasks = Tasks()
     waiting = tasks.start("waiting", asyncio.Event().wait())
     ending = tasks.start("ending", asyncio.sleep(0))
@@ -38,8 +35,8 @@ async def test_tasks_that_end_or_are_stopped_are_no_failure():
     assert not tasks.failed.done()
 
 
-async def test_a_task_that_dies_is_heard_with_the_first_cause():
-    """Goal: nothing limps: whoever runs the process learns of the death at once."""
+async def test_the_first_task_failure_is_reported():
+    """The process must not keep running with a dead background task."""
     tasks = Tasks()
 
     async def die(error: Exception) -> None:
@@ -52,7 +49,7 @@ async def test_a_task_that_dies_is_heard_with_the_first_cause():
 
 
 async def test_stop_signals_reach_the_loop():
-    """Goal: SIGTERM begins a graceful stop."""
+    """SIGTERM starts a graceful shutdown."""
     heard = []
     on_stop_signals(lambda: heard.append(True))
     try:
@@ -65,10 +62,10 @@ async def test_stop_signals_reach_the_loop():
 
 
 @pytest.mark.parametrize(("is_closed", "is_ignored"), [(False, False), (True, False), (True, True)])
-async def test_a_hangup_is_told_from_the_end_of_the_terminal(
+async def test_sighup_is_distinguished_from_a_closed_terminal(
     monkeypatch: pytest.MonkeyPatch, is_closed: bool, is_ignored: bool
 ):
-    """Who starts a node by nohup(1) has let it ignore the signal, and means it to outlive the terminal."""
+    """nohup(1) sets SIGHUP to be ignored, which means that the node should outlive the terminal."""
     heard: list[str] = []
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN if is_ignored else signal.SIG_DFL)
     monkeypatch.setattr(os, "isatty", lambda number: True)
@@ -85,7 +82,6 @@ async def test_a_hangup_is_told_from_the_end_of_the_terminal(
 
 
 async def test_a_blocked_loop_shows_as_lag():
-    """Goal: the metric sees what a stall does to everybody."""
     lags: list[float] = []
     tasks = Tasks()
     tasks.start("lag", measure_loop_lag(lags.append, interval_seconds=0.001))
@@ -100,8 +96,8 @@ async def test_a_blocked_loop_shows_as_lag():
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE])
-async def test_that_nothing_can_be_accepted_is_one_line(number: int, monkeypatch: pytest.MonkeyPatch):
-    """Goal: asyncio tells it for every connection that waits, 128 at a time, each with a traceback."""
+async def test_running_out_of_descriptors_on_accept_logs_one_line(number: int, monkeypatch: pytest.MonkeyPatch):
+    """asyncio would log a traceback for every pending connection, 128 at a time."""
     lines: list[dict] = []
     logger = SimpleNamespace(error=lambda event, **fields: lines.append(fields))
     monkeypatch.setattr(runtime, "sparse_log", SparseLog(logger))
@@ -114,7 +110,7 @@ async def test_that_nothing_can_be_accepted_is_one_line(number: int, monkeypatch
     assert "exc_info" not in lines[0]
 
 
-async def test_what_else_the_loop_meets_is_told_as_ever(caplog: pytest.LogCaptureFixture):
+async def test_other_loop_errors_use_the_default_handler(caplog: pytest.LogCaptureFixture):
     on_loop_error(asyncio.get_running_loop(), {"message": "a callback failed", "exception": KeyError("x")})
 
     assert [record.getMessage() for record in caplog.records] == ["a callback failed"]

@@ -1,4 +1,4 @@
-"""The sorted set against a list that is sorted anew each time."""
+"""Tests `SortedSet` against a plain sorted list."""
 
 import random
 
@@ -9,8 +9,8 @@ from common.sorted_set import SortedSet
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_it_agrees_with_a_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Additions, removals and looks of every kind, with chunks that are cut and used up all the time."""
+def test_random_operations_agree_with_a_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The chunks are small, so they are split and emptied often."""
     monkeypatch.setattr(sorted_set, "CHUNK_MAX", 4)
     choose = random.Random(seed)
     items: SortedSet[int] = SortedSet()
@@ -33,7 +33,7 @@ def test_it_agrees_with_a_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_texts_are_found_by_their_beginning(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_strings_are_found_by_prefix(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_set, "CHUNK_MAX", 4)
     choose = random.Random(seed)
     texts = {"".join(choose.choices("ab\u00e9\U0001f600", k=choose.randrange(5))) for _ in range(60)}
@@ -48,7 +48,7 @@ def test_texts_are_found_by_their_beginning(seed: int, monkeypatch: pytest.Monke
         assert list(items.begins_with(prefix, after)) == wanted
 
 
-def test_what_is_not_there_cannot_be_taken_out() -> None:
+def test_removing_a_missing_item_raises_key_error() -> None:
     items: SortedSet[int] = SortedSet()
     items.add(2)
 
@@ -58,7 +58,7 @@ def test_what_is_not_there_cannot_be_taken_out() -> None:
 
 
 def test_no_chunk_grows_beyond_its_bound() -> None:
-    """So no call moves more than that."""
+    """The chunk size bounds the number of items that one call moves."""
     items: SortedSet[int] = SortedSet()
     numbers = list(range(20_000))
     random.Random(1).shuffle(numbers)

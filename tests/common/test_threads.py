@@ -1,4 +1,4 @@
-"""common/threads.py: what the system's threads, queues and events promise to those that use them."""
+"""Tests the real implementations of threads and queues in common/threads.py."""
 
 import queue
 import threading
@@ -9,8 +9,8 @@ from common.threads import SYSTEM_THREADS
 from tests.helpers import WITHIN_SECONDS
 
 
-def test_a_thread_runs_under_its_name_and_cannot_keep_the_process() -> None:
-    """A disk that hangs must not hold up the end of a node."""
+def test_threads_are_named_daemon_threads() -> None:
+    """A hanging disk must not prevent the node from exiting."""
     found: queue.SimpleQueue[threading.Thread] = queue.SimpleQueue()
 
     SYSTEM_THREADS.start("disk", lambda: found.put(threading.current_thread()))

@@ -1,4 +1,4 @@
-"""TLS of a port: which files are taken, when new ones are, and who is served."""
+"""Tests TLS: validation and reloading of certificate files, handshake limits and plaintext clients."""
 
 import asyncio
 import ssl
@@ -34,8 +34,8 @@ def rewritten(path: str, text: str) -> str:
 # Files
 
 
-def test_a_certificate_without_its_files_is_refused_by_the_name_of_the_file(authority: Authority) -> None:
-    """The node ends with this sentence, and nobody reads a traceback of OpenSSL."""
+def test_an_unusable_certificate_or_key_file_gives_a_clear_error(authority: Authority) -> None:
+    """The node exits with this message instead of an OpenSSL traceback."""
     good, other = authority.issue("a"), authority.issue("a", file="other")
     empty = rewritten(f"{authority.folder}/empty", "")
     locked = rewritten(f"{authority.folder}/locked", "-----BEGIN ENCRYPTED PRIVATE KEY-----\n")
@@ -52,8 +52,8 @@ def test_a_certificate_without_its_files_is_refused_by_the_name_of_the_file(auth
         assert problem in str(caught.value).lower()
 
 
-def test_a_node_does_not_start_with_the_certificate_of_another_node(authority: Authority, tmp_path: Path) -> None:
-    """The others would not hear it, and it would not know why."""
+def test_a_node_does_not_start_with_another_nodes_certificate(authority: Authority, tmp_path: Path) -> None:
+    """Its peers would reject the node, and the cause would be hard to find."""
     mine, foreign = authority.issue("node1"), Authority(tmp_path / "foreign")
 
     Tls(mine, mutual_name="node1")
@@ -64,22 +64,22 @@ def test_a_node_does_not_start_with_the_certificate_of_another_node(authority: A
         Tls(TlsFiles(mine.cert, mine.key, foreign.ca), mutual_name="node1")
 
 
-def test_a_node_does_not_start_with_a_pattern_that_only_fits_its_name(authority: Authority) -> None:
-    """The others hear it under the names that its certificate has, and it would be alone."""
+def test_a_node_does_not_start_with_a_wildcard_certificate(authority: Authority) -> None:
+    """Peers identify a node by the exact names in its certificate, so the node would be isolated."""
     with pytest.raises(TlsError, match=r"has to name a\.example\.org itself"):
         Tls(authority.issue("*.example.org"), mutual_name="a.example.org")
 
 
-def test_the_end_of_a_certificate_is_known_also_where_it_is_over(authority: Authority) -> None:
-    """A node starts with it all the same: it takes a new one as soon as that is there."""
+def test_an_expired_certificate_loads_and_reports_its_expiry(authority: Authority) -> None:
+    """The node still starts, and it loads a new certificate as soon as the files change."""
     end = datetime(2020, 5, 17, tzinfo=UTC)
     files = authority.issue("node1", not_before=datetime(2020, 5, 1, tzinfo=UTC), not_after=end)
 
     assert [end.timestamp()] * 2 == [Tls(files).expires_s, Tls(files, mutual_name="node1").expires_s]
 
 
-def test_a_new_certificate_is_taken_once_it_is_whole(authority: Authority) -> None:
-    """Whoever writes two files writes one of them first."""
+def test_a_new_certificate_is_loaded_once_both_files_are_complete(authority: Authority) -> None:
+    """The certificate and the key are never written at the same instant."""
     files = authority.issue("a")
     tls = Tls(files)
     before = tls.server
@@ -98,8 +98,8 @@ def test_a_new_certificate_is_taken_once_it_is_whole(authority: Authority) -> No
     assert taken == [(False, True), (False, True), (True, False)]
 
 
-def test_a_certificate_whose_time_is_not_now_replaces_none_that_does(authority: Authority) -> None:
-    """Somebody puts back an old one, or has a clock that is ahead: every new connection would fail."""
+def test_an_expired_or_future_certificate_is_not_reloaded(authority: Authority) -> None:
+    """An old file or a fast clock can cause this. With such a certificate, every new connection would fail."""
     now, some = datetime.now(UTC), timedelta(seconds=2)
     files = authority.issue("a")
     both = Tls(files), Tls(files, mutual_name="a")
@@ -112,16 +112,16 @@ def test_a_certificate_whose_time_is_not_now_replaces_none_that_does(authority: 
     until = time.monotonic() + 10
     for each in both:
         while not each.renew():
-            assert time.monotonic() < until, "it is taken once its time has come"
+            assert time.monotonic() < until, "the certificate was not loaded after it became valid"
             time.sleep(0.05)
 
 
 @pytest.mark.parametrize(("mutual_name", "file"), [("", "cert"), ("a", "ca")])
-def test_a_file_that_is_written_while_it_is_read_changes_nothing(
+def test_a_file_that_changes_during_a_reload_keeps_the_old_certificate(
     authority: Authority, monkeypatch: pytest.MonkeyPatch, mutual_name: str, file: str
 ) -> None:
-    """It is read several times. An error that nobody expects would end the node, and all nodes at once where they get
-    their files at one moment."""
+    """A reload reads each file several times. An unexpected error would stop the node, or even all nodes if they
+    receive new files at the same time."""
     files = authority.issue("a")
     tls = Tls(files, mutual_name=mutual_name)
     before, load_chain = tls.server, ssl.SSLContext.load_cert_chain
@@ -137,8 +137,8 @@ def test_a_file_that_is_written_while_it_is_read_changes_nothing(
     assert tls.server is before
 
 
-def test_a_link_that_leads_elsewhere_is_a_new_certificate(authority: Authority) -> None:
-    """So Kubernetes changes a secret: the files stay links, and the folder behind them is another one."""
+def test_a_changed_symlink_triggers_a_reload(authority: Authority) -> None:
+    """Kubernetes updates a secret by pointing a symlink to a new folder."""
     versions = [Authority(authority.folder / name) for name in ("one", "two")]
     for each in versions:
         each.issue("a")
@@ -156,7 +156,7 @@ def test_a_link_that_leads_elsewhere_is_a_new_certificate(authority: Authority) 
 
 
 def served(tls: Tls, refused: list[str] | None = None, **options: Any) -> AbstractAsyncContextManager[int]:
-    """The port of an application that says how it was asked."""
+    """Serves an application that responds with the request's scheme. The context manager yields the port."""
 
     async def tell(request: web.Request) -> web.Response:
         return web.Response(text=request.scheme)
@@ -167,14 +167,14 @@ def served(tls: Tls, refused: list[str] | None = None, **options: Any) -> Abstra
 
 
 def in_both_loops(work: Callable[[], object]) -> None:
-    """uvloop has TLS of its own."""
+    """Runs `work` on asyncio and on uvloop, which has its own TLS code."""
     for make in (asyncio.new_event_loop, uvloop.new_event_loop):
         with asyncio.Runner(loop_factory=make) as runner:
             runner.run(work())
 
 
-def test_who_speaks_no_tls_is_told_so_and_may_ask_how_the_node_is(authority: Authority) -> None:
-    """A container engine asks whether a node is well, and knows no certificates."""
+def test_plaintext_gets_an_error_except_for_health_checks(authority: Authority) -> None:
+    """The health check of a container engine has no certificates."""
     tls = Tls(authority.issue("127.0.0.1"))
 
     async def ask() -> None:
@@ -189,7 +189,7 @@ def test_who_speaks_no_tls_is_told_so_and_may_ask_how_the_node_is(authority: Aut
     in_both_loops(ask)
 
 
-async def test_a_port_may_serve_both_while_a_cluster_goes_over(authority: Authority) -> None:
+async def test_optional_tls_serves_both_http_and_https(authority: Authority) -> None:
     tls = Tls(authority.issue("127.0.0.1"))
     async with served(tls, [], is_plain_served=True) as port, aiohttp.ClientSession() as session:
         for scheme in ("http", "https"):
@@ -197,8 +197,8 @@ async def test_a_port_may_serve_both_while_a_cluster_goes_over(authority: Author
                 assert scheme == await response.text()
 
 
-def test_who_does_not_shake_hands_is_closed(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before that a client is in no list of the listener, and would hold its descriptor for ever."""
+def test_a_stalled_handshake_times_out(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The listener tracks a connection only after the handshake, so its own timeouts would never close it."""
     monkeypatch.setattr(tls_site, "HANDSHAKE_SECONDS_MAX", 0.05)
     tls = Tls(authority.issue("127.0.0.1"))
 
@@ -208,7 +208,7 @@ def test_who_does_not_shake_hands_is_closed(authority: Authority, monkeypatch: p
             for sent in (b"", tls_site.HANDSHAKE_RECORD):
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)
                 writer.write(sent)
-                # What was sent may lie there unread: then the end is a reset.
+                # If the server has not read the data, its close arrives as a reset.
                 with suppress(ConnectionResetError):
                     assert await reader.read() == b""
                 writer.close()
@@ -217,8 +217,8 @@ def test_who_does_not_shake_hands_is_closed(authority: Authority, monkeypatch: p
     in_both_loops(stay_silent)
 
 
-async def test_of_too_many_that_shake_hands_the_oldest_makes_room(authority: Authority) -> None:
-    """Who says nothing must not keep out who does."""
+async def test_too_many_pending_handshakes_evict_the_oldest(authority: Authority) -> None:
+    """Silent clients must not lock out working clients."""
     tls = Tls(authority.issue("127.0.0.1"))
     async with served(tls) as port, aiohttp.ClientSession() as session:
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(3)]
@@ -231,10 +231,10 @@ async def test_of_too_many_that_shake_hands_the_oldest_makes_room(authority: Aut
             writer.close()
 
 
-async def test_who_opens_many_connections_drives_out_their_own(
+async def test_a_connection_flood_evicts_only_handshakes_from_its_own_address(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Somebody on a slow line needs a moment to shake hands, and another one opens thousands in it."""
+    """A client on a slow link must finish its handshake while another client opens thousands of connections."""
     tls, addresses = Tls(authority.issue("127.0.0.1")), chain(["slow"], repeat("flood"))
     monkeypatch.setattr(tls_site, "counted_address", lambda _: next(addresses))
     async with served(tls) as port:
@@ -251,8 +251,8 @@ async def test_who_opens_many_connections_drives_out_their_own(
 
 
 @pytest.mark.long
-def test_the_last_answer_is_whole_for_who_takes_it_slowly(authority: Authority) -> None:
-    """The connection is closed at once, and the end of the answer waits in the node still."""
+def test_a_slow_reader_receives_the_complete_last_response(authority: Authority) -> None:
+    """The server closes the connection while the end of the response is still in its buffer."""
     tls, body = Tls(authority.issue("127.0.0.1")), bytes(12_000_000)
 
     async def tell(_: web.Request) -> web.Response:
@@ -272,7 +272,7 @@ def test_the_last_answer_is_whole_for_who_takes_it_slowly(authority: Authority) 
     in_both_loops(take)
 
 
-async def test_who_has_shaken_hands_counts_among_the_connections(authority: Authority) -> None:
+async def test_tls_connections_count_towards_the_connection_limit(authority: Authority) -> None:
     tls, refused = Tls(authority.issue("127.0.0.1")), list[str]()
     async with served(tls, refused, connections_max=2) as port:
         opened = [await asyncio.open_connection("127.0.0.1", port, ssl=tls.client) for _ in range(3)]
@@ -284,7 +284,7 @@ async def test_who_has_shaken_hands_counts_among_the_connections(authority: Auth
             writer.close()
 
 
-def test_tls_is_of_a_version_that_nobody_has_broken(authority: Authority) -> None:
+def test_the_minimum_version_is_tls_1_2(authority: Authority) -> None:
     tls = Tls(authority.issue("a"))
 
     assert min(tls.server.minimum_version, tls.client.minimum_version) >= ssl.TLSVersion.TLSv1_2

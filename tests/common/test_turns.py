@@ -1,11 +1,11 @@
-"""common/turns.py: work takes turns."""
+"""Tests `Turns` (common/turns.py), which spreads work over iterations of the event loop."""
 
 import asyncio
 
 from common.turns import Turns
 
 
-async def test_so_much_begins_in_one_turn_of_the_loop_in_the_order_in_which_it_came() -> None:
+async def test_each_loop_iteration_admits_a_budget_of_work_in_arrival_order() -> None:
     turns, begun, turn = Turns(100), [], 0
 
     async def work(number: int) -> None:
@@ -21,6 +21,6 @@ async def test_so_much_begins_in_one_turn_of_the_loop_in_the_order_in_which_it_c
 
     by_turn = [[number for at, number in begun if at == each] for each in range(turn + 1)]
     assert [numbers for numbers in by_turn if numbers] == [[0, 1, 2], [3, 5, 6], [7, 8, 9]]
-    # All is at rest: what comes later begins at once.
+    # Once the wait list is empty, new work starts immediately.
     await asyncio.sleep(0)
     await asyncio.wait_for(turns.wait(1_000), 1)

@@ -1,4 +1,4 @@
-"""common/web.py and common/middleware.py: every generic row of the table of errors, through a real server."""
+"""Tests request parsing and error responses (common/web.py, common/middleware.py) through a real server."""
 
 import asyncio
 import json
@@ -34,7 +34,7 @@ class Thing(msgspec.Struct, forbid_unknown_fields=True):
     key: str
     ttl: Annotated[float, msgspec.Meta(gt=0, le=3600)] | None = None
     count: Annotated[int, msgspec.Meta(ge=1, le=100)] = 1
-    #: Fields that say what they are: a refusal must look through that.
+    #: Error messages must also work for fields that are annotated with a description.
     mode: Annotated[Literal["X", "S"], msgspec.Meta(description="of both")] = "X"
     value: msgspec.Raw = msgspec.Raw(b"null")
     parts: Annotated[list[Part], msgspec.Meta(max_length=2, description="some")] = []
@@ -182,8 +182,8 @@ JSON = {"Content-Type": "application/json"}
         (b'{"key": "a", "' + b"x" * 5000 + b'": 1}', "There is no field `xxx"),
     ],
 )  # fmt: skip
-async def test_a_bad_body_is_refused_by_a_sentence_that_names_the_field(client, body, named):
-    """Goal: 400 `bad_request`, and whoever reads `detail` knows what to change; never a novel."""
+async def test_an_invalid_body_gets_an_error_that_names_the_field(client, body, named):
+    """`detail` must be short and explain how to fix the request."""
     response = await client.post("/thing", data=body, headers=JSON)
 
     answer = await response.json()
@@ -193,8 +193,8 @@ async def test_a_bad_body_is_refused_by_a_sentence_that_names_the_field(client, 
 
 
 @pytest.mark.parametrize(("outside", "status"), [(896, 200), (897, 400)])
-async def test_every_python_takes_values_that_are_as_deep(client, outside, status):
-    """Goal: who takes a value out can read it. Brackets in texts and one behind the other make nothing deeper."""
+async def test_the_nesting_limit_is_the_same_on_every_python_version(client, outside, status):
+    """A client must be able to parse every stored value. Brackets in strings and sibling arrays add no depth."""
     inside = [["]", "[[", "\\", '\\"{', "", "a"], {"]": {}}, *[[]] * 1_000]
     value = "[" * outside + json.dumps(inside) + "]" * outside
 
@@ -209,8 +209,8 @@ async def test_every_python_takes_values_that_are_as_deep(client, outside, statu
      b'{"key": "a", "value": "\xed\xa0\x80"}', '{"key": "a"}'.encode("utf-16")],
     ids=["text", "raw", "name in raw", "surrogate in raw", "UTF-16"],
 )  # fmt: skip
-async def test_bytes_that_are_not_utf_8_are_refused(client, body):
-    """Goal: also in values that nobody decodes here: they are stored and handed out as JSON."""
+async def test_invalid_utf_8_is_rejected(client, body):
+    """This includes raw values, which the node does not decode but later returns as JSON."""
     response = await client.post("/thing", data=body, headers=JSON)
 
     answer = await response.json()
@@ -223,8 +223,8 @@ async def test_bytes_that_are_not_utf_8_are_refused(client, body):
     [b"nul", b"01", b"1.", b"+1", b".5", b"[1,]", b"{1:2}", b"'a'", b'"\\x"', b'"\\u12"', b'"\n"', b"/**/1",
      b"NaN", b"-Infinity", b'"\\ud800"', b"[1 2]", b'{"a"}', b"\xef\xbb\xbf1"],
 )  # fmt: skip
-async def test_a_value_kept_as_it_came_is_json_all_the_same(client, value):
-    """Goal: `msgspec.Raw` fields are stored undecoded, so what is no JSON must be refused at the door."""
+async def test_a_raw_value_must_be_valid_json(client, value):
+    """`msgspec.Raw` fields are stored without decoding, so they must be validated on input."""
     response = await client.post("/thing", data=b'{"key": "a", "value": ' + value + b"}", headers=JSON)
 
     assert response.status == 400
@@ -233,8 +233,8 @@ async def test_a_value_kept_as_it_came_is_json_all_the_same(client, value):
 @pytest.mark.parametrize(
     "value", [b'{"b": [1, 2.5e3, null, true], "\xc3\xa9": "\\ud83d\\ude00"}', b"-0.0", b"1e400", b"9" * 100, b'""']
 )
-async def test_a_value_kept_as_it_came_is_handed_out_as_it_came(client, value):
-    """Goal: any JSON value, numbers that no machine type holds included, survives byte for byte."""
+async def test_a_raw_value_is_returned_byte_for_byte(client, value):
+    """This includes numbers that do not fit into a 64-bit integer or float."""
     response = await client.post("/thing", data=b'{"key": "a", "value": ' + value + b"}", headers=JSON)
 
     assert response.status == 200
@@ -245,8 +245,8 @@ async def test_a_value_kept_as_it_came_is_handed_out_as_it_came(client, value):
     "content_type", ["application/json", "application/x-www-form-urlencoded", "text/plain", None]
 )
 async def test_an_empty_body_is_fine_with_any_content_type(client, content_type):
-    """Goal: PowerShell sends a form's content type with a bare POST, and curl sends none. It reads JSON without a
-    charset as Latin-1."""
+    """For an empty POST, PowerShell sends a form content type and curl sends no content type. The response needs a
+    charset, because PowerShell otherwise decodes JSON as Latin-1."""
     response = await client.post("/options", data=b"", **typed(content_type))
 
     assert (response.status, await response.json()) == (200, {"ok": True, "wait": 0.0})
@@ -255,7 +255,7 @@ async def test_an_empty_body_is_fine_with_any_content_type(client, content_type)
 
 
 def typed(content_type):
-    """What to ask with this content type, or without any."""
+    """Returns the request options for this content type. None omits the header."""
     if content_type is None:
         return {"skip_auto_headers": ["Content-Type"]}
     return {"headers": {"Content-Type": content_type}}
@@ -274,9 +274,9 @@ def typed(content_type):
         (None, 415),
     ],
 )
-async def test_a_body_has_to_say_that_it_is_json(client, content_type, status):
-    """Goal: clients spell it in many ways. A page of another site can send a body without a content type, without
-    asking first."""
+async def test_a_body_requires_a_json_content_type(client, content_type, status):
+    """Clients spell the type in many ways. A missing type is rejected, because another website can send such a body
+    without a CORS preflight."""
     response = await client.post("/options", data=b'{"wait": 1}', **typed(content_type))
 
     answer = await response.json()
@@ -287,7 +287,7 @@ async def test_a_body_has_to_say_that_it_is_json(client, content_type, status):
 
 
 async def test_a_body_of_two_megabytes_is_too_large(client):
-    """Goal: 413 with the limit, and the next request is served."""
+    """The error names the limit, and the server handles the next request normally."""
     response = await client.post("/thing", data=b'{"key": "' + b"a" * (2 << 20) + b'"}', headers=JSON)
 
     answer = await response.json()
@@ -302,7 +302,7 @@ async def test_a_body_of_two_megabytes_is_too_large(client):
      ('{"key": "ä"}'.encode(), {"ok": True, "key": "ä", "value": None})],
 )  # fmt: skip
 async def test_a_byte_order_mark_before_the_json_is_skipped(client, body, answered):
-    """Goal: Windows saves UTF-8 with one; RFC 8259 lets a reader ignore it."""
+    """Windows tools often write a byte order mark, and RFC 8259 allows a parser to ignore it."""
     response = await client.post("/thing", data=b"\xef\xbb\xbf" + body, headers=JSON)
 
     assert (response.status, await response.json()) == (200, answered)
@@ -312,8 +312,8 @@ async def test_a_byte_order_mark_before_the_json_is_skipped(client, body, answer
     ("path", "allowed"),
     [("/", "GET, HEAD, OPTIONS, POST"), ("/thing", "OPTIONS, POST"), ("/thing/read", "GET, HEAD, OPTIONS")],
 )
-async def test_options_name_the_methods(client, path, allowed):
-    """Goal: a load balancer that asks `OPTIONS /` finds a server that works."""
+async def test_options_lists_the_allowed_methods(client, path, allowed):
+    """Load balancers use `OPTIONS /` as a health check."""
     response = await client.options(path)
 
     assert (response.status, response.headers["Allow"], (await response.json())["ok"]) == (200, allowed, True)
@@ -321,14 +321,13 @@ async def test_options_name_the_methods(client, path, allowed):
 
 
 async def test_a_body_may_be_announced_with_expect_100_continue(client):
-    """Goal: PowerShell and curl wait for `100 Continue` before a body."""
+    """PowerShell and curl wait for `100 Continue` before they send a body."""
     response = await client.post("/options", data=b'{"wait": 1}', headers=JSON, expect100=True)
 
     assert response.status == 200
 
 
-async def test_another_method_names_the_right_one(client):
-    """Goal: 405 with the `Allow` header and a sentence."""
+async def test_a_wrong_method_returns_405_and_names_the_right_method(client):
     response = await client.get("/thing")
 
     answer = await response.json()
@@ -336,8 +335,8 @@ async def test_another_method_names_the_right_one(client):
     assert "`POST /thing`" in answer["detail"]
 
 
-async def test_known_trouble_carries_its_facts_and_headers(client):
-    """Goal: the body holds the facts, the headers `Retry-After`; what Raft raises is translated first."""
+async def test_an_api_error_includes_its_fields_and_headers(client):
+    """Errors from lower layers, such as Raft, are translated into API errors first."""
     response, lower = await client.get("/trouble/known"), await client.get("/trouble/lower")
 
     answer = {"ok": False, "reason": "overloaded", "detail": "Later.", "waiting": 3}
@@ -346,8 +345,8 @@ async def test_known_trouble_carries_its_facts_and_headers(client):
     assert (lower.status, (await lower.json())["reason"]) == (504, "outcome_unknown")
 
 
-async def test_an_unknown_error_shows_no_trace(client, caplog):
-    """Goal: 500 `internal`; the details are in the log, not in the answer."""
+async def test_an_unexpected_error_returns_500_without_details(client, caplog):
+    """The details appear only in the log."""
     response = await client.get("/trouble/unknown")
 
     text = await response.text()
@@ -356,31 +355,29 @@ async def test_an_unknown_error_shows_no_trace(client, caplog):
     assert "Zero" not in text
 
 
-async def test_trouble_that_no_client_waits_for_any_more_is_no_fault_of_the_node(client):
-    """Goal: a client that hung up just before its request was refused leaves no error in the log."""
+async def test_an_error_after_a_disconnect_is_not_logged_as_an_error(client):
     with capture_logs() as lines, pytest.raises(Exception, match=r"(?i)disconnect"):
         await client.get("/trouble/hung-up")
 
     assert [line for line in lines if line["log_level"] == "error"] == []
 
 
-async def test_a_redirect_passes(client):
-    """Goal: what aiohttp raises for other ends than errors is left alone."""
+async def test_a_redirect_is_not_treated_as_an_error(client):
     response = await client.get("/trouble/redirect", allow_redirects=False)
 
     assert (response.status, response.headers["Location"]) == (302, "/thing")
 
 
-async def test_half_an_answer_is_cut_and_not_completed_by_an_error(client):
-    """Goal: a client never reads an error's JSON as the rest of its data."""
+async def test_an_error_after_a_partial_response_closes_the_connection(client):
+    """The client must not read the error's JSON as the rest of its data."""
     response = await client.get("/trouble/half")
 
     with pytest.raises(Exception, match=r"(?i)payload|closed|disconnect"):
         assert b"internal" not in await response.read()
 
 
-async def test_the_guard_comes_before_the_body(client):
-    """Goal: who may not ask learns nothing about bodies."""
+async def test_the_guard_runs_before_the_body_is_parsed(client):
+    """An unauthorized client must not receive validation errors."""
     response = await client.post("/thing", data=b"no json", headers={**JSON, "X-Stranger": "1"})
 
     assert (response.status, (await response.json())["reason"]) == (403, "forbidden")
@@ -403,8 +400,7 @@ async def test_the_guard_comes_before_the_body(client):
         ("&".join(f"k{n}=1" for n in range(40)), "over 32 parameters"),
     ],
 )
-async def test_a_bad_query_is_refused_by_a_sentence_that_names_the_parameter(client, query, named):
-    """Goal: the same care for queries as for bodies."""
+async def test_an_invalid_query_gets_an_error_that_names_the_parameter(client, query, named):
     response = await client.get(f"/thing/read?{query}")
 
     answer = await response.json()
@@ -418,14 +414,13 @@ async def test_a_bad_query_is_refused_by_a_sentence_that_names_the_parameter(cli
      ("key=5&", "5"), ("limit=5&key=a=b", "a=b"), ("key=a%26limit%3D5", "a&limit=5")],
 )  # fmt: skip
 async def test_a_query_is_decoded_once(client, query, key):
-    """Goal: a key comes through as it was meant."""
     response = await client.get(URL(f"/thing/read?{query}", encoded=True))
 
     assert (response.status, (await response.json())["key"]) == (200, key)
 
 
-async def test_a_query_of_a_post_is_refused_by_name(client):
-    """Goal: `/queue/purge?state=dead` does not drop all messages, whatever its body says."""
+async def test_a_post_with_a_query_parameter_is_rejected(client):
+    """If the query were ignored, `/queue/purge?state=dead` could remove all messages."""
     response = await client.post("/thing?state=dead", json={"key": "a"})
 
     assert (response.status, "`state` stands in the address" in (await response.json())["detail"]) == (400, True)
@@ -439,8 +434,8 @@ async def raw_exchange(client, data: bytes) -> bytes:
     return answer
 
 
-async def test_raw_bytes_in_a_query_are_refused(client):
-    """Goal: bytes that are not UTF-8 do not become a key of replacement characters."""
+async def test_invalid_utf_8_in_a_query_is_rejected(client):
+    """The bytes must not become a key with replacement characters."""
     answer = await raw_exchange(client, b"GET /thing/read?key=\xff HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 
     assert b" 400 " in answer.partition(b"\r\n")[0]
@@ -448,13 +443,12 @@ async def test_raw_bytes_in_a_query_are_refused(client):
 
 @pytest.mark.parametrize("name", ["a", "x" * 256, "é" * 128, "a b", "user:42", "日本", "a\u200bb", "😀"])
 def test_names_are_any_text_up_to_256_bytes(name):
-    """Goal: names are the clients' own words."""
     assert check_name(name, "key") == name
 
 
 @pytest.mark.parametrize("name", ["u\u0308ber", "a\u200bb", "a\u00a0b"])
-def test_a_name_that_looks_like_another_one_is_told_of_now_and_then(monkeypatch, name):
-    """Goal: whoever wonders why two jobs run at once finds it in the log."""
+def test_a_lookalike_name_logs_a_rate_limited_warning(monkeypatch, name):
+    """Two names that look the same are different locks. The log helps to explain why two jobs ran at once."""
     monkeypatch.setattr(names, "log", SparseLog(names.log._logger, clock=lambda: 0.0))
 
     with capture_logs() as logged:
@@ -475,7 +469,7 @@ def labels_counted(metrics: Metrics) -> set[tuple[str, str, str]]:
 
 
 async def test_requests_are_counted_by_template_never_by_path():
-    """Goal: no client can choose the number of series."""
+    """Otherwise a client could create any number of metric series."""
     metrics = Metrics()
     async with serving(make_app(metrics)) as client:
         for _ in range(3):
@@ -498,8 +492,7 @@ async def test_requests_are_counted_by_template_never_by_path():
     assert 'http_request_seconds_count{method="POST",route="/options",status="200"} 3.0\n' in page
 
 
-async def test_a_client_that_goes_away_is_counted_as_such():
-    """Goal: cancelled waits do not look like answers."""
+async def test_a_disconnected_client_is_counted_with_status_499():
     metrics = Metrics()
     started = asyncio.Event()
     app = make_app(metrics)
@@ -526,8 +519,8 @@ async def test_a_client_that_goes_away_is_counted_as_such():
 
 
 @pytest.mark.parametrize("hangs_up", [True, False])
-async def test_a_closed_connection_is_known_before_the_event_loop_hears_of_it(hangs_up: bool) -> None:
-    """Goal: what was decided for a client that is no more can be taken back."""
+async def test_a_disconnect_is_detected_before_the_event_loop_reports_it(hangs_up: bool) -> None:
+    """The node can then undo an operation for a client that will not receive the response."""
     seen: list[bool] = []
 
     async def handle(request: web.Request) -> web.Response:
@@ -547,12 +540,12 @@ async def test_a_closed_connection_is_known_before_the_event_loop_hears_of_it(ha
     assert seen == [False, hangs_up]
 
 
-async def test_large_bodies_that_arrive_together_are_decoded_in_turns_of_their_own() -> None:
-    """Others have their turns in between."""
+async def test_concurrent_large_bodies_are_decoded_in_separate_loop_iterations() -> None:
+    """Small requests run between them."""
     turns, now = Turns(BODY_BYTES_PER_TURN), 0
 
     class Whole:
-        """A request whose body is there."""
+        """A fake request with a body that has already arrived."""
 
         rel_url = URL("/thing")
 

@@ -1,4 +1,4 @@
-"""common/wire.py: what is packed comes back; what a disk or a peer hands us does no worse than `WireError`."""
+"""Tests serialization (common/wire.py). Values round-trip, and malformed input raises only `WireError`."""
 
 import pytest
 from hypothesis import given
@@ -23,8 +23,7 @@ _VALUES = st.recursive(
 
 
 @given(_VALUES)
-def test_what_is_packed_comes_back_with_its_types(value):
-    """Goal: bytes stay bytes, text stays text, whole numbers of 64 bits stay whole."""
+def test_values_round_trip_with_their_types(value):
     back = unpack(pack(value))
 
     assert value == back
@@ -32,13 +31,12 @@ def test_what_is_packed_comes_back_with_its_types(value):
 
 
 @given(_VALUES)
-def test_what_is_packed_without_checks_is_the_same(value):
-    """Goal: nodes that pack in either way understand each other."""
+def test_packing_without_checks_gives_the_same_bytes(value):
     assert pack(value) == pack_known(value)
 
 
 def test_tuples_come_back_as_lists():
-    """Goal: commands may hold tuples; msgpack knows only one kind of list."""
+    """Commands may contain tuples, but msgpack has only one array type."""
     assert unpack(pack((1, (b"a", "b")))) == [1, [b"a", "b"]]
 
 
@@ -47,14 +45,12 @@ def test_tuples_come_back_as_lists():
     [1 << 64, -(1 << 63) - 1, "\ud800", object(), {1, 2}, bytes(MESSAGE_BYTES_MAX)],
     ids=["too large", "too small", "lone surrogate", "object", "set", "too long"],
 )
-def test_what_cannot_be_packed_is_refused(value):
-    """Goal: one kind of error, whatever is wrong with the value."""
+def test_an_unsupported_value_raises_wire_error(value):
     with pytest.raises(WireError):
         pack(value)
 
 
-def test_a_value_that_holds_itself_is_refused():
-    """Goal: no endless recursion."""
+def test_a_self_referencing_value_is_rejected():
     value: list = []
     value.append(value)
 
@@ -62,8 +58,8 @@ def test_a_value_that_holds_itself_is_refused():
         pack(value)
 
 
-def test_a_list_that_could_not_be_read_back_is_not_written():
-    """Goal: what is on disk can be unpacked again; the limit of items holds on both sides."""
+def test_a_list_that_is_too_long_to_unpack_is_not_packed():
+    """The item limit applies in both directions, so that all data on disk can be read again."""
     with pytest.raises(WireError):
         pack([0] * (ITEMS_MAX + 1))
 
@@ -89,23 +85,21 @@ def test_a_list_that_could_not_be_read_back_is_not_written():
         }.items()
     ],
 )
-def test_malformed_bytes_are_refused(data):
-    """Goal: a broken record or a hostile peer gets `WireError`, with no room set aside for what it claims. Where the
-    type is known, a value of another type is as good as malformed."""
+def test_malformed_bytes_are_rejected(data):
+    """The parser must not allocate memory for a length that the input only claims. For a typed unpacker, a value of
+    another type also counts as malformed."""
     for read in (unpack, *map(unpacker, (list[int], tuple[str, ...], dict[str, int], bytes))):
         with pytest.raises(WireError):
             read(data)
 
 
-def test_bytes_over_the_limit_are_refused_unread():
-    """Goal: the limit holds on what arrives as well."""
+def test_input_over_the_size_limit_is_rejected_before_parsing():
     with pytest.raises(WireError, match="over the limit"):
         unpack(b"\xc0" * (MESSAGE_BYTES_MAX + 1))
 
 
 @given(st.binary(max_size=200))
 def test_random_bytes_give_a_value_or_a_wire_error(data):
-    """Goal: never another exception, whatever comes in."""
     try:
         unpack(data)
     except WireError as error:
@@ -113,8 +107,8 @@ def test_random_bytes_give_a_value_or_a_wire_error(data):
 
 
 @given(_VALUES, st.data())
-def test_every_cut_of_a_packed_value_is_refused(value, data):
-    """Goal: a torn record is never taken for a shorter whole one."""
+def test_every_truncation_of_a_packed_value_is_rejected(value, data):
+    """A torn record must never be read as a shorter, complete record."""
     packed = pack(value)
     length = data.draw(st.integers(0, len(packed) - 1))
 

@@ -137,7 +137,7 @@ class Replica:
 
     @contextmanager
     def behind_a_snapshot(self) -> Iterator[None]:
-        """This node receives the entries applied in the block as a snapshot, so its listeners get no events."""
+        """Simulates that this node receives the entries of the `with` block as a snapshot, without their events."""
         heard, self.subscribers = self.subscribers, []
         yield
         restored = self.log.service.replicated()

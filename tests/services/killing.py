@@ -19,10 +19,8 @@ STEPS_MAX = 1_000
 
 
 def is_killed_at(step: int, work: Callable[[], None]) -> bool:
-    """Runs `work` in a child process and kills it before disk operation number `step` (counted from 0).
-
-    Returns False if `work` finished before it reached that step.
-    """
+    """Runs `work` in a child and kills it before disk operation `step` (from 0). Returns False if it finished
+    first."""
     child = os.fork()
     if not child:
         _run(step, work)
@@ -30,7 +28,7 @@ def is_killed_at(step: int, work: Callable[[], None]) -> bool:
     if os.WIFSIGNALED(status):
         assert os.WTERMSIG(status) == signal.SIGKILL
         return True
-    assert os.WEXITSTATUS(status) == 0, f"what was to be killed at step {step} has failed"
+    assert os.WEXITSTATUS(status) == 0, f"the child failed before it reached step {step}"
     return False
 
 

@@ -73,10 +73,8 @@ class StreamClient:
         return cls(socket, greeting)
 
     async def ask(self, operation: str, body: Any, **options: Any) -> Told:
-        """Sends a request and returns its response.
-
-        Cancelling the caller cancels the request. A `msgspec.Raw` body is sent unchanged.
-        """
+        """Sends a request and returns its response. Cancelling the caller cancels the request. A `msgspec.Raw` body
+        is sent unchanged."""
         self._last_id += 1
         number = self._last_id
         answer = self._asked[number] = asyncio.get_running_loop().create_future()

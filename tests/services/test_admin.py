@@ -218,7 +218,7 @@ async def test_an_unknown_metrics_format_is_rejected():
 
 
 async def test_concurrent_scrapes_are_serialized(monkeypatch):
-    """Many concurrent scrapes would occupy the event loop for so long that a leader loses its leadership."""
+    """Many concurrent scrapes would block the event loop, and a leader would lose its leadership."""
     under_way, most = 0, 0
 
     async def in_tiny_slices(items):

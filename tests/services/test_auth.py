@@ -128,10 +128,8 @@ async def test_unknown_routes_also_require_a_token(closed_client, method, path, 
     ],
 )  # fmt: skip
 async def test_trusted_hosts_and_origins_are_accepted(headers):
-    """Trusted hosts are loopback names, IP literals, the cluster's node ids and hosts, and `allowed_hosts`.
-
-    A page that was served by a cluster node or by localhost may call any node.
-    """
+    """Trusted hosts are loopback names, IP literals, the cluster's node ids and hosts, and `allowed_hosts`. A page
+    that was served by a cluster node or by localhost may call any node."""
     async with serving(make_app(allowed_hosts="LB.example.com")) as client:
         statuses = [(await client.request(*each, headers=headers)).status for each in (GET_VALUE, ACQUIRE)]
 
@@ -154,10 +152,8 @@ async def test_trusted_hosts_and_origins_are_accepted(headers):
     ],
 )  # fmt: skip
 async def test_untrusted_hosts_and_origins_are_rejected(open_client, asked, header, values, named):
-    """Another website must not reach the node through a visitor's browser.
-
-    The cases include DNS rebinding and `<img src="http://localhost:8001/cache/read?...">`, which sends no Origin.
-    """
+    """Another website must not reach the node through a visitor's browser. The cases include DNS rebinding and
+    `<img src="http://localhost:8001/cache/read?...">`, which sends no Origin."""
     for value in values:
         response = await open_client.request(*asked, headers={"Host": "localhost", header: value})
 

@@ -27,7 +27,7 @@ def interrupted() -> Iterator[bytes]:
 
 
 def never() -> Iterator[bytes]:
-    raise AssertionError("it was asked for before the file was looked at")
+    raise AssertionError("the backup was requested before the target file was checked")
     yield b""
 
 

@@ -29,8 +29,8 @@ def test_surviving_nodes_report_the_election_after_the_leader_is_killed() -> Non
         assert leader is not None
         left = [name for name in world.nodes if name != leader.name]
         leader.kill()
-        world.until(lambda: all(told(world, name)[-1]["previous_leader"] for name in left), 10, "they lost it")
-        world.until(lambda: all(told(world, name)[-1]["over"] for name in left), 10, "it is over")
+        world.until(lambda: all(told(world, name)[-1]["previous_leader"] for name in left), 10, "the leader is lost")
+        world.until(lambda: all(told(world, name)[-1]["over"] for name in left), 10, "the election is over")
         found = [told(world, name)[-1] for name in left]
 
     winner = next(each for each in found if each["steps"][1]["step"] == "pre_vote")

@@ -74,10 +74,8 @@ def test_limits_survive_a_snapshot(group: str) -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_a_restored_replica_behaves_the_same_under_random_limit_changes(seed: int) -> None:
-    """Sets valid limits at random log positions, far above and far below the usage.
-
-    No command may raise, both replicas must return the same results, and a new limit may remove only dead letters.
-    """
+    """Sets valid limits at random log positions, far above and far below the usage. No command may raise, both
+    replicas must return the same results, and a new limit may remove only dead letters."""
     rng = random.Random(seed)
     replica, twin = Log("queue"), Log("queue")
     delivered: list[tuple[int, str]] = []
@@ -146,10 +144,8 @@ def test_an_unknown_limit_is_an_error_in_the_log_and_in_a_snapshot() -> None:
 
 
 def test_the_defaults_are_frozen() -> None:
-    """Do not update this test to match a new default.
-
-    The log does not record the defaults, so replicas of two releases with different defaults would diverge.
-    """
+    """Do not update this test to match a new default. The log does not record the defaults, so replicas of two
+    releases with different defaults would diverge."""
     declared = {group: Log(group).machine.limits.declared.values() for group in SERVICES}
     defaults = {group: {limit.name: limit.default for limit in limits} for group, limits in declared.items()}
 

@@ -32,10 +32,8 @@ def named(operation: Operation) -> str:
 
 
 def test_every_route_comes_from_the_table():
-    """A route outside the table would have no role and no docs.
-
-    The exceptions are the stream, the OpenAPI document, the web pages and SQS, which has its own table.
-    """
+    """A route outside the table would have no role and no docs. The exceptions are the stream, the OpenAPI
+    document, the web pages and SQS, which has its own table."""
     app = create_app(load_settings({}, {}))
 
     served = {(route.method, route.resource.canonical) for route in app.router.routes() if route.method != "HEAD"}
@@ -92,7 +90,7 @@ async def test_without_known_addresses_the_error_names_the_other_group():
      ("/queue/get", "`POST /queue/deq`"), ("/queue/declare", "`POST /queue/config`"),
      ("/lock/unlock", "`POST /lock/release`"), ("/cache/set", "`POST /cache/put`")],
 )  # fmt: skip
-async def test_an_unknown_route_names_the_nearest(path, nearest):
+async def test_an_unknown_route_suggests_the_most_similar_route(path, nearest):
     told = await refusal_of(path)
 
     assert told["reason"] == "no_such_route"

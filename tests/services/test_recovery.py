@@ -189,7 +189,7 @@ def test_recovery_as_root_keeps_the_file_owner(tmp_path: Path) -> None:
         ("", "node2/data", "node3", "node3"),
         ("", "somewhere", "node3", "node3"),
     ],
-    ids=["recorded", "the record is damaged", "by the path", "said, which is more than a path", "said"],
+    ids=["PROCESS file", "damaged PROCESS file", "path", "option wins over path", "option"],
 )
 def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
     record: str, path: str, given: str, expected: str, tmp_path: Path
@@ -216,7 +216,7 @@ def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
         ("", "no id", "--id: 'no id' is no node id"),
     ],
 )
-def test_a_disk_whose_node_is_not_clear_is_left_alone(record: str, given: str, problem: str, tmp_path: Path) -> None:
+def test_an_unclear_node_id_changes_no_data(record: str, given: str, problem: str, tmp_path: Path) -> None:
     write_disk(tmp_path / "lock", "lock")
     if record:
         (tmp_path / "PROCESS").write_text(record)
@@ -247,7 +247,7 @@ def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path: P
     ],
     ids=["put aside", "empty", "nothing"],
 )
-def test_what_is_no_groups_folder_is_told(make: Callable[[Path], object], problem: str, tmp_path: Path) -> None:
+def test_a_folder_without_data_is_reported(make: Callable[[Path], object], problem: str, tmp_path: Path) -> None:
     make(tmp_path)
 
     with pytest.raises(ClusterError, match=problem):

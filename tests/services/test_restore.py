@@ -111,7 +111,7 @@ def test_no_order_of_backups_and_restores_reuses_a_number(seed: int) -> None:
         groups.append((now_us, begins))
 
 
-@pytest.mark.parametrize("number", [5, 10**15], ids=["as ever", "ahead of the clock, since one ran ahead"])
+@pytest.mark.parametrize("number", [5, 10**15], ids=["normal", "counter ahead of the clock"])
 @pytest.mark.parametrize("behind_us", [0, 1, 5 * SECOND_US - 3, -60 * SECOND_US])
 def test_a_slightly_slow_clock_reuses_no_number(behind_us: int, number: int) -> None:
     """On the restoring host, the time of the backup may still be in the future."""
@@ -149,7 +149,7 @@ def test_a_clearly_wrong_clock_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_
 @pytest.mark.parametrize(
     "wrong",
     [lambda _: "r0", lambda _: life.given_life(), lambda folder: load_backup(backup_in(folder, "lock")).life],
-    ids=["no life", "not of a restore", "of another backup"],
+    ids=["malformed", "not from a restore", "from another backup"],
 )
 def test_a_group_identity_from_another_source_is_rejected(
     wrong: Callable[[Path], str], tmp_path: Path

@@ -158,7 +158,7 @@ def write_raised(directory: Path, *, snapshot: bool) -> None:
 
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
-async def test_a_node_does_not_start_a_group_on_the_data_of_a_later_version(tmp_path: Path, snapshot: bool) -> None:
+async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path: Path, snapshot: bool) -> None:
     """The node serves its other groups, names the required release and keeps the data."""
     write_raised(tmp_path / "data" / "lock", snapshot=snapshot)
     files = {path.name for path in (tmp_path / "data" / "lock").iterdir()}

@@ -1,19 +1,20 @@
-"""What schemathesis sends is changed where it would only cost time, or where JSON Schema and JSON differ.
+"""Hooks for schemathesis.
 
-And it holds a node to its description more closely than clients may, who have to expect what later nodes will add.
+They shorten long waits and send whole floats as integers. They also reject undocumented response fields, which real
+clients must tolerate because later releases may add fields.
 """
 
 from typing import Any
 
 import schemathesis
 
-#: Waits longer than this are cut down to it, seconds.
+#: Longer waits are shortened to this number of seconds.
 WAIT_S = 0.01
 
 
 @schemathesis.hook
 def before_load_schema(context: Any, raw_schema: dict[str, Any]) -> None:
-    """Let answers have no field that is not described."""
+    """Forbids undocumented fields in responses."""
     for schema in raw_schema["components"]["schemas"].values():
         schema.setdefault("additionalProperties", False)
 
@@ -21,18 +22,18 @@ def before_load_schema(context: Any, raw_schema: dict[str, Any]) -> None:
 @schemathesis.hook
 def before_call(context: Any, case: Any, kwargs: Any) -> None:
     if isinstance(case.body, dict | list | float):
-        # To set no body again, where one is not needed, would count as a wrong one.
+        # Assign only to an existing body. Reassigning an absent optional body would count as an invalid body.
         case.body = whole(case.body)
     for fields in (case.body, case.query):
         if isinstance(fields, dict) and isinstance(fields.get("wait"), int | float) and 0 < fields["wait"] <= 3_600:
             fields["wait"] = WAIT_S
     if case.operation.definition.raw["operationId"] == "queue.enq" and isinstance(case.body, dict):
-        # Else the links that follow would have no queue to hand on.
+        # The OpenAPI links that follow need an explicit queue name.
         case.body.setdefault("queue", "default")
 
 
 def whole(value: Any) -> Any:
-    """The same with 5 for 5.0: to a schema both are whole numbers, and programs write the first."""
+    """Recursively replaces 5.0 with 5. JSON Schema treats both as integers, but real clients send 5."""
     if isinstance(value, list):
         return [whole(each) for each in value]
     if isinstance(value, dict):

@@ -1,8 +1,11 @@
-"""`python -m tests.services.openapi.run`: requests that are made up from a node's own description of itself.
+"""Fuzzes a node with requests generated from its OpenAPI document: `python -m tests.services.openapi.run`.
 
-schemathesis sends what the description allows and what it forbids, alone and along its links. Checked: the node meets
-no fault of its own; each answer has a status, a form and headers that the description names; what it forbids is
-refused, what it allows is not, and nothing is done without a token. `schemathesis.toml` has the details.
+schemathesis sends valid and invalid requests, both alone and in sequences that follow the document's links. It
+checks these properties (`schemathesis.toml` has the details):
+- The node has no internal error.
+- The status, body and headers of each response match the document.
+- Invalid requests are rejected, and valid requests are accepted.
+- Protected operations require a token.
 """
 
 import argparse
@@ -19,13 +22,13 @@ from tests.cluster.tools import call, free_node_port, wait_until
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
 TOKEN = "a-token-of-an-operator"
-#: Only a run that fails waits so long for its node, or one that is polite on a busy machine.
+#: Startup timeout. It is generous because tests may run at low priority on a busy host.
 READY_SECONDS_MAX = 120
 
 
 @contextmanager
 def node(folder: Path) -> Iterator[int]:
-    """One node with all services, which asks for tokens: the port of its clients."""
+    """Starts one node with all services and token authentication. Yields its client port."""
     port = free_node_port()
     settings = {"CLUSTER": f"node1=127.0.0.1:{port}", "DATA_DIR": str(folder), "AUTH_TOKENS": f"admin:{TOKEN}"}
     environ = {"PATH": os.environ["PATH"], **{f"MUFAKAT_{name}": text for name, text in settings.items()}}
@@ -48,7 +51,7 @@ def is_ready(port: int) -> bool:
 
 
 def run(port: int, *options: str) -> subprocess.CompletedProcess[str]:
-    """Ask the node what schemathesis makes up."""
+    """Runs schemathesis against the node."""
     command = (Path(sys.executable).with_name("schemathesis"), "--config-file", HERE / "schemathesis.toml", "run")
     environ = {**os.environ, "MUFAKAT_TOKEN": TOKEN, "PYTHONPATH": str(ROOT)}
     address = f"http://127.0.0.1:{port}/openapi.json"
@@ -57,8 +60,8 @@ def run(port: int, *options: str) -> subprocess.CompletedProcess[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=int, default=600, help="how long it goes on (600)")
-    parser.add_argument("--seed", type=int, default=1, help="what is made up (1)")
+    parser.add_argument("--seconds", type=int, default=600, help="duration of the run (600)")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the random number generator (1)")
     asked = parser.parse_args()
     with TemporaryDirectory() as folder, node(Path(folder)) as port:
         done = run(port, "--max-time", str(asked.seconds), "--seed", str(asked.seed))

@@ -1,4 +1,4 @@
-"""The OpenAPI document says what the table of operations says, all of it, and is served to everybody."""
+"""Tests that the OpenAPI document is valid, matches the table of operations and is served without a token."""
 
 from collections.abc import Mapping
 from functools import cache
@@ -26,7 +26,7 @@ def described() -> dict[str, Any]:
 
 
 def by_name() -> dict[str, Mapping[str, Any]]:
-    """What stands in the document, by the names of the operations."""
+    """Returns the document's operations by name."""
     return {
         operation["operationId"]: operation for path in described()["paths"].values() for operation in path.values()
     }
@@ -36,12 +36,12 @@ def is_valid(body: Any, schema: Mapping[str, Any]) -> bool:
     return Draft202012Validator({**schema, "components": described()["components"]}).is_valid(body)
 
 
-def test_the_document_is_one_of_openapi_3_1():
+def test_the_document_is_valid_openapi_3_1():
     assert [error.message for error in OpenAPIV31SpecValidator(described()).iter_errors()] == []
 
 
 def test_every_operation_is_in_the_document():
-    """A path that is another word for an operation is one of its own there."""
+    """An alias path appears as a separate operation."""
     of_streams = {each["name"] for each in described()["x-stream-operations"]}
 
     assert {each.name for each in OPERATIONS} == (by_name().keys() | of_streams) - {"cache.write"}
@@ -59,8 +59,8 @@ def test_an_example_fits_its_own_schema(operation):
     assert all(name in operation.example for name, each in parameters.items() if each["required"])
 
 
-def test_every_field_of_a_request_says_what_it_is():
-    """Forms are made of it."""
+def test_every_request_field_has_a_description():
+    """The descriptions are shown in generated forms."""
     bodies = {name: schema for name, schema in described()["components"]["schemas"].items() if not is_told(schema)}
 
     silent = [
@@ -73,7 +73,7 @@ def test_every_field_of_a_request_says_what_it_is():
 
 
 def is_told(schema: Mapping[str, Any]) -> bool:
-    """Whether it is the schema of an answer: these may have further fields."""
+    """Returns True for a response schema. Unlike request schemas, response schemas allow additional fields."""
     return "additionalProperties" not in schema
 
 
@@ -97,13 +97,13 @@ def is_told(schema: Mapping[str, Any]) -> bool:
         ("cache.get", {"key": "a", "stale_ok": True, "wait": 1}, False),
     ],
 )
-def test_a_schema_says_what_is_checked_by_hand(name, body, is_right):
-    """Fields that exclude each other, and names."""
+def test_schemas_include_the_rules_that_are_validated_in_code(name, body, is_right):
+    """These rules cover mutually exclusive fields and valid names."""
     assert is_valid(body, ref_to(OPERATIONS.by_name[name].body)) is is_right
 
 
-def test_a_link_hands_on_what_the_next_operation_takes():
-    """A name that was changed on one side would lead nowhere."""
+def test_links_use_only_fields_of_the_target_operation():
+    """Renaming a field on only one side would break the link."""
     links = [link for each in by_name().values() for link in each["responses"]["200"].get("links", {}).values()]
 
     assert links
@@ -117,8 +117,8 @@ def app_of(groups: str) -> web.Application:
     return application(Host(settings=settings, metrics=Metrics(), boot="b", nodes={}), OPERATIONS)
 
 
-async def test_every_node_serves_the_same_document_to_everybody_once():
-    """Whoever has it is told so, and it needs no token, as the page that reads it has none."""
+async def test_every_node_serves_the_same_document_with_an_etag_and_without_a_token():
+    """The docs page loads the document and has no token."""
     async with serving(app_of("lock")) as one, serving(app_of("queue,cache")) as other:
         first, second = await one.get("/openapi.json"), await other.get("/openapi.json")
         again = await one.get("/openapi.json", headers={"If-None-Match": first.headers["ETag"]})

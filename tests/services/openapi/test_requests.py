@@ -1,4 +1,4 @@
-"""A node, asked by its description of itself. `make fuzz-http` asks for longer."""
+"""Tests a real node with requests derived from its OpenAPI document. `make fuzz-http` runs for longer."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -22,7 +22,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 
 def asked(port: int, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """The answer to an operation that is asked over HTTP."""
+    """Calls an operation over HTTP and returns its response."""
     at, headers = OPERATIONS.by_name[name].at, {"Authorization": f"Bearer {TOKEN}"}
     path = f"{at.path}?{urlencode(body)}" if at.method == GET else at.path
     status, answer = ask(port, path, None if at.method == GET else body, headers=headers)
@@ -31,8 +31,7 @@ def asked(port: int, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("before", "after"), LINKS, ids=str)
-def test_a_link_leads_from_an_answer_to_the_next(port, before, after):
-    """Goal: what the link hands on is what the next operation wants to be told."""
+def test_following_a_link_gives_a_successful_request(port, before, after):
     operation = OPERATIONS.by_name[before]
     asked(port, "queue.push", OPERATIONS.by_name["queue.push"].example)
     answer = asked(port, before, operation.example)
@@ -42,7 +41,7 @@ def test_a_link_leads_from_an_answer_to_the_next(port, before, after):
     body = {}
     for name, value in (link.get("parameters") or link["requestBody"]).items():
         source, _, field = str(value).partition("/")
-        # What a request leaves out has its default in the next one, too.
+        # A field that the first request omits keeps its default in the next request.
         if source not in handed_on or field in handed_on[source]:
             body[name] = handed_on[source][field] if source in handed_on else value
 
@@ -50,16 +49,16 @@ def test_a_link_leads_from_an_answer_to_the_next(port, before, after):
 
 
 @pytest.mark.long
-def test_a_node_answers_as_its_description_says(port):
-    """Goal: whoever makes a client from it meets nothing else. All limits are tried, on both sides of them."""
+def test_responses_match_the_openapi_document(port):
+    """Generated clients depend on this. The run tries values on both sides of every limit."""
     done = run(port, "--phases", "examples,coverage", "--generation-deterministic")
 
     assert done.returncode == 0, done.stdout
 
 
 @pytest.mark.long
-def test_one_operation_after_the_other_is_answered_so(port):
-    """Goal: the same where something is there: what is delivered can be acknowledged, and so on."""
+def test_responses_to_request_sequences_match_the_openapi_document(port):
+    """The sequences create state: for example, they acknowledge a delivered message."""
     done = run(port, "--phases", "stateful", "--generation-deterministic", "--max-examples", "10")
 
     assert done.returncode == 0, done.stdout

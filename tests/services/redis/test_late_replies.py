@@ -12,10 +12,8 @@ EXTEND = "if redis.call('get', KEYS[1]) == 'A' then return redis.call('pexpire',
 
 
 def lose_answer(redis, *, after_ms, is_taken):
-    """Applies the next commit of node1 but loses its result. The node resends the commit `after_ms` later.
-
-    With `is_taken`, another client acquires the lock in the meantime.
-    """
+    """Applies the next commit of node1 but loses its result. The node resends the commit `after_ms` later. With
+    `is_taken`, another client acquires the lock in the meantime."""
     node, log = redis.cluster.replica("node1"), redis.cluster.log
 
     def trouble(command):

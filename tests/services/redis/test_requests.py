@@ -40,10 +40,8 @@ def test_commands_are_parsed_correctly_from_random_chunks(seed):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_pipeline_of_similar_commands_is_parsed_correctly(seed):
-    """The parser splits a uniform pipeline in one step.
-
-    It must still handle a line break in an argument, a command of a different length and an incomplete command.
-    """
+    """The parser splits a uniform pipeline in one step. It must still handle a line break in an argument, a command
+    of a different length and an incomplete command."""
     random = Random(seed)
     words = [b"", b"SET", b"*3", b"$3", b"xxx"]
     sent = [random.choices(words, k=3) for _ in range(30)]

@@ -1,4 +1,4 @@
-"""Searches for patterns in scripts have the results of Lua's own functions, and no pattern keeps a node busy."""
+"""Tests that pattern matching in scripts gives the same results as stock Lua, and that no pattern blocks a node."""
 
 from random import Random
 
@@ -6,7 +6,7 @@ import pytest
 
 from services.redis.scripts import lua
 
-#: The results of all functions for one case, as text.
+#: Lua code that runs all pattern functions on one case and returns their results as text.
 DESCRIBE = r"""
     local text, pattern, from, replacement = ...
     local function collect(...) return {count = select('#', ...), ...} end
@@ -51,7 +51,7 @@ def random_pattern(random: Random) -> str:
 
 
 @pytest.mark.parametrize("always_in_lua", [False, True])
-async def test_searches_have_the_results_of_the_original_functions(client, monkeypatch, always_in_lua):
+async def test_pattern_functions_return_the_same_results_as_stock_lua(client, monkeypatch, always_in_lua):
     if always_in_lua:
         limits = lua._PARTS[b"limits"].replace(b"UNENDED_STEPS_MAX = 60000", b"UNENDED_STEPS_MAX = -1")
         assert limits != lua._PARTS[b"limits"]
@@ -68,7 +68,7 @@ async def test_searches_have_the_results_of_the_original_functions(client, monke
         assert told == original(*(str(each).encode() for each in case)), case
 
 
-#: Searches in long texts that others would call slow at first sight, and their results.
+#: Maps searches with a slow worst case, but an acceptable actual cost, to their results on a long text.
 ORDINARY = {
     """return ARGV[1]:match('"name":"(.-)"')""": b"Arya",
     "return {ARGV[1]:match('(.-),(.-),(.-),(.-)')}": [b'{"id":1', b'"id":1', b'"id":1', b""],
@@ -79,7 +79,7 @@ ORDINARY = {
 
 
 @pytest.mark.parametrize("text", ORDINARY)
-async def test_a_search_is_not_refused_because_of_its_worst_case(client, monkeypatch, text):
+async def test_a_search_is_not_rejected_for_its_worst_case(client, monkeypatch, text):
     monkeypatch.setattr(lua, "TIME_MS_MAX", 1000)
 
     assert await client("EVAL", text, 0, "{" + '"id":1,' * 10_000 + '"name":"Arya"}') == ORDINARY[text]
@@ -97,5 +97,5 @@ async def test_a_search_is_not_refused_because_of_its_worst_case(client, monkeyp
         "('('):rep(1e6):find('%b()')",
     ],
 )
-async def test_a_slow_search_is_ended(client, text):
+async def test_a_slow_search_is_aborted(client, text):
     assert "too long" in await client("EVAL", text, 0)

@@ -1,4 +1,4 @@
-"""Clients that keep what they read hear when it changes, whoever changes it and however."""
+"""Tests client-side caching (`CLIENT TRACKING`): every change to a tracked key sends an invalidation."""
 
 import asyncio
 
@@ -22,13 +22,13 @@ async def keeping(redis, *options, node="node1"):
 
 @pytest.fixture
 async def keeper(redis):
-    """A client that keeps what it reads."""
+    """Returns a client with tracking enabled."""
     return await keeping(redis)
 
 
 @pytest.fixture
 async def writer(redis):
-    """A client of another node."""
+    """Returns a client that is connected to another node."""
     return await redis.connect("node2")
 
 
@@ -37,7 +37,7 @@ def forget(*keys):
 
 
 async def quiet(client):
-    """Nothing but the reply comes."""
+    """Returns True if no invalidation arrives before the reply to a PING."""
     return "PONG" == await client("PING")
 
 
@@ -46,7 +46,7 @@ async def quiet(client):
     [("SET", "a", 2), ("DEL", "a"), ("INCR", "a"), ("EXPIRE", "a", 100), ("MSET", "b", 1, "a", 1), ("FLUSHALL",)],
     ids=lambda change: change[0],
 )
-async def test_a_change_is_told_once(keeper, writer, change):
+async def test_a_change_sends_one_invalidation(keeper, writer, change):
     await writer("SET", "a", 1)
     assert b"1" == await keeper("GET", "a")
 
@@ -58,7 +58,7 @@ async def test_a_change_is_told_once(keeper, writer, change):
     assert await quiet(keeper)
 
 
-async def test_a_key_that_was_absent_is_told_when_it_comes(keeper, writer):
+async def test_creating_a_tracked_missing_key_sends_an_invalidation(keeper, writer):
     assert [None, None] == await keeper("MGET", "a", "b")
 
     await writer("SET", "b", 1)
@@ -66,7 +66,7 @@ async def test_a_key_that_was_absent_is_told_when_it_comes(keeper, writer):
     assert forget(b"b") == await keeper.heard()
 
 
-async def test_what_json_clients_change_is_told_too(redis, keeper):
+async def test_a_change_over_http_sends_an_invalidation(redis, keeper):
     await redis.cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["t"]})
     await keeper("GET", "a")
 
@@ -75,7 +75,7 @@ async def test_what_json_clients_change_is_told_too(redis, keeper):
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_an_expired_key_is_told(redis, keeper, writer):
+async def test_expiry_sends_an_invalidation(redis, keeper, writer):
     await writer("SET", "a", 1, "PX", 1000)
     await keeper("GET", "a")
 
@@ -84,9 +84,8 @@ async def test_an_expired_key_is_told(redis, keeper, writer):
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_a_value_that_changes_while_it_is_read_is_taken_back_behind_its_reply(redis, keeper, writer):
-    """The read is answered by the entry that filled its node's cache; the next one is applied before that answer is
-    here."""
+async def test_a_change_during_a_read_is_invalidated_after_the_reply(redis, keeper, writer):
+    """The read gets its value from a fill entry. The write is applied before the result of that entry arrives."""
     await writer("SET", "a", 1)
     way = redis.cluster.log.way = asyncio.Event()
     index = redis.cluster.log.index
@@ -101,21 +100,21 @@ async def test_a_value_that_changes_while_it_is_read_is_taken_back_behind_its_re
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_a_message_comes_behind_the_replies_that_it_takes_back(keeper):
-    """Replies to what is sent at once are written together."""
+async def test_an_invalidation_follows_the_reply_that_it_invalidates(keeper):
+    """The order must hold although the replies to a pipeline are written together."""
     keeper.writer.write(b"".join([said("GET", "a"), said("SET", "a", 1), said("GET", "a"), said("SET", "a", 2)]))
 
     assert [None, "OK", forget(b"a"), b"1", "OK", forget(b"a")] == [await keeper.heard() for _ in range(6)]
 
 
-async def test_what_a_transaction_read_and_changed_is_taken_back(keeper):
+async def test_a_key_that_a_transaction_reads_and_changes_is_invalidated(keeper):
     await keeper.together(("MULTI",), ("GET", "a"), ("GET", "b"), ("SET", "a", 1))
 
     assert [None, None, "OK"] == await keeper("EXEC")
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_a_snapshot_makes_clients_forget_everything(redis, keeper):
+async def test_installing_a_snapshot_invalidates_all_keys(redis, keeper):
     await keeper("GET", "a")
 
     with redis.cluster.replica("node1").behind_a_snapshot():
@@ -124,13 +123,13 @@ async def test_a_snapshot_makes_clients_forget_everything(redis, keeper):
     assert forget() == await keeper.heard()
 
 
-async def test_a_node_without_a_leader_makes_clients_forget_everything(redis, keeper):
+async def test_losing_the_leader_invalidates_all_keys(redis, keeper):
     redis.cluster.replica("node1").tell(LEADERLESS_TOPIC, NoLeader("no leader is known"))
 
     assert forget() == await keeper.heard()
 
 
-async def test_who_does_not_want_to_hear_of_its_own_changes_hears_of_others(redis, writer):
+async def test_noloop_reports_only_the_changes_of_other_clients(redis, writer):
     keeper = await keeping(redis, "BCAST", "NOLOOP")
 
     for command in (("SET", "a", 1), ("DEL", "a"), ("INCR", "a"), ("MSET", "a", 1, "b", 2)):
@@ -141,7 +140,7 @@ async def test_who_does_not_want_to_hear_of_its_own_changes_hears_of_others(redi
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_prefixes_are_told_whatever_was_read(redis, writer):
+async def test_bcast_invalidates_matching_prefixes_without_a_read(redis, writer):
     keeper = await keeping(redis, "BCAST", "PREFIX", "user:", "PREFIX", "team:")
 
     await writer("MSET", "user:1", 1, "other", 2, "team:1", 3)
@@ -149,7 +148,7 @@ async def test_prefixes_are_told_whatever_was_read(redis, writer):
     assert forget(b"team:1", b"user:1") == await keeper.heard()
 
 
-async def test_a_client_may_say_what_it_keeps(redis, writer):
+async def test_optin_tracks_only_the_read_after_caching_yes(redis, writer):
     keeper = await keeping(redis, "OPTIN")
 
     await keeper("GET", "a")
@@ -161,7 +160,7 @@ async def test_a_client_may_say_what_it_keeps(redis, writer):
     assert forget(b"b") == await keeper.heard()
 
 
-async def test_a_client_may_say_what_it_does_not_keep(redis, writer):
+async def test_optout_skips_only_the_command_after_caching_no(redis, writer):
     keeper = await keeping(redis, "OPTOUT")
 
     await keeper("CLIENT", "CACHING", "NO")
@@ -174,7 +173,7 @@ async def test_a_client_may_say_what_it_does_not_keep(redis, writer):
     assert forget(b"b") == await keeper.heard()
 
 
-async def test_what_does_not_fit_is_taken_back_early(monkeypatch, keeper):
+async def test_a_full_tracking_table_invalidates_the_oldest_key(monkeypatch, keeper):
     monkeypatch.setattr(tracking, "NOTED_BYTES_MAX", 2 * (tracking.NOTE_OVERHEAD_BYTES + 1))
 
     await keeper("MGET", "a", "b")
@@ -183,7 +182,7 @@ async def test_what_does_not_fit_is_taken_back_early(monkeypatch, keeper):
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_who_has_more_to_forget_than_it_takes_forgets_everything(monkeypatch, keeper, writer):
+async def test_too_many_pending_invalidations_invalidate_all_keys(monkeypatch, keeper, writer):
     monkeypatch.setattr(tracking, "CHANGED_BYTES_MAX", 2 * tracking.CHANGED_OVERHEAD_BYTES)
     await keeper("MGET", "a", "b", "c")
 
@@ -192,7 +191,7 @@ async def test_who_has_more_to_forget_than_it_takes_forgets_everything(monkeypat
     assert forget() == await keeper.heard()
 
 
-async def test_a_client_that_does_not_read_is_told_once_it_does(redis, keeper, writer):
+async def test_a_slow_client_gets_its_invalidations_when_it_reads_again(redis, keeper, writer):
     (connection,) = [each for each in redis.listeners["node1"]._open if each.session.tracked]
     await keeper("MGET", "a", "b")
     connection.pause_writing()
@@ -204,7 +203,7 @@ async def test_a_client_that_does_not_read_is_told_once_it_does(redis, keeper, w
     assert forget(b"a", b"b") == await keeper.heard()
 
 
-async def test_nothing_is_left_of_a_client_that_has_gone(redis, monkeypatch, keeper, writer):
+async def test_tracking_off_frees_all_tracking_state(redis, monkeypatch, keeper, writer):
     monkeypatch.setattr(tracking, "DROPPED_PER_SLICE_MAX", 2)
     found = redis.cluster.hosts["node1"].parts[Tracking]
     await keeper("MGET", *"abcde")
@@ -217,8 +216,8 @@ async def test_nothing_is_left_of_a_client_that_has_gone(redis, monkeypatch, kee
     assert ({}, 0, []) == (found._readers, found._bytes, found._listening)
 
 
-async def test_who_keeps_nothing_any_more_is_told_nothing_more(redis, keeper, writer):
-    """By RESP2, which it may speak by then, a message would pass for the reply to its next command."""
+async def test_pending_invalidations_are_dropped_when_tracking_ends(redis, keeper, writer):
+    """The client may have switched to RESP2, where it would read an invalidation as the reply to its next command."""
     (connection,) = [each for each in redis.listeners["node1"]._open if each.session.tracked]
     await keeper("GET", "a")
     connection.pause_writing()
@@ -230,7 +229,7 @@ async def test_who_keeps_nothing_any_more_is_told_nothing_more(redis, keeper, wr
     assert await quiet(keeper)
 
 
-async def test_resp2_cannot_tell(redis):
+async def test_tracking_requires_resp3(redis):
     client = await redis.connect()
 
     assert "RESP3" in await client("CLIENT", "TRACKING", "ON")
@@ -240,7 +239,7 @@ async def test_resp2_cannot_tell(redis):
     "options",
     ["PREFIX a", "BCAST OPTIN", "OPTIN OPTOUT", "REDIRECT 5", "BCAST PREFIX a PREFIX ab", "NONSENSE", "PREFIX"],
 )
-async def test_options_that_do_not_go_together_are_refused(redis, options):
+async def test_invalid_tracking_options_are_rejected(redis, options):
     client = await redis.connect()
     await client("HELLO", "3")
 
@@ -248,6 +247,6 @@ async def test_options_that_do_not_go_together_are_refused(redis, options):
     assert [b"off"] == (await client("CLIENT", "TRACKINGINFO"))[b"flags"]
 
 
-async def test_a_client_is_told_how_it_is_tracked(keeper):
+async def test_trackinginfo_and_getredir_report_the_settings(keeper):
     assert {b"flags": [b"on"], b"redirect": 0, b"prefixes": []} == await keeper("CLIENT", "TRACKINGINFO")
     assert 0 == await keeper("CLIENT", "GETREDIR")

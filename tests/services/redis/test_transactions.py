@@ -1,4 +1,4 @@
-"""MULTI, WATCH, and what is read before it is changed."""
+"""Tests MULTI, WATCH and read-modify-write commands."""
 
 import asyncio
 
@@ -11,7 +11,7 @@ from tests.helpers import eventually
 from tests.services.redis.tools import Refused
 
 
-async def test_a_watched_key_that_others_changed_stops_the_transaction(redis, client):
+async def test_a_change_to_a_watched_key_aborts_the_transaction(redis, client):
     other = await redis.connect("node2")
     await client("SET", "a", 1)
     assert await client("WATCH", "a", "absent") == "OK"
@@ -35,7 +35,7 @@ TRANSACTION = (("MULTI",), ("SET", "x", 1), ("EXEC",))
     ],
 )
 @pytest.mark.parametrize("is_pipelined", [False, True])
-async def test_a_watched_key_that_was_created_and_removed_stops_the_transaction(
+async def test_creating_and_removing_a_watched_key_aborts_the_transaction(
     redis, client, commands, reply, is_pipelined
 ):
     """A missing key has no version. A pipeline's changes are merged, so the key may never be stored."""
@@ -57,7 +57,8 @@ async def test_a_watched_key_that_was_created_and_removed_stops_the_transaction(
 async def test_a_watched_key_is_checked_up_to_the_entry_of_the_transaction(
     redis, client, monkeypatch, keys, reply, commits
 ):
-    """The node has not seen these entries when it runs `EXEC`. Other keys matter only if they overflow the table."""
+    """The node has not seen these entries when it runs `EXEC`. Other keys matter only if they overflow the table of
+    recent removals."""
     monkeypatch.setattr(removals, "GENERATION_KEYS_MAX", 2)
     log = redis.cluster.log
     await client("WATCH", "a")
@@ -69,7 +70,7 @@ async def test_a_watched_key_is_checked_up_to_the_entry_of_the_transaction(
     assert log.index - before == 2 * len(keys) + commits
 
 
-async def test_a_snapshot_stops_transactions_that_watch_a_missing_key(redis, client):
+async def test_a_snapshot_aborts_transactions_that_watch_a_missing_key(redis, client):
     log = redis.cluster.log
     await client("WATCH", "a")
     with redis.cluster.replica("node1").behind_a_snapshot():
@@ -88,7 +89,7 @@ async def test_a_key_that_is_removed_and_created_again_in_one_commit_does_not_ex
 
 async def test_a_transaction_is_one_entry(redis, client):
     await client.together(("SET", "a", 1), ("SET", "b", 2))
-    # By then nobody can serve a `c` that was removed before.
+    # Wait until no node can still serve an earlier, removed value of `c`.
     redis.cluster.log.advance(5_000)
     before = redis.cluster.log.index
     replies = await client.together(("MULTI",), ("INCR", "a"), ("RENAME", "b", "c"), ("GET", "a"), ("EXEC",))
@@ -96,7 +97,7 @@ async def test_a_transaction_is_one_entry(redis, client):
     assert redis.cluster.log.index - before == 1
 
 
-async def test_a_command_that_fails_in_a_transaction_changes_nothing_and_stops_no_other(client):
+async def test_a_failing_command_in_a_transaction_has_no_effect_and_the_others_run(client):
     replies = await client.together(
         ("SET", "text", "x"), ("MULTI",), ("SET", "a", 1), ("INCR", "text"), ("MSET", "b", 2, "", 3), ("EXEC",)
     )
@@ -106,14 +107,14 @@ async def test_a_command_that_fails_in_a_transaction_changes_nothing_and_stops_n
     assert await client("MGET", "a", "text", "b") == [b"1", b"x", None]
 
 
-async def test_a_command_that_cannot_be_queued_spoils_the_transaction(client):
+async def test_a_command_that_cannot_be_queued_aborts_the_transaction(client):
     replies = await client.together(("MULTI",), ("SET", "a", 1), ("NOSUCH",), ("EXEC",), ("GET", "a"))
     assert replies[-2].startswith("EXECABORT")
     assert replies[-1] is None
 
 
 async def test_a_change_between_reading_and_writing_is_not_lost(redis, client):
-    """Goal: APPEND reads, then writes under the version that it read."""
+    """APPEND reads the value, then writes only if the version is unchanged."""
     await client("SET", "a", "x")
     node = redis.cluster.replica("node1")
     node.before_append = lambda: redis.cluster.log.apply(Put("a", b'"y"', "node2"))
@@ -121,7 +122,7 @@ async def test_a_change_between_reading_and_writing_is_not_lost(redis, client):
     assert await client("GET", "a") == b"yz"
 
 
-async def test_many_who_change_one_key_all_do(redis):
+async def test_concurrent_appends_to_one_key_are_all_applied(redis):
     clients = [await redis.connect(f"node{1 + number % 3}") for number in range(9)]
     await asyncio.gather(*(client("APPEND", "a", "x") for client in clients for _ in range(1)))
     assert await clients[0]("STRLEN", "a") == 9
@@ -137,8 +138,8 @@ async def test_a_lock_is_pinned_and_a_value_is_not(redis, client):
     assert await client("DEL", "lock") == 1
 
 
-async def test_a_key_that_changes_while_it_is_read_has_the_end_that_it_has_then(redis, client):
-    """The answer of the log tells the value, and not when it ends."""
+async def test_ttl_of_a_key_that_changes_during_the_read_is_the_new_ttl(redis, client):
+    """The result of the fill entry contains the value, but not its expiry time."""
     other = await redis.connect("node2")
     await other("SET", "a", 1, "EX", 100)
     way = redis.cluster.log.way = asyncio.Event()
@@ -151,7 +152,7 @@ async def test_a_key_that_changes_while_it_is_read_has_the_end_that_it_has_then(
 
 
 @pytest.mark.parametrize("command", ["DEL", "GETDEL"])
-async def test_an_absent_key_that_is_removed_is_not_filled_with_what_is_old(redis, client, command):
+async def test_deleting_an_absent_key_revokes_its_fill_lease(redis, client, command):
     log = redis.cluster.log
     lease = log.apply(Fill("a", "node2", 10_000, "boot"))["node2"]["lease"]
     await client.together(("MULTI",), (command, "a"), ("EXEC",))

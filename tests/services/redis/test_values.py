@@ -1,4 +1,4 @@
-"""One value, two views."""
+"""Tests the conversion between Redis byte strings and the JSON values of the HTTP API."""
 
 import json
 from random import Random
@@ -8,7 +8,7 @@ import pytest
 from services.redis.values import from_json, to_json
 
 
-def test_what_a_client_of_redis_writes_comes_back_byte_for_byte():
+def test_redis_values_round_trip_byte_for_byte():
     random = Random(1)
     pieces = [b"", b"12", b"-", b"0", b"a", b'"', b"\\", b"\n", b"\xff", b"\0", "é".encode(), b"null"]
     pieces.append(b'{"$bytes":"YQ=="}')
@@ -32,7 +32,7 @@ def test_what_a_client_of_redis_writes_comes_back_byte_for_byte():
         (b"\xff", {"$bytes": "/w=="}),
     ],
 )
-def test_the_json_interface_sees_text_as_a_string(value, seen):
+def test_http_clients_see_redis_text_as_a_json_string(value, seen):
     assert json.loads(to_json(value)) == seen
 
 
@@ -50,5 +50,5 @@ def test_the_json_interface_sees_text_as_a_string(value, seen):
         ('{"$bytes": "/w==", "more": 1}', b'{"$bytes": "/w==", "more": 1}'),
     ],
 )
-def test_a_client_of_redis_sees_json_as_its_text(stored, seen):
+def test_redis_clients_see_a_json_value_as_text(stored, seen):
     assert from_json(stored.encode()) == seen

@@ -1,4 +1,4 @@
-"""A client of Redis that shows what came as it came, and nodes that serve it."""
+"""A minimal Redis client that preserves RESP reply types, and a fake cluster that serves the Redis protocol."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -20,17 +20,17 @@ class Refused(str):
 
 
 class Pushed(list[Any]):
-    """What was not asked for."""
+    """A RESP3 push message."""
 
 
 def said(*words: Any) -> bytes:
-    """One command as clients send it."""
+    """Encodes a command as a RESP array."""
     texts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
     return b"*%d\r\n" % len(texts) + b"".join(b"$%d\r\n%b\r\n" % (len(text), text) for text in texts)
 
 
 class RedisClient:
-    """One connection."""
+    """A client with one connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -41,17 +41,17 @@ class RedisClient:
         return cls(*await asyncio.open_connection("127.0.0.1", port, limit=1 << 24))
 
     async def __call__(self, *words: Any) -> Any:
-        """The reply to one command."""
+        """Sends a command and returns its reply."""
         self.writer.write(said(*words))
         return await self.heard()
 
     async def together(self, *commands: tuple[Any, ...]) -> list[Any]:
-        """The replies to commands that are sent at once."""
+        """Sends the commands as a pipeline and returns their replies."""
         self.writer.write(b"".join(said(*words) for words in commands))
         return [await self.heard() for _ in commands]
 
     async def heard(self) -> Any:
-        """What comes next."""
+        """Reads the next reply or push message."""
         async with asyncio.timeout(20):
             return await self._read()
 
@@ -75,7 +75,7 @@ class RedisClient:
 
 
 class RedisCluster:
-    """Nodes behind one log, each with a port for Redis's clients."""
+    """Nodes that share one in-memory log, each with a Redis port."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster

@@ -1,8 +1,9 @@
-"""What a careless or a hostile client sends on a stream, drawn by chance.
+"""Generates random valid and malformed input for the stream fuzzer (`frames.py`).
 
-The rule of the file: who draws knows what must come of it. `request` is one request of a frame that is in order,
-however odd it is itself; each function of `SPOILT` makes a text that is trouble as a whole; `BROKEN` are bytes that
-are no WebSocket.
+Each kind of input has a known expected outcome:
+- `request` returns one request for a well-formed frame. The request gets its own response, even if it is invalid.
+- The functions in `SPOILT` return malformed frames, which the node must reject as a whole.
+- `BROKEN` contains byte strings that violate the WebSocket protocol.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from services.catalogue import OPERATIONS
 from services.http.stream.frames import ID_MAX
 from services.operations.call import CREDIT_MAX
 
-#: One that never answers would join the node's group and take its majority.
+#: Adding a member that never responds would cost the node its majority.
 LEFT_OUT = ("admin.change_members",)
 ASKED = tuple(each for each in OPERATIONS if each.name not in LEFT_OUT)
 UNKNOWN = ("", "$", "$credits", "lock", "lock.aquire", "lock.acquire ", "queue.\u00e9", "x" * 5_000)
 
-#: Deeper than any reader of JSON goes, and well within what each takes.
+#: Nesting depths: `TOO_DEEP` exceeds the limit of every JSON parser, and `DEEP` is well within all limits.
 TOO_DEEP, DEEP = 100_000, 100
 
 VALUES: tuple[Any, ...] = (
@@ -50,11 +51,11 @@ def nested(depth: int) -> Any:
     return value
 
 
-# Requests
+# Valid frames
 
 
 def request(random: Random, id: int, asked: Sequence[int]) -> list[Any]:
-    """One request, to be answered by itself. `asked` are ids that were used before."""
+    """Returns a random request that must get its own response. `asked` contains earlier request ids."""
     kind = random.random()
     if kind < 0.1:
         body = {"of": random.choice((*asked, id, ID_MAX))}
@@ -69,7 +70,7 @@ def request(random: Random, id: int, asked: Sequence[int]) -> list[Any]:
     body = dict(operation.example)
     fields = operation.body.__struct_fields__
     if "queue" in fields and random.random() < 0.5:
-        # Who consumes meets who enqueues.
+        # Use a common queue, so that consumers receive messages.
         body["queue"] = "default"
     for _ in range(random.choice((0, 0, 1, 2)) if fields else 0):
         body[random.choice(fields)] = random.choice((*VALUES, nested(DEEP)))
@@ -86,12 +87,12 @@ def options(random: Random) -> dict[str, Any]:
 
 
 def large(id: int, size: int) -> bytes:
-    """A frame of so many bytes."""
+    """Returns a frame of `size` bytes."""
     head, tail = b'[[%d,"cache.put",{"key":"large","val":"' % id, b'"}]]'
     return head + b"a" * (size - len(head) - len(tail)) + tail
 
 
-# Texts that are trouble as a whole
+# Malformed frames
 
 
 def cut(random: Random, frame: list[Any]) -> bytes:
@@ -100,7 +101,7 @@ def cut(random: Random, frame: list[Any]) -> bytes:
 
 
 def misshapen(random: Random, frame: list[Any]) -> bytes:
-    """A wrong type at one place."""
+    """Returns the frame with a wrong type or shape in its last request."""
     id, operation, body, options = (*frame[-1], {}, {})[:4]
     wrong = random.choice((
         [random.choice(NOT_IDS), operation, body, options],
@@ -124,7 +125,7 @@ def too_deep(random: Random, frame: list[Any]) -> bytes:
 
 
 def twice(random: Random, frame: list[Any]) -> bytes:
-    """An id that comes again."""
+    """Returns the frame with a duplicate request id."""
     frame = [*frame, [random.choice(frame)[0], "lock.status", {"key": "A"}]]
     random.shuffle(frame)
     return text_of(frame)
@@ -139,7 +140,7 @@ SPOILT: tuple[Callable[[Random, list[Any]], bytes], ...] = (cut, misshapen, no_l
 
 
 def doubtful(random: Random, frame: list[Any]) -> bytes:
-    """One byte is another, or a value is nested so deeply that only some readers take it. That may be trouble."""
+    """Returns a frame that may or may not be valid: it has one random byte, or a very deeply nested value."""
     if random.random() < 0.2:
         return text_of([*frame, [ID_MAX, "cache.put", {"key": "A", "val": nested(random.randrange(DEEP, 900))}]])
     text = bytearray(text_of(frame))
@@ -147,12 +148,12 @@ def doubtful(random: Random, frame: list[Any]) -> bytes:
     return bytes(text)
 
 
-# Bytes
+# Raw WebSocket frames
 
 
 def raw(opcode: int, payload: bytes = b"", *, first: int = 0x80, length: int | None = None) -> bytes:
-    """A frame as it is on the wire (RFC 6455, 5.2), under a mask of zeros. `first` has the bits beside the opcode;
-    `length` is what it says of itself, which may be a lie."""
+    """Encodes a WebSocket frame (RFC 6455, 5.2) with an all-zero mask. `first` contains the FIN and RSV bits.
+    `length` overrides the declared payload length."""
     length = len(payload) if length is None else length
     if length < 126:
         said = pack("!B", 0x80 | length)
@@ -164,13 +165,13 @@ def raw(opcode: int, payload: bytes = b"", *, first: int = 0x80, length: int | N
 
 
 def in_pieces(random: Random, text: bytes) -> bytes:
-    """A frame that is in order, in several, with a ping between them."""
+    """Splits a valid message into two fragments with a ping between them."""
     at = random.randrange(len(text) + 1)
     begun, ended = raw(WSMsgType.TEXT, text[:at], first=0), raw(WSMsgType.CONTINUATION, text[at:])
     return begun + raw(WSMsgType.PING, b"a") + ended
 
 
-#: Each ends the stream: with a close, or with the connection.
+#: WebSocket protocol violations. The node must close the stream after each of them.
 BROKEN: tuple[bytes, ...] = (
     *(raw(opcode) for opcode in (3, 7, 11, 15)),
     raw(WSMsgType.CONTINUATION, b"[]"),

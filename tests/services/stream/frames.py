@@ -1,10 +1,11 @@
-"""`python -m tests.services.stream.frames`: clients that send anything to one node, and are told clearly or closed
-cleanly each time.
+"""Fuzzes the stream of one node. Run it with `python -m tests.services.stream.frames`.
 
-Several streams run at one time and meet at the same locks, queues and keys. A seed sends the same each time; what
-comes first at the node may differ. Checked: each request of a frame that is in order has one last answer, as the
-table of refusals words it; a frame that is trouble as a whole is told so, and is the last; the node meets no fault of
-its own; and once all clients have gone, nothing of them is left.
+Several streams run concurrently and use the same locks, queues and keys. A seed fixes the frames that are sent, but
+not the order in which they reach the node. The run checks these properties:
+- Each request in a well-formed frame gets one final response, and errors match the table of error reasons.
+- A malformed frame gets an error response and ends the stream.
+- The node has no internal error.
+- No state of a client remains after the client has disconnected.
 """
 
 from __future__ import annotations
@@ -40,29 +41,29 @@ from tests.helpers import eventually, serving
 from tests.services.stream import drawn
 from tests.services.test_maintenance import node_app, ready
 
-#: Streams at one time.
+#: Number of concurrent streams.
 CLIENTS = 8
-#: Most frames of one stream.
+#: Maximum number of frames per stream.
 FRAMES_MAX = 20
-#: So long a stream may take. Only one that hangs does.
+#: Timeout for one stream. Only a hanging stream should reach it.
 SECONDS_MAX = 30.0
-#: What any request of a stream may be refused with besides.
+#: Additional error reasons that any stream request can get.
 BY_STREAM = ("no_such_route", "cancelled")
-#: Codes with which the library ends what is no WebSocket (RFC 6455, 7.4.1).
+#: Close codes that aiohttp uses for WebSocket protocol violations (RFC 6455, 7.4.1).
 NO_WEBSOCKET = (1002, 1007, 1009)
-#: Blocks of memory that each frame of the second half may leave behind. A fifth of that does, as the cache's history
-#: still fills up; one stream that stays costs hundreds.
+#: Allowed growth in memory blocks per frame during the second half of a run. About 0.2 is normal, because the
+#: cache's history is still filling up. One leaked stream costs hundreds of blocks.
 BLOCKS_PER_FRAME_MAX = 1
-#: A run shorter than this says nothing about memory.
+#: Shorter runs skip the memory check.
 FRAMES_FOR_MEMORY = 10_000
 
 
 class Client:
-    """One stream, from its greeting on.
+    """Sends random frames on one stream and checks the responses. The greeting must have been read already.
 
     Args:
-        frame_bytes: the largest frame that the node takes.
-        told: counts what clients were told, by reason or code.
+        frame_bytes: the node's maximum frame size.
+        told: counts the responses by status, error reason or close code.
     """
 
     def __init__(
@@ -73,20 +74,20 @@ class Client:
         self._frame_bytes = frame_bytes
         self._told = told
         self._ids = random.choice((count(1), count(ID_MAX, -1)))
-        #: All that were used.
+        #: All request ids that were used.
         self._asked: list[int] = []
-        #: Operations that have no last answer yet, by the ids under which they were asked.
+        #: Operation names of the requests without a final response, by request id.
         self._owed: dict[int, str] = {}
-        #: It sent what the node may have read as something else.
+        #: True after sending a corrupted frame, which the node may have parsed as other requests.
         self._is_in_doubt = False
-        #: What it was told of a frame as a whole.
+        #: Status and reason of the error response for a whole frame.
         self._refusal: tuple[int, str] | None = None
-        #: The last that it sent and heard, for who looks into a failure.
+        #: The last data sent and received, for failure reports.
         self.sent = b""
         self.heard: Any = None
 
     async def ask(self) -> None:
-        """Send a frame that is in order."""
+        """Sends a well-formed frame."""
         if self._random.random() < 0.002:
             id = next(self._ids)
             self._owed[id] = "cache.put"
@@ -101,23 +102,23 @@ class Client:
             await self._send(text)
 
     async def end(self) -> None:
-        """Go, or send what makes the node end the stream."""
+        """Disconnects, or sends input that makes the node close the stream."""
         ways = (self._leave, self._vanish, self._break, self._spoil)
         await self._random.choices(ways, (3, 1, 1, 5))[0]()
 
-    # Ways to end
+    # Ways to end a stream
 
     async def _leave(self) -> None:
-        """Withdraw everything: then all that was asked has its last answer."""
+        """Cancels all requests, waits for their final responses and closes the stream."""
         frame = [[next(self._ids), "$cancel", {"of": id}] for id in self._owed]
         self._owed.update((id, operation) for id, operation, _ in frame)
         await self._send(drawn.text_of(frame))
         while self._owed:
-            assert await self._hear() is None, f"closed, and owes {self._owed}"
+            assert await self._hear() is None, f"closed without responses to {self._owed}"
         await self._socket.close()
 
     async def _vanish(self) -> None:
-        """In the middle of a frame."""
+        """Aborts the connection in the middle of a frame."""
         await self._write(drawn.raw(WSMsgType.TEXT, b'[[1, "lock', length=self._random.choice((11, 200, 70_000))))
         self._transport.abort()
 
@@ -127,7 +128,7 @@ class Client:
         assert code in NO_WEBSOCKET, code
 
     async def _spoil(self) -> None:
-        """Send a frame that is trouble as a whole, perhaps behind one that may be."""
+        """Sends a malformed frame, sometimes after a corrupted frame that may still be valid."""
         if self._random.random() < 0.02:
             with suppress(ConnectionError):
                 await self._send(drawn.large(1, self._frame_bytes + 1))
@@ -144,7 +145,7 @@ class Client:
         code = await self._hear_end()
         assert (self._refusal, code) == ((400, "bad_request"), 1008), (self._refusal, code)
 
-    # The socket
+    # Socket I/O
 
     def _frame(self) -> list[Any]:
         size = self._random.choice((1, 1, 1, 2, 3, 5, 10)) if self._random.random() < 0.995 else 300
@@ -170,30 +171,30 @@ class Client:
         return code
 
     async def _hear(self) -> int | None:
-        """Check the answers of one frame. Returns the code if the stream has ended."""
+        """Reads one frame and checks its responses. Returns the close code if the stream has ended."""
         message = await self._socket.receive()
         if message.type is not WSMsgType.TEXT:
-            # The socket's own `close_code` is another where the node did not wait for an answer to its close.
+            # The socket's `close_code` can differ if the node did not wait for the closing handshake.
             code: int = message.data if message.type is WSMsgType.CLOSE else 1006
             self._told[f"closed with {code}"] += 1
             return code
         for self.heard in json.loads(message.data):
             self._check(*self.heard)
-        # What has come already would be read in one turn, and the node shares the loop.
+        # Yield to the node, which shares this event loop. Reading buffered frames would never yield.
         await asyncio.sleep(0)
         return None
 
     def _check(self, id: int, status: int, body: Any) -> None:
         if id == SOCKET_ID:
-            assert self._refusal is None, "two answers about one socket"
+            assert self._refusal is None, "two error responses for the whole stream"
             self._refusal = status, body["reason"]
             return
         name = self._owed.get(id) if status == GOES_ON else self._owed.pop(id, None)
-        assert name is not None or self._is_in_doubt, "nobody asked"
+        assert name is not None or self._is_in_doubt, "response with an unknown request id"
         if status == GOES_ON:
             assert body.keys() == {"event", "position", "data"}
         elif status == 200:
-            # The metrics are a text.
+            # `node.metrics` returns text instead of an object.
             assert name == "node.metrics" or type(body["ok"]) is bool
         else:
             assert (status, False) == (REFUSALS[body["reason"]].status, body["ok"])
@@ -205,7 +206,7 @@ class Client:
 
 
 async def live(client: TestClient, random: Random, frames: int, told: Counter[str]) -> None:
-    """One stream of so many frames."""
+    """Opens a stream, sends `frames` frames and ends the stream."""
     socket = await client.session.ws_connect(client.make_url("/stream"), max_msg_size=0)
     ((_, _, greeting),) = await socket.receive_json()
     one = Client(socket, random, greeting["limits"]["frame_bytes"], told)
@@ -215,14 +216,14 @@ async def live(client: TestClient, random: Random, frames: int, told: Counter[st
                 await one.ask()
             await one.end()
     except BaseException as error:
-        error.add_note(f"It sent at last: {one.sent[:1_000]!r}\nIt heard at last: {str(one.heard)[:1_000]}")
+        error.add_note(f"Last sent: {one.sent[:1_000]!r}\nLast received: {str(one.heard)[:1_000]}")
         raise
     finally:
         await socket.close()
 
 
 async def live_often(client: TestClient, random: Random, frames: int, told: Counter[str]) -> None:
-    """So many frames, on one stream after the other."""
+    """Sends `frames` frames over a sequence of short streams."""
     while frames:
         some = min(frames, random.randint(1, FRAMES_MAX))
         await live(client, random, some, told)
@@ -230,7 +231,7 @@ async def live_often(client: TestClient, random: Random, frames: int, told: Coun
 
 
 def left(here: Host, tasks: int) -> dict[str, float]:
-    """What clients that have gone left at a node that had so many `tasks` before."""
+    """Returns the nonzero counts of resources that clients left behind. `tasks` is the initial number of tasks."""
     metrics = here.metrics
     gauges = (
         metrics.mufakat_streams, metrics.mufakat_withdrawals_waiting, metrics.lock_waiters,
@@ -243,7 +244,7 @@ def left(here: Host, tasks: int) -> dict[str, float]:
 
 
 class Faults(logging.Handler):
-    """What libraries log as an error, while a `with` lasts."""
+    """A context manager that collects the errors that libraries log through `logging`."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -261,14 +262,14 @@ class Faults(logging.Handler):
 
 
 async def run(seed: int, frames: int) -> Counter[str]:
-    """Send so many frames to a new node. Returns what was told how often.
+    """Sends `frames` frames to a new node and returns the response counts.
 
     Raises:
-        AssertionError: an answer, an end or what is left is not as it should be.
+        AssertionError: a response or a close code is wrong, or the node leaks resources.
     """
     told: Counter[str] = Counter()
     blocks: list[int] = []
-    # A client that is slow because the machine stands still is heard to its end.
+    # Extend the close timeout, because a stalled test host can make a client slow.
     patient = patch.object(stream, "CLOSE_SECONDS_MAX", SECONDS_MAX)
     with TemporaryDirectory() as folder, capture_logs() as lines, Faults() as faults, patient:
         app = node_app(Path(folder), snapshot_entries="500", log_retained_bytes_max="0")
@@ -293,14 +294,14 @@ async def run(seed: int, frames: int) -> Counter[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.services.stream.frames", description=__doc__)
-    parser.add_argument("--frames", type=int, default=20_000, help="how many to send")
-    parser.add_argument("--seed", type=int, default=1, help="what they are drawn by")
+    parser.add_argument("--frames", type=int, default=20_000, help="number of frames to send")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the random number generator")
     arguments = parser.parse_args()
     began = time.monotonic()
     told = asyncio.run(run(arguments.seed, arguments.frames))
     for name, number in told.most_common():
         print(f"{number:>9}  {name}")
-    print(f"{arguments.frames} frames of seed {arguments.seed} in {time.monotonic() - began:.0f} s: all in order")
+    print(f"{arguments.frames} frames of seed {arguments.seed} in {time.monotonic() - began:.0f} s: passed")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Clients that send anything: a short run. `make fuzz-stream` is the long one."""
+"""Runs the stream fuzzer briefly. `make fuzz-stream` runs it for longer."""
 
 import pytest
 
@@ -6,8 +6,7 @@ from tests.services.stream.frames import run
 
 
 @pytest.mark.long
-async def test_every_frame_has_a_clear_answer_or_a_clean_close():
-    """Goal: whatever clients send, and nothing of them is left once they have gone."""
+async def test_every_frame_gets_a_response_or_a_clean_close():
     told = await run(seed=7, frames=2_000)
 
     assert {"200", "100", "bad_request", "no_such_route", "cancelled"} <= told.keys()

@@ -1,4 +1,4 @@
-"""The stream of another node, through the one that a client reaches."""
+"""Tests the relay, with which a client opens the stream of another node through the node that it can reach."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -16,13 +16,13 @@ from tests.helpers import eventually
 from tests.services.stream.toys import Served, toy_node
 
 TOKEN = "a-token-of-an-operator"
-#: Nobody listens there.
+#: No server listens on this address.
 DEAD = "127.0.0.1:9"
 
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine, a node that answers is not taken for one that does not."""
+    """Extends the connect timeout, so that a node on a busy host is not reported as unreachable."""
     monkeypatch.setattr(relay, "CONNECT_SECONDS_MAX", 30.0)
 
 
@@ -34,7 +34,7 @@ async def far() -> AsyncIterator[Served]:
 
 @pytest.fixture
 async def near(far: Served) -> AsyncIterator[Served]:
-    """Knows `far`, and one that is dead."""
+    """Yields a node that knows the node `far` and an unreachable node."""
     async with toy_node(site_nodes=f"far=127.0.0.1:{far.client.port},dead={DEAD}") as served:
         yield served
 
@@ -45,7 +45,7 @@ async def greeting_of(served: Served, path: str, **options: Any) -> Any:
     return socket, greeting
 
 
-async def test_a_node_names_the_others_and_passes_streams_on_to_them(near):
+async def test_a_node_lists_the_other_nodes_and_relays_streams_to_them(near):
     _, own = await greeting_of(near, "/stream")
     socket, greeting = await greeting_of(near, "/stream?node=far")
     await socket.send_json([[1, "lock.echo", {"text": "é"}]])
@@ -55,7 +55,7 @@ async def test_a_node_names_the_others_and_passes_streams_on_to_them(near):
     assert await socket.receive_json() == [[1, 200, {"ok": True, "text": "é"}]]
 
 
-async def test_when_a_client_goes_the_other_node_withdraws_what_it_asked(near, far):
+async def test_a_disconnect_cancels_the_requests_on_the_other_node(near, far):
     socket, _ = await greeting_of(near, "/stream?node=far")
     await socket.send_json([[1, "lock.wait", {"text": "a"}]])
     await eventually(lambda: far.toys.waiting == 1)
@@ -66,7 +66,7 @@ async def test_when_a_client_goes_the_other_node_withdraws_what_it_asked(near, f
 
 
 @pytest.mark.parametrize("leaving", ["near", "far"])
-async def test_when_either_node_stops_the_client_is_told(near, far, leaving):
+async def test_the_client_gets_close_code_1001_when_either_node_stops(near, far, leaving):
     socket, _ = await greeting_of(near, "/stream?node=far")
 
     await {"near": near, "far": far}[leaving].leave()
@@ -75,7 +75,7 @@ async def test_when_either_node_stops_the_client_is_told(near, far, leaving):
     assert (message.type, message.data) == (WSMsgType.CLOSE, 1001)
 
 
-async def test_a_node_that_cannot_be_reached_is_told_so_that_a_page_hears_of_it(near):
+async def test_an_unreachable_node_is_reported_on_the_stream(near):
     socket = await near.client.ws_connect("/stream?node=dead")
 
     ((number, status, refusal),) = await socket.receive_json()
@@ -84,15 +84,14 @@ async def test_a_node_that_cannot_be_reached_is_told_so_that_a_page_hears_of_it(
     assert (await socket.receive(timeout=10)).data == 1013
 
 
-async def test_a_node_that_nobody_knows_has_no_stream(near):
+async def test_an_unknown_node_returns_404(near):
     with pytest.raises(WSServerHandshakeError) as refused:
         await near.client.ws_connect("/stream?node=nobody")
 
     assert refused.value.status == 404
 
 
-async def test_the_other_node_looks_at_the_token_itself():
-    """Goal: what a token may do is said by the node that does it."""
+async def test_the_target_node_checks_the_token():
     async with (
         toy_node(node_id="far", cluster="far=127.0.0.1:8000", auth_tokens=f"reader:{TOKEN}") as far,
         toy_node(site_nodes=f"far=127.0.0.1:{far.client.port}") as near,
@@ -107,8 +106,8 @@ async def test_the_other_node_looks_at_the_token_itself():
         assert refusal["reason"] == "unauthenticated"
 
 
-def test_only_a_node_of_the_cluster_can_say_who_asks_through_it():
-    """Goal: the record of who forced a release names the client, and no client can name another."""
+def test_a_forwarded_client_address_requires_the_cluster_secret():
+    """The record of a forced release contains the client's address, so a client must not be able to forge it."""
     said = vouched("10.0.0.7", "a-secret-of-the-cluster")
     honest = make_mocked_request("GET", "/stream", headers={VOUCHED_HEADER: said})
     forged = make_mocked_request("GET", "/stream", headers={VOUCHED_HEADER: said.replace("10.0.0.7", "10.0.0.8")})
@@ -119,8 +118,8 @@ def test_only_a_node_of_the_cluster_can_say_who_asks_through_it():
     assert vouched_for(make_mocked_request("GET", "/", headers={VOUCHED_HEADER: vouched("10.0.0.7", "")}), "") is None
 
 
-async def test_so_many_streams_pass_as_there_is_room_for(far, near):
-    """Each takes two descriptors, and a node without any cannot go on."""
+async def test_the_number_of_relayed_streams_is_limited(far, near):
+    """Each relayed stream uses two file descriptors, and a node must not run out of them."""
     near.client.server.app[STREAMS]._relays._count_max = 1
     socket, _ = await greeting_of(near, "/stream?node=far")
 

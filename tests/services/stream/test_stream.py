@@ -1,4 +1,7 @@
-"""The stream itself: frames, what ends a request, bounds. What operations answer over it is tested where they are."""
+"""Tests the WebSocket stream protocol: frames, cancellation, limits, authentication and shutdown.
+
+The tests of each service cover its operations on the stream.
+"""
 
 import asyncio
 import json
@@ -18,7 +21,7 @@ from tests.services.stream.toys import toy_node
 
 
 async def told(socket: ClientWebSocketResponse, count: int) -> list[list[Any]]:
-    """So many answers, from as many frames as they come in."""
+    """Reads `count` responses from one or more frames."""
     answers: list[list[Any]] = []
     while len(answers) < count:
         message = await socket.receive(timeout=10)
@@ -33,7 +36,7 @@ async def ask(socket: ClientWebSocketResponse, *requests: list[Any]) -> None:
 
 
 async def closed_with(socket: ClientWebSocketResponse) -> int | None:
-    """The code with which the node closes, whatever it says before."""
+    """Skips text frames and returns the node's close code."""
     while (message := await socket.receive(timeout=10)).type is WSMsgType.TEXT:
         pass
     assert message.type is WSMsgType.CLOSE, message
@@ -46,8 +49,8 @@ async def served():
         yield served
 
 
-async def test_answers_that_are_known_together_leave_in_one_frame_and_who_waits_holds_nobody_up(served):
-    """Goal: what is known in one turn costs one write."""
+async def test_ready_responses_share_a_frame_and_a_waiting_request_blocks_no_other(served):
+    """Responses from one event loop iteration need only one write."""
     socket = await served.connect()
     at_once = [[number, "lock.echo", {"text": str(number)}] for number in range(2, 51)]
     await ask(socket, [1, "lock.wait", {"text": "late"}], *at_once)
@@ -57,8 +60,8 @@ async def test_answers_that_are_known_together_leave_in_one_frame_and_who_waits_
     assert await told(socket, 1) == [[1, 200, {"ok": True, "text": "late"}]]
 
 
-async def test_a_request_can_be_withdrawn(served):
-    """Goal: also one that was asked in the same frame, which has not begun by then."""
+async def test_a_request_can_be_cancelled(served):
+    """This also works for a request in the same frame, which has not started yet."""
     socket = await served.connect()
     await ask(socket, [1, "lock.wait"], [2, "$cancel", {"of": 1}], [3, "$cancel", {"of": 99}])
 
@@ -71,7 +74,7 @@ async def test_a_request_can_be_withdrawn(served):
 
 
 @pytest.mark.parametrize("is_polite", [True, False])
-async def test_a_client_that_goes_takes_its_waits_along(served, is_polite):
+async def test_a_disconnect_cancels_the_waiting_requests(served, is_polite):
     socket = await served.connect()
     await ask(socket, *([number, "lock.wait"] for number in range(1, 101)))
     await eventually(lambda: served.toys.waiting == 100)
@@ -85,7 +88,7 @@ async def test_a_client_that_goes_takes_its_waits_along(served, is_polite):
     assert served.toys.waiting == 0
 
 
-async def test_a_fault_is_told_without_a_trace_and_each_answer_is_counted(served):
+async def test_an_internal_error_hides_its_traceback_and_responses_are_counted(served):
     socket = await served.connect()
     await ask(socket, [1, "lock.fail"], [2, "lock.echo"], [3, "lock.echo", {"txt": 1}])
 
@@ -99,10 +102,10 @@ async def test_a_fault_is_told_without_a_trace_and_each_answer_is_counted(served
     assert [counted("lock.fail", "500"), counted("lock.echo", "200"), counted("lock.echo", "400")] == [1, 1, 1]
 
 
-# What goes on
+# Subscriptions
 
 
-async def test_events_come_as_far_as_the_client_lets_them(served):
+async def test_events_are_limited_by_the_clients_credit(served):
     socket = await served.connect()
     await ask(socket, [1, "lock.numbers", {"count": 25}, {"credit": 3}])
     first = await told(socket, 3)
@@ -116,7 +119,7 @@ async def test_events_come_as_far_as_the_client_lets_them(served):
     assert last[-1] == [1, 200, {"ok": True}]
 
 
-# Frames that are not in order
+# Malformed frames
 
 
 @pytest.mark.parametrize(
@@ -133,8 +136,8 @@ async def test_events_come_as_far_as_the_client_lets_them(served):
         ("[" * 100_000, "whole number"),
     ],
 )
-async def test_a_frame_that_is_not_in_order_is_told_so_and_is_the_last(served, frame, says):
-    """Goal: nobody guesses what was meant, and no request is carried out twice."""
+async def test_a_malformed_frame_gets_an_error_and_ends_the_stream(served, frame, says):
+    """The node must not guess the meaning of a frame or run a request twice."""
     socket = await served.connect()
     await socket.send_str(frame)
 
@@ -145,8 +148,7 @@ async def test_a_frame_that_is_not_in_order_is_told_so_and_is_the_last(served, f
     assert await closed_with(socket) == 1008
 
 
-async def test_a_body_that_is_nested_too_deeply_is_refused_alone(served):
-    """Goal: the others of its frame are answered, and who sent it need not guess what became of it."""
+async def test_a_too_deeply_nested_body_fails_only_its_own_request(served):
     socket = await served.connect()
     nested = json.loads("[" * LEVELS_MAX + "]" * LEVELS_MAX)
     await ask(socket, [1, "lock.echo", {"text": nested}], [2, "lock.echo", {"text": "b"}])
@@ -158,8 +160,8 @@ async def test_a_body_that_is_nested_too_deeply_is_refused_alone(served):
 
 
 @pytest.mark.parametrize("first", ["lock.echo", "lock.ecko"])
-async def test_of_a_frame_that_uses_an_id_twice_nothing_is_done(served, first):
-    """Goal: also where the first has its answer before the second is looked at."""
+async def test_no_request_of_a_frame_with_a_duplicate_id_runs(served, first):
+    """This also holds if the first request fails immediately, before its duplicate is parsed."""
     socket = await served.connect()
     await ask(socket, [1, first], [2, "lock.wait"], [1, "lock.echo"])
 
@@ -171,7 +173,7 @@ async def test_of_a_frame_that_uses_an_id_twice_nothing_is_done(served, first):
     assert served.toys.withdrawn == 0
 
 
-async def test_a_binary_frame_and_a_text_that_is_none_are_refused(served):
+async def test_binary_frames_and_invalid_utf8_are_rejected(served):
     socket = await served.connect()
     await socket.send_bytes(b"[]")
     assert "send text" in (await socket.receive_json())[0][2]["detail"]
@@ -193,7 +195,7 @@ async def test_a_binary_frame_and_a_text_that_is_none_are_refused(served):
         ([1, "lock.numbers", {}], 400, "`count`"),
     ],
 )
-async def test_a_request_that_is_not_in_order_is_told_so_alone(served, request_, status, says):
+async def test_an_invalid_request_does_not_affect_the_rest_of_its_frame(served, request_, status, says):
     socket = await served.connect()
     await ask(socket, request_, [2, "lock.echo"])
 
@@ -204,17 +206,16 @@ async def test_a_request_that_is_not_in_order_is_told_so_alone(served, request_,
     assert answers[2][0] == 200
 
 
-async def test_who_comes_without_a_websocket_is_told_how(served):
+async def test_a_plain_http_request_gets_a_hint_to_use_a_websocket(served):
     async with served.client.get("/stream") as response:
         assert response.status == 400
         assert "connect to ws://" in (await response.json())["detail"]
 
 
-# Bounds
+# Limits
 
 
-async def test_a_frame_has_a_largest_size(served):
-    """Goal: it is the one that the greeting names."""
+async def test_the_maximum_frame_size_matches_the_greeting(served):
     socket = await served.client.ws_connect("/stream")
     ((_, _, greeting),) = await socket.receive_json()
     largest = '[[1, "lock.echo"]]'.ljust(greeting["limits"]["frame_bytes"])
@@ -225,7 +226,7 @@ async def test_a_frame_has_a_largest_size(served):
     assert await closed_with(socket) == 1009
 
 
-async def test_so_many_requests_of_a_stream_may_be_under_way(served, monkeypatch):
+async def test_pending_requests_per_stream_are_limited(served, monkeypatch):
     monkeypatch.setattr(stream, "REQUESTS_MAX", 5)
     socket = await served.connect()
     await ask(socket, *([number, "lock.wait"] for number in range(1, 8)))
@@ -238,8 +239,8 @@ async def test_so_many_requests_of_a_stream_may_be_under_way(served, monkeypatch
     assert refused[0][2]["retry_after_s"] == 1
 
 
-async def test_who_takes_no_answers_is_let_go(served, monkeypatch):
-    """Goal: a reader that stands still costs a node so much and no more."""
+async def test_a_client_that_does_not_read_is_disconnected(served, monkeypatch):
+    """This bounds the memory that a stalled client can use."""
     monkeypatch.setattr(outbox, "UNREAD_BYTES_MAX", 1_000_000)
     socket = await served.connect()
     socket._response.connection.transport.pause_reading()
@@ -250,11 +251,11 @@ async def test_who_takes_no_answers_is_let_go(served, monkeypatch):
             await ask(socket, [number, "lock.echo", {"text": text}])
 
     await eventually(lambda: not served.here.metrics.mufakat_streams.rows()[()])
-    # What it did not get is taken back.
+    # The undo hooks of the undelivered responses have run.
     assert served.toys.taken_back
 
 
-# Who may ask
+# Authentication
 
 TOKENS = "reader:token-of-reader,client:token-of-client,admin:token-of-admin"
 
@@ -263,7 +264,7 @@ def bearing(role: str) -> dict[str, str]:
     return {"Authorization": f"Bearer token-of-{role}"}
 
 
-async def test_the_token_of_the_handshake_says_what_may_be_asked():
+async def test_the_token_of_the_handshake_determines_the_role():
     async with toy_node(auth_tokens=TOKENS) as served:
         with pytest.raises(WSServerHandshakeError, match="401"):
             await served.connect()
@@ -277,20 +278,20 @@ async def test_the_token_of_the_handshake_says_what_may_be_asked():
     assert answers[2][0] == 200
 
 
-async def test_a_foreign_page_opens_no_stream(served):
-    """Goal: browsers let any page open a WebSocket to anywhere; only the node can refuse it."""
+async def test_an_untrusted_origin_cannot_open_a_stream(served):
+    """Browsers let any page open a WebSocket to any host, so the node must check the origin."""
     with pytest.raises(WSServerHandshakeError, match="403"):
         await served.connect(headers={"Origin": "http://elsewhere.example"})
 
 
 def offering(token: str) -> dict[str, str]:
-    """As a page does, in base64url without padding."""
+    """Returns the header with which a browser sends a token: a subprotocol in base64url without padding."""
     text = urlsafe_b64encode(token.encode()).decode().rstrip("=")
     return {"Sec-WebSocket-Protocol": f"{SUBPROTOCOL}, {TOKEN_SUBPROTOCOL}{text}"}
 
 
-async def test_a_page_offers_its_token_as_a_subprotocol():
-    """Goal: a browser gives a WebSocket no `Authorization`."""
+async def test_a_token_can_be_sent_as_a_subprotocol():
+    """The WebSocket API of browsers cannot set an `Authorization` header."""
     async with toy_node(auth_tokens=TOKENS) as served:
         for headers in (offering("wrong"), {"Sec-WebSocket-Protocol": f"{SUBPROTOCOL}, {TOKEN_SUBPROTOCOL}%%"}):
             with pytest.raises(WSServerHandshakeError, match="401"):
@@ -300,7 +301,7 @@ async def test_a_page_offers_its_token_as_a_subprotocol():
 
         answers = {number: status for number, status, _ in await told(socket, 2)}
 
-        # A password for a proxy on the way is no token of ours.
+        # Basic credentials for a proxy must not be mistaken for an access token.
         await served.connect(headers={**offering("token-of-client"), "Authorization": "Basic dXNlcjpwYXNz"})
 
     assert answers == {1: 200, 2: 403}
@@ -308,8 +309,8 @@ async def test_a_page_offers_its_token_as_a_subprotocol():
 
 
 @pytest.mark.skipif(not which("node"), reason="Node.js is not here")
-async def test_the_docs_say_how_a_page_offers_it():
-    """Goal: with a token that base64 writes with the letters that a header does not take."""
+async def test_the_documented_javascript_encodes_a_token_correctly():
+    """The standard base64 encoding of this token contains characters that are invalid in a subprotocol name."""
     token = "?>~token"
     page = f"""
         const token = "{token}", address = "";
@@ -322,20 +323,20 @@ async def test_the_docs_say_how_a_page_offers_it():
         await served.connect(headers={"Sec-WebSocket-Protocol": offered})
 
 
-async def test_a_token_that_is_offered_never_comes_into_the_log(served, caplog):
-    """Goal: the library writes down what was offered, where nothing of it can be chosen."""
+async def test_a_token_in_a_subprotocol_is_never_logged(served, caplog):
+    """aiohttp logs the offered subprotocols if it cannot select any of them."""
     with pytest.raises(WSServerHandshakeError, match="400"):
         await served.connect(headers={"Sec-WebSocket-Protocol": f"{TOKEN_SUBPROTOCOL}secret"})
 
     assert "secret" not in caplog.text
 
 
-# A client that says nothing
+# Idle clients
 
 
-async def test_pings_keep_a_stream_open_and_may_be_answered_late(served, monkeypatch):
-    """Goal: proxies close a connection on which nothing comes for a minute. A program that works on a message answers
-    no ping meanwhile: WebSocket libraries do so when it reads again."""
+async def test_the_node_sends_pings_and_tolerates_late_pongs(served, monkeypatch):
+    """Proxies close a connection that is idle for a minute, so the node sends pings. A client that is processing a
+    message sends no pong, because WebSocket libraries respond only while they read."""
     monkeypatch.setattr(stream, "PING_SECONDS", 0.02)
     busy = await served.connect(autoping=False)
     await ask(busy, [1, "lock.wait", {"text": "still here"}])
@@ -350,10 +351,10 @@ async def test_pings_keep_a_stream_open_and_may_be_answered_late(served, monkeyp
     assert "still here" in message.data
 
 
-# A node that stops
+# Shutdown
 
 
-async def test_a_node_that_stops_answers_what_is_under_way_and_says_why_it_closes(served):
+async def test_a_stopping_node_finishes_pending_requests_and_closes_with_1001(served):
     socket = await served.connect()
     await ask(socket, [1, "lock.wait", {"text": "a"}], [2, "lock.numbers", {"count": 5}])
     await eventually(lambda: served.toys.waiting == 2)
@@ -368,9 +369,9 @@ async def test_a_node_that_stops_answers_what_is_under_way_and_says_why_it_close
     await leaving
 
 
-async def test_a_client_that_goes_on_asking_hears_the_last_answers_of_a_node_that_stops(served):
-    """Goal: the node hangs up after its client. What came to a closed socket would make the system throw away what
-    the client has not read."""
+async def test_a_client_that_keeps_sending_gets_the_last_responses_of_a_stopping_node(served):
+    """The node closes its socket after the client does. Data sent to a closed socket causes a TCP reset, which
+    would discard the responses that the client has not read."""
     socket = await served.connect()
     transport = socket._response.connection.transport
     transport.pause_reading()

@@ -1,4 +1,4 @@
-"""Operations that do what a test of the stream needs, and a node that carries them."""
+"""Sample operations for the stream tests, and a node that serves them."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Number(Struct):
 
 
 class Toys:
-    """What operations did, and what they wait for."""
+    """State of the sample operations: counters, and the event that ends `lock.wait`."""
 
     def __init__(self) -> None:
         self.open = asyncio.Event()
@@ -57,14 +57,14 @@ class Toys:
 
 @toys.answers("lock.echo", post("/lock/echo"), example={"text": "a"})
 async def echo(call: Call, body: EchoBody) -> Echoed:
-    """Say it again, at once."""
+    """Echoes the text immediately."""
     call.take_back = lambda: call.host.parts[Toys].taken_back.append(body.text)
     return Echoed(text=body.text)
 
 
 @toys.answers("lock.wait", post("/lock/wait"), example={"text": "a"})
 async def wait(call: Call, body: EchoBody) -> Echoed:
-    """Say it again once the test says so."""
+    """Echoes the text after the test sets the `open` event."""
     toy = call.host.parts[Toys]
     toy.waiting += 1
     try:
@@ -79,13 +79,13 @@ async def wait(call: Call, body: EchoBody) -> Echoed:
 
 @toys.answers("lock.fail", post("/lock/fail"), right="admin")
 async def fail(call: Call, body: Nothing) -> Answer:
-    """Meet a fault."""
+    """Raises an internal error."""
     raise ZeroDivisionError
 
 
 @toys.events("lock.numbers", get("/lock/numbers"), of={"number": Number}, example={"count": 3})
 async def numbers(call: Call, body: WatchBody) -> AsyncIterator[list[Event]]:
-    """Count, ten at a time."""
+    """Emits numbers as events, ten at a time."""
     toy = call.host.parts[Toys]
     toy.waiting += 1
     try:
@@ -96,7 +96,7 @@ async def numbers(call: Call, body: WatchBody) -> AsyncIterator[list[Event]]:
 
 
 class Served:
-    """A node of toys."""
+    """A running node with the sample operations."""
 
     def __init__(self, client: TestClient, here: Host) -> None:
         self.client = client
@@ -104,7 +104,7 @@ class Served:
         self.here = here
 
     async def connect(self, **options: Any) -> ClientWebSocketResponse:
-        """A stream whose greeting was read."""
+        """Opens a stream and reads its greeting."""
         socket = await self.client.ws_connect("/stream", **options)
         await socket.receive_json()
         return socket
