@@ -56,8 +56,7 @@ REQUESTS = {
 
 _NOT_COUNTED = sys.stdlib_module_names | {"bench", "__main__"}
 
-#: Maximum calls per request type: the last measurement on Python 3.11, plus 1 %. Lower the ceiling when you make a
-#: request cheaper.
+#: Maximum calls per request type: the last count on Python 3.11, plus 1 %. Lower it after an optimization.
 CEILINGS = {
     ONE_WRITE: 452,
     FURTHER_WRITE: 36,
@@ -121,9 +120,7 @@ def count_writes() -> dict[str, float]:
 
 
 def _count_batches(group: str, command: Callable[[int, str], Command]) -> tuple[float, float]:
-    """Returns the calls for a single command and for each further command in a batch.
-
-    `command` builds a command from a sequence number and the node id.
+    """Returns the calls for one command and for each further command in a batch. `command` takes (number, node id).
     """
     with mufakat_world(seed=1, groups=(group,)) as world:
         world.sleep(SETTLED_SECONDS)

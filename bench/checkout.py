@@ -12,10 +12,8 @@ _PACKAGES = Path("requirements", "run.txt")
 
 
 def programs(checkout: Path) -> Path:
-    """Returns the folder with the `python` and `mufakat` executables for `checkout`.
-
-    The folder may belong to the environment of another checkout, so also set PYTHONPATH to `code_path(checkout)`.
-    """
+    """Returns the folder with `python` and `mufakat` for `checkout`. Run them with
+    PYTHONPATH=`code_path(checkout)`."""
     own = checkout / ".venv" / "bin"
     return own if own.exists() else Path(sys.executable).parent
 

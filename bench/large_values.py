@@ -25,7 +25,6 @@ from common.runtime import run
 RATIO_MAX = 5.0
 #: The large values use only a few keys, so that they do not fill the memory.
 KEYS = 16
-#: Warm-up time for the newly started nodes.
 WARM_UP_SECONDS = 1.0
 #: The large writes run for this time before the measurement starts.
 LEAD_SECONDS = 1.0

@@ -41,10 +41,7 @@ class MufakatUser(FastHttpUser):
         self.value = "v" * options.value_bytes
 
     def ask(self, path: str, *expected: str, **body: object) -> dict[str, Any]:
-        """Sends a POST and returns the response body, or {} if there is no body.
-
-        Args: expected: Values of `reason` that do not count as a failure.
-        """
+        """Sends a POST and returns the response body, or {}. Reasons in `expected` do not count as failures."""
         with self.rest("POST", path, json=body) as response:
             answer = response.js or {}
             if response.status_code == 200 and not answer["ok"] and answer["reason"] not in expected:

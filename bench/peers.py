@@ -39,10 +39,7 @@ More users: operations per second. A ratio above 1 means that Mufakat is faster.
 
 
 class Comparison:
-    """One run of the comparison. No new row starts after `minutes`.
-
-    Args: seconds: Duration of each measurement.
-    """
+    """One run of the comparison. Each measurement lasts `seconds`, and no new row starts after `minutes`."""
 
     def __init__(self, seconds: float, minutes: float) -> None:
         self.results = begin_run(seconds=seconds)
@@ -120,7 +117,6 @@ def _start(peer: Peer, stack: ExitStack) -> Sequence[Address]:
 
 
 def show(row: Row, pairs: Sequence[tuple[Point, ...]]) -> str:
-    """Formats one table row."""
     if len(pairs[0]) == 1:
         return _line(row.name, _figure(row, [ours for (ours,) in pairs]), "", "", "", row.aim)
     ratios = [

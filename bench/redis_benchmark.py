@@ -29,7 +29,6 @@ from bench.users import Refused
 ROUNDS = 5
 SECONDS = 1.5
 CLIENTS = 50
-#: Size of the key space.
 KEYS = 1000
 #: Commands in the calibration run, which estimates how many commands fit in the measurement time.
 FEW_COMMANDS = 2_000
@@ -51,12 +50,9 @@ class Side(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One workload."""
-
     name: str
     #: Arguments for `redis-benchmark`: a built-in test, or a command that may contain `__rand_int__`.
     words: tuple[str, ...]
-    #: Pipeline depth.
     pipelined: int = 1
     #: Targets for the ratio and for Mufakat's commands per second. 0 means no target.
     ratio_wanted: float = 0
@@ -94,11 +90,8 @@ def our_port() -> Iterator[int]:
 
 
 def run(program: Path, side: Side, *words: object) -> str:
-    """Runs `redis-benchmark` and returns the last line of its CSV output.
-
-    Raises:
-        Refused: A command failed. `redis-benchmark` exits at the first error.
-    """
+    """Runs `redis-benchmark` and returns its last CSV line. Raises `Refused` if a command fails, which ends the
+    run."""
     command = [program, "-p", str(side.port), "--csv", *map(str, words)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -132,7 +125,6 @@ def measure(program: Path, row: Row, sides: tuple[Side, Side], rounds: int, seco
 
 
 def describe(row: Row, ours: list[float], theirs: list[float]) -> str:
-    """Formats one table row."""
     ratios = [our / their for our, their in zip(ours, theirs, strict=True)]
     wanted = f"{row.ratio_wanted:g}" if row.ratio_wanted else ""
     if row.per_second_wanted:

@@ -20,7 +20,6 @@ class Timeline:
     slice_seconds: float
     #: Completed calls in each time bucket.
     calls: Sequence[int]
-    #: Number of failed calls.
     failures: int
     #: Longest interval without a completed call.
     gap_seconds: float

@@ -191,20 +191,14 @@ def do(work: Work, address: Address, answer_length: AnswerLength) -> Place:
 async def run_load(
     addresses: Sequence[Address], system: Spoken, work_at: Callable[[Place], Work], load: Load
 ) -> Seen:
-    """Connects the users, spread evenly over the addresses, and runs the load.
-
-    Raises: OSError; Refused: The system rejected a handshake.
-    """
+    """Runs the load with users spread evenly over the addresses. Raises the same errors as `connected`."""
     async with connected(addresses, system, load.users) as users:
         return await do_work(users, work_at, load)
 
 
 @asynccontextmanager
 async def connected(addresses: Sequence[Address], system: Spoken, count: int) -> AsyncIterator[Sequence[User]]:
-    """Yields `count` users, each with its own connection.
-
-    Raises: OSError; Refused: The system rejected a handshake.
-    """
+    """Yields `count` users with one connection each. Raises OSError, or `Refused` if a handshake is rejected."""
     users: list[User] = []
     try:
         for number in range(count):

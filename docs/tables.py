@@ -173,8 +173,7 @@ def transitions() -> Iterator[str]:
         yield f"| {event.value} | {' | '.join(TRANSITIONS.get((state, event), '') for state in STATES)} |"
 
 
-# Limits. Each number is read from the code that enforces it, and is formatted as in error messages so that readers
-# can search for it.
+# Limits. Each number is read from the enforcing code and formatted as in error messages, so it is searchable.
 
 
 class Bound(NamedTuple):
@@ -188,10 +187,8 @@ class Bound(NamedTuple):
 
 
 def of_requests() -> Iterator[str]:
-    """Yields the table of request field limits. Fields with the same range share a row.
-
-    If the range of a field depends on the operation, the row also names the operations.
-    """
+    """Yields the table of request field limits, one row per range. Ranges that vary by operation name the
+    operations."""
     found: dict[Bound, list[str]] = {}
     for operation in OPERATIONS:
         for bound in dict.fromkeys(_bounds("", type_info(operation.body))):

@@ -28,7 +28,6 @@ RESIDENT_BYTES_MAX = 60 << 20
 
 @contextmanager
 def separated() -> Iterator[tuple[Address, ...]]:
-    """Starts three nodes for each service."""
     with ExitStack() as stack:
         groups = sorted(set(GROUPS.values()))
         yield tuple(each for group in groups for each in stack.enter_context(Mufakat(groups=(group,)).running(3)))

@@ -135,7 +135,6 @@ async def renewals(nodes: tuple[Address, ...], _: float) -> None:
 
 
 def resident_bytes() -> int:
-    """Returns the resident memory of this process."""
     fields = Path("/proc/self/statm").read_text().split()
     return int(fields[1]) * 4_096
 

@@ -42,10 +42,8 @@ class NoPeers:
 
 
 def open_replica(directory: Path) -> RaftNode:
-    """Recovers or creates a replica in `directory`. Needs a running event loop.
-
-    The caller starts and stops the replica. It takes snapshots only after `take_snapshot_soon`.
-    """
+    """Recovers or creates a replica, which the caller must start and stop. Needs a running event loop. The replica
+    takes snapshots only after `take_snapshot_soon`."""
     storage, recovered = open_storage(directory)
     machine = ReplicatedMachine(QueueMachine)
 
@@ -85,7 +83,6 @@ async def wait_leading(node: RaftNode) -> None:
 
 
 async def enqueue(node: RaftNode, messages: int, payload: bytes) -> None:
-    """Enqueues `messages` copies of `payload` in one queue."""
     batch = tuple(("default", payload, 0, 0, 0) for _ in range(BATCH_MESSAGES))
     command = encode_command(EnqueueBatch(batch))
     for _ in range(messages // BATCH_MESSAGES):
@@ -104,7 +101,7 @@ def take_no_more(node: RaftNode) -> None:
 
 @dataclass
 class Ticker:
-    """Measures how late the event loop wakes a task that wants to run every `TICK_SECONDS`."""
+    """Measures how late the event loop wakes a task that sleeps for `TICK_SECONDS`."""
 
     #: Seconds between consecutive wake-ups.
     gaps: list[float] = field(default_factory=list)

@@ -55,10 +55,7 @@ def _put_batch(numbers: Iterator[int], groups: int, ask: Ask, value_bytes: int) 
 
 
 async def fill(addresses: Sequence[Address], messages: int, groups: int) -> None:
-    """Fills one queue with `messages` messages, spread over `groups` message groups.
-
-    Raises: Refused: A batch could not be enqueued.
-    """
+    """Fills one queue with `messages` messages in `groups` message groups. Raises `Refused` if a batch fails."""
     put = stream.by_stream(partial(_put_batch, count(), groups), 0)
     async with stream.connected(addresses, _AT_ONCE) as users:
         for done in range(0, messages, _AT_ONCE * _BATCH):
@@ -78,10 +75,7 @@ def _post(address: Address, path: str, body: bytes) -> None:
 
 
 def first_done(addresses: Sequence[Address], path: str, body: bytes) -> float:
-    """Retries a request on all nodes until one node succeeds. Returns the `time.monotonic` of the first success.
-
-    Raises: TimeoutError: No node succeeded within `GIVE_UP_SECONDS`.
-    """
+    """Retries a request on all nodes. Returns the `time.monotonic` of the first success, or raises TimeoutError."""
     done: list[float] = []
     give_up = time.monotonic() + GIVE_UP_SECONDS
 

@@ -127,14 +127,14 @@ async def measure(nodes: Nodes, schedules: int, due_s: float, *, kills: bool) ->
             if kills and count > schedules // 2:
                 nodes.kill(nodes.addresses.index(addresses[0]))
                 kills = False
-                print(f"the leader was killed {last_s:.1f} s after the due time, with {count:,} enqueued")
+                print(f"killed the leader {last_s:.1f} s after the due time, at {count:,} messages")
         others.cancel()
         await asyncio.sleep(REST_S)
         count = await messages(client)
     worst_s, median_s = max(waits), statistics.median(waits)
     print(f"{count:,} messages of {schedules:,} schedules: the first {first_s:.2f} s late, the last {last_s:.2f} s")
     print(
-        f"another client waited {worst_s * 1000:.0f} ms at most, {median_s * 1000:.1f} ms in the median "
+        f"another client waited {worst_s * 1000:.0f} ms at most, median {median_s * 1000:.1f} ms "
         f"(baseline: {rest_s * 1000:.0f} ms at most)"
     )
     return int(count != schedules or last_s > LAST_S_MAX or worst_s > WAIT_S_MAX)
@@ -144,7 +144,7 @@ def main() -> int:
     """Returns exit status 1 if a message is missing or duplicated, or if a target was missed."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--schedules", type=int, default=SCHEDULES)
-    parser.add_argument("--expressions", type=int, default=EXPRESSIONS, help="distinct cron expressions, at most 1,000")
+    parser.add_argument("--expressions", type=int, default=EXPRESSIONS, help="distinct expressions, at most 1,000")
     parser.add_argument("--kill", action="store_true", help="kill the leader after half of the messages")
     given = parser.parse_args()
     stolen = StolenTime()

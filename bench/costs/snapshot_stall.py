@@ -48,8 +48,7 @@ async def measure(messages: int, directory: Path) -> int:
     print(f"{messages:,} messages of {PAYLOAD_BYTES} bytes queued in {time.monotonic() - began:.1f} s", flush=True)
     rest = await _measured(node, "baseline, with writes", asyncio.sleep(REST_SECONDS))
     taking = await _measured(node, "taking a snapshot", _snapshot(node))
-    # Take a snapshot of all applied entries, because a follower never restores a snapshot that is behind its own
-    # state.
+    # Snapshot all applied entries, because a follower never restores a snapshot that is behind its own state.
     await wait_for(lambda: not len(node.proposals))
     await _snapshot(node)
     size = sum(entry.stat().st_size for entry in os.scandir(directory) if entry.name.endswith(".snapshot")) // 2

@@ -205,10 +205,7 @@ class Bench:
         return seconds
 
     async def freeze(self, node: Node, pid: int) -> float:
-        """Freezes the leader, changes a lock's owner through another node, and resumes the leader with reads
-        waiting.
-
-        The reads must not return the old owner.
+        """Freezes the leader and changes a lock's owner. Reads at the resumed leader must not return the old owner.
         """
         key = f"frozen-{next(self._keys)}"
         await self.insist(node, "/lock/acquire", {"key": key, "client_id": "before"})

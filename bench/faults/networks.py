@@ -54,8 +54,7 @@ class Networks:
         return self
 
     def __exit__(self, *_: object) -> None:
-        # Delete the veth pair now. The kernel would remove it only after a delay, and the next instance reuses its
-        # name.
+        # The kernel would delete this veth pair only after a delay, and the next instance reuses its name.
         subprocess.run(["ip", "link", "del", f"{self.bridge}v"], capture_output=True, check=False)
         for name in (*self.names, self.bridge):
             subprocess.run(["ip", "netns", "del", name], capture_output=True, check=False)

@@ -286,7 +286,6 @@ async def soak(disks: Disks, seconds: float) -> int:
 
 
 async def _settle(client: Client) -> None:
-    """Waits until every node is ready again."""
     until = time.monotonic() + SETTLE_SECONDS_MAX
     while time.monotonic() < until:
         if all([(await client.ask(number, "/readyz"))[0] == 200 for number in range(len(NODES))]):

@@ -12,8 +12,6 @@ from bench.results import Point
 
 @dataclass(frozen=True, slots=True)
 class Pairing:
-    """One row of the comparison."""
-
     name: str
     ours: list[Point]
     theirs: list[Point]
@@ -57,10 +55,7 @@ def pairings(measured: Measured) -> Iterator[Pairing]:
 
 
 def side_by_side(measured: Measured, *, users: int, value_bytes: int) -> Mapping[str, Mapping[str, float]]:
-    """Returns {operation: {system: operations per second}}, with Mufakat first.
-
-    Operations that were measured on only one system are omitted.
-    """
+    """Returns {operation: {system: rate per second}} with Mufakat first, for operations that several systems ran."""
     measured_points = measured.peers.points if measured.peers else []
     points = having(measured_points, users=users, value_bytes=value_bytes, spread="all")
     tables = {}

@@ -44,10 +44,7 @@ def median(points: Sequence[Point], field: str) -> float:
 
 
 def keep_newest(measured: Path = FOLDER, kept: Path = KEPT) -> list[Path]:
-    """Copies the newest result file of each kind to `kept`. Returns the source paths.
-
-    Partial runs (only some scenarios, or only one other system) are skipped.
-    """
+    """Copies the newest result file of each kind to `kept`, skipping partial runs. Returns the source paths."""
     kept.mkdir(parents=True, exist_ok=True)
     found = []
     for name, pattern, is_whole in (

@@ -32,10 +32,8 @@ class Cost:
 
 
 def fit(measured: Sequence[tuple[int, float]]) -> Cost:
-    """Fits the model by least squares on the relative errors.
-
-    Args: measured: Pairs of (users, CPU microseconds), with at least two different user counts.
-    """
+    """Fits the model by least squares on the relative errors. Needs (users, CPU microseconds) for two or more
+    loads."""
     # With r = 1/cost and s = r/sqrt(users), a perfect fit has own*r + shared*s = 1.
     rows = [(1 / cost, 1 / cost / math.sqrt(users)) for users, cost in measured]
     rr, rs, ss = (sum(row[i] * row[j] for row in rows) for i, j in ((0, 0), (0, 1), (1, 1)))

@@ -168,10 +168,7 @@ def short_number(value: float, _: object = None) -> str:
 
 
 def draw_bars(axes: Axes, title: str, bars: Sequence[tuple[str, float, str]], ours: str) -> None:
-    """Draws labelled horizontal bars and highlights the bar named `ours`.
-
-    Args: bars: (name, length, formatted value) for each bar.
-    """
+    """Draws horizontal bars, each given as (name, length, formatted value). Highlights the bar named `ours`."""
     colors = [COLORS[0] if name == ours else "#8c959f" for name, _, _ in bars]
     drawn = axes.barh(range(len(bars)), [length for _, length, _ in bars], color=colors, height=0.72)
     axes.bar_label(drawn, [value for _, _, value in bars], padding=4)

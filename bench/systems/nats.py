@@ -26,9 +26,7 @@ _inboxes = count()
 
 
 def answer_length(received: bytes) -> int:
-    """Returns the length of the first protocol line or message, or 0 if it is incomplete.
-
-    A message is the line `MSG subject id [reply-to] length`, followed by the payload.
+    """Returns the length of the first line or `MSG subject id [reply-to] length` with its payload; 0 if incomplete.
     """
     end = received.find(b"\r\n") + 2
     if end < 2 or not received.startswith(b"MSG "):

@@ -145,10 +145,7 @@ class RabbitMQ:
 
 
 def _environ(home: Path, ports: Sequence[int]) -> dict[str, str]:
-    """Writes the config files and returns the environment that all nodes share.
-
-    The nodes form a cluster, store everything in `home` and listen only on localhost.
-    """
+    """Writes the config files and returns the environment for a localhost-only cluster with its data in `home`."""
     cookie = home / ".erlang.cookie"
     cookie.write_text(secrets.token_hex())
     cookie.chmod(0o400)

@@ -37,8 +37,7 @@ WORKS = {name: partial(by_stream, piece) for name, piece in PIECES.items()}
 @asynccontextmanager
 async def connected(addresses: Sequence[Address], users: int) -> AsyncIterator[Sequence[User]]:
     """Yields `users` users, spread evenly over the addresses, with one socket per address."""
-    # Wait until the nodes forget the previous client. Otherwise they throttle this client to protect it as a light
-    # client.
+    # Wait until the nodes forget the previous client. Otherwise they throttle this client in its favour.
     await asyncio.sleep(BESIDE_SECONDS)
     async with AsyncExitStack() as stack:
         session = await stack.enter_async_context(ClientSession())

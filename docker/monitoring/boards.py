@@ -14,8 +14,6 @@ Kind = Literal["value", "graph", "stack", "states"]
 
 
 class Panel(NamedTuple):
-    """One panel of a dashboard."""
-
     title: str
     #: Description for a reader who does not know the metric.
     what: str

@@ -87,7 +87,6 @@ def leaders() -> dict[str, Any]:
 
 
 def panel(told: Panel, number: int, place: dict[str, int]) -> dict[str, Any]:
-    """Returns the Grafana JSON model of a panel."""
     return {
         "id": number,
         "type": TYPES[told.kind],

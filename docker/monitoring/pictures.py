@@ -110,7 +110,6 @@ def formatter(unit: str) -> Formatter:
 
 
 def draw(board: Mapping[str, Any], source: Source) -> Figure:
-    """Draws one dashboard."""
     rows = max(each["gridPos"]["y"] + each["gridPos"]["h"] for each in board["panels"])
     width, height = COLUMNS * COLUMN, rows * ROW + 0.5
     figure = Figure(figsize=(width, height), facecolor="#f4f5f5")
@@ -236,11 +235,7 @@ DRAWN = {"stat": draw_stat, "timeseries": draw_timeseries, "state-timeline": dra
 
 
 def draw_all(server: Prometheus, folder: Path, seconds: float, *, prefix: str = "") -> list[Path]:
-    """Draws every dashboard for the last `seconds` seconds. Returns the paths of the images.
-
-    Raises:
-        MonitoringFailed: Prometheus does not respond or has no targets.
-    """
+    """Draws the last `seconds` of every dashboard and returns the image paths. May raise `MonitoringFailed`."""
     end = time.time()
     source = Source(server, end - seconds, end)
     folder.mkdir(parents=True, exist_ok=True)

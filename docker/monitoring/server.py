@@ -133,7 +133,6 @@ def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subproces
 
 
 def _wait(process: "subprocess.Popen[bytes]", address: str, log: Path) -> None:
-    """Waits until Prometheus is ready."""
     until = time.monotonic() + START_SECONDS_MAX
     while process.poll() is None and time.monotonic() < until:
         with suppress(OSError), urllib.request.urlopen(f"http://{address}/-/ready", timeout=ANSWER_SECONDS_MAX):

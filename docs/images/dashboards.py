@@ -15,8 +15,7 @@ from tests.cluster.tools import Cluster, cluster_in, free_port, free_port_offset
 from tests.monitoring.work import at_work
 
 FOLDER = Path(__file__).parent
-#: Length of the drawn period, the fraction of it before the lock leader is killed, and the fraction that it is
-#: down.
+#: Drawn period, the fraction of it before the lock leader is killed, and the fraction that the node is down.
 SECONDS, UNTIL_KILLED, DOWN = 240.0, 0.4, 0.2
 #: Extra time at the start, because a rate needs earlier samples.
 BEFORE_SECONDS = 15.0

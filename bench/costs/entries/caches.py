@@ -53,10 +53,8 @@ def full(count: int = TAGGED, *, tag: str = "") -> Group:
 
 
 def gone() -> Group:
-    """Returns a cache in which half of the lines and all fill leases expire in one minute.
-
-    The other lines have a tag that was invalidated.
-    """
+    """Returns a cache where half of the lines and all fill leases expire in a minute. The other half is
+    invalidated."""
     group = Group(CacheMachine)
     half = TAGGED // 2
     for first in range(0, half, KEYS_MAX):

@@ -16,8 +16,7 @@ from services.replicated.versions import KNOWN
 
 #: Limit on the follow-up entries that finish deferred work. No case comes close to it.
 FOLLOWING_MAX = 100_000
-#: Instructions are counted only for this many follow-up entries. Counting is slow, and later entries do the same
-#: work.
+#: Counting instructions is slow, so only this many follow-up entries are counted. Later ones do the same work.
 COUNTED_MAX = 10
 
 
@@ -33,10 +32,8 @@ class Group:
         self.context = ApplyContext(0, 0)
 
     def apply(self, *commands: Command, after_ms: int = 0, key: str | None = None) -> Any:
-        """Applies one entry with all `commands` and returns its result.
-
-        `key` is the `Idempotency-Key`. With several commands, each command's index is appended to it.
-        """
+        """Applies one entry and returns its result. With several commands, the idempotency `key` gets an index
+        suffix."""
         return self.apply_bytes(encode_entry(commands, key), after_ms)
 
     def apply_bytes(self, entry: bytes, after_ms: int = 0) -> Any:

@@ -103,7 +103,6 @@ def failing(more: Callable[[int], More] = own_group) -> Group:
 
 
 def dead(more: Callable[[int], More] = own_group) -> Group:
-    """Returns a state in which all messages are dead letters."""
     group = filled(more)
     for message_id, receipt in deliver(group):
         group.apply(Reject(message_id, receipt, "no such address"))
