@@ -266,7 +266,7 @@ def wait_only_for_what_it_removed(self: Invalidations, invalidated: Any) -> None
         # A replayed response lets its node serve the version, although that node may never have been a holder.
         (CacheMachine, "repeat", lambda self, context, command, kept: kept),
     ],
-    ids=["nobody awaited", "what had just gone not awaited", "not awaited key by key", "repeated answer not held"],
+    ids=["no holder awaited", "replaced line not awaited", "no wait per key", "replayed response not withheld"],
 )
 def test_planted_bug_is_caught(monkeypatch, where, name, bug):
     monkeypatch.setattr(where, name, bug)

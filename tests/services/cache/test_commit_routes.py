@@ -9,7 +9,7 @@ from tests.services.cache.tools import NODES
 
 @pytest.fixture
 def upgraded(cluster):
-    """A cluster whose log version supports `Commit`."""
+    """A cluster that is upgraded to support `Commit`."""
     cluster.log.apply(RaiseVersion(Commit.SINCE))
     return cluster
 

@@ -62,10 +62,7 @@ def test_mismatch_reports_the_first_key_in_sort_order_and_changes_nothing():
 
 
 def test_response_also_waits_for_compared_and_removed_keys():
-    """The response reveals the state of these keys.
-
-    It does not wait for the writer's node, because that node responds only after it has applied the entry.
-    """
+    """The response reveals these keys. The writer's node is exempt, because it applies before it responds."""
     log = Log()
     log.apply(commit(put("a"), put("b"), put("c")))
 
@@ -95,8 +92,7 @@ def test_changing_only_the_expiry_keeps_the_value_and_tags():
 
 
 def test_removing_a_key_ends_its_fill_lease():
-    """This holds even if the key was absent. Changing the expiry of an absent key has no effect and keeps the
-    lease."""
+    """This holds even for an absent key. Changing only the expiry of an absent key keeps the lease."""
     log = Log()
     for key in "abc":
         log.apply(Fill(key, "node1", 1_000, "x"))

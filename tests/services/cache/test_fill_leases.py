@@ -1,7 +1,4 @@
-"""Tests fill lease details that `test_machine_random.py` does not cover, such as limits and shared leases.
-
-A fill lease gives one caller the right to compute the value of an absent key.
-"""
+"""Tests the limits and sharing of fill leases, which give one caller the right to compute an absent value."""
 
 from itertools import permutations
 

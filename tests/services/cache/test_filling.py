@@ -89,7 +89,7 @@ async def test_late_fill_is_rejected_with_lease_lost_and_counted(cluster):
 
 
 async def test_caller_with_time_left_waits_through_an_election(cluster, monkeypatch):
-    """Only a caller whose `wait` ends before a leader is elected gets `no_leader`."""
+    """A caller gets `no_leader` only if its `wait` ends before a leader is elected."""
     monkeypatch.setattr(filling, "RETRY_S", 0.01)
     cluster.log.broken = NoLeader("none")
     patient = ask(cluster, wait=30)

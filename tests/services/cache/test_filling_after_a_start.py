@@ -1,4 +1,4 @@
-"""Tests that a newly started node, whose state is still behind, does not cancel a fill lease that a client holds."""
+"""Tests that a newly started node with outdated state does not cancel a fill lease that a client holds."""
 
 import asyncio
 

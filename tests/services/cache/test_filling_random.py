@@ -36,7 +36,7 @@ async def turns(count: int) -> None:
 
 
 class SlowReplica(Replica):
-    """A replica whose proposals are delayed and sometimes fail."""
+    """A replica that delays proposals and sometimes fails them."""
 
     def __init__(self, node_id: str, log: SharedLog, chance: Random) -> None:
         super().__init__(node_id, log)

@@ -27,10 +27,7 @@ def token(cluster: Cluster, key: str = "k") -> int | None:
 
 
 async def test_lease_is_returned_if_the_connection_closes_before_the_response(cluster):
-    """Handler cancellation is disabled, so the handler itself must notice the closed connection.
-
-    In production this happens if the result and the disconnect arrive in the same iteration of the event loop.
-    """
+    """Without handler cancellation, the handler must notice the disconnect, as when both events coincide."""
     cluster.log.way = asyncio.Event()
     server = cluster.clients["node1"].server
     server.runner.server.handler_cancellation = False

@@ -99,10 +99,7 @@ class CountedKey(str):
 
 
 def test_stalled_holder_does_not_cause_quadratic_work(leader):
-    """One holder applies none of 3,000 writes to a key, and then its lease expires.
-
-    Each step must visit only the responses that it releases, and not all withheld responses.
-    """
+    """One holder misses 3,000 writes. Each step must visit only the responses that it releases."""
     key = CountedKey("k")
     leader.apply(Put(key, b"1", "node3"))
     writes = 3_000
@@ -135,10 +132,7 @@ def test_one_turn_settles_a_bounded_number_of_invalidations(leader, monkeypatch)
 
 @pytest.mark.parametrize("seed", range(30))
 def test_withheld_responses_match_the_reference_model(seed):
-    """The model scans a list of all pending invalidations, and the leader never waits for itself.
-
-    The run includes expiring lines and rejected writes, which reveal a version just as a read does.
-    """
+    """The leader never waits for itself. The run includes expiry and rejected writes, which reveal a version."""
     choose = random.Random(seed)
     leader = Leader()
     owed: list[tuple[str, int, str]] = []

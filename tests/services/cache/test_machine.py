@@ -59,8 +59,7 @@ def test_incr_rejects_an_overflow():
 
 @pytest.mark.parametrize(("version", "swept"), [(BOUNDED_SINCE - 1, 300), (BOUNDED_SINCE, 112)])
 def test_an_entry_sweeps_fewer_lines_that_have_many_tags(version, swept):
-    """The rule starts at `BOUNDED_SINCE`, because replicas of earlier releases must apply older entries
-    identically."""
+    """The rule starts at `BOUNDED_SINCE`, because earlier releases must apply older entries identically."""
     log = Log()
     tags = [tuple(f"{number}-{tag}" for tag in range(16)) for number in range(300)]
     log.apply(PutMany(tuple((f"{number}", b"1", 1_000, None, each) for number, each in enumerate(tags)), "node1"))

@@ -263,10 +263,7 @@ def _has_gone_by(machine: CacheMachine, time_ms: int) -> bool:
 
 @pytest.mark.parametrize("swept", [0, 2, 1000])
 def test_state_machine_matches_the_reference_model(swept, monkeypatch):
-    """Compares results, lines and leases after every command, also across snapshot restores.
-
-    `swept` is the number of lines that one entry sweeps.
-    """
+    """Compares results, lines and leases after each command and restore. An entry sweeps `swept` lines."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", swept)
     met: set[str] = set()
 

@@ -81,7 +81,7 @@ async def test_an_absent_key_costs_no_log_entry(cluster):
     assert cluster.replica().read_rounds == 2
 
 
-async def test_values_come_back_as_they_were_sent(cluster):
+async def test_values_are_returned_byte_for_byte(cluster):
     """The JSON text is preserved, including numbers that fit no native type."""
     body = b'{"key": "k", "val": [null, 1.10, 123456789012345678901234567890, "\xc3\xa9\\u00e9"]}'
     async with cluster.clients["node1"].post(

@@ -149,8 +149,7 @@ async def test_lagging_node_does_not_repeat_events_that_the_client_has_seen(clus
     [("key=k", {"Last-Event-ID": "99999999-0"}), ("key=k&since=5000", {}), ("prefix=&since=2", {})],
 )
 async def test_position_in_the_future_is_reported_as_a_gap(cluster, query, headers):
-    """After the cluster's data is wiped, a browser reconnects with an event id of the old log. It must be notified.
-    """
+    """After a data wipe, a browser reconnects with an event id from the old log and must be notified."""
     await cluster.post("/cache/put", {"key": "k", "val": 0})
 
     async with watch(cluster, query, **headers) as stream:
@@ -393,10 +392,7 @@ async def test_cancellation_wins_over_a_simultaneous_change():
 
 
 async def test_apply_cost_is_independent_of_the_number_of_watchers(monkeypatch):
-    """1,000 lines change while 500 watchers watch all keys.
-
-    Applying the entries touches no watcher. The changes are dispatched afterwards, in bounded batches.
-    """
+    """Applying 1,000 changes touches none of the 500 watchers. Dispatch follows in bounded batches."""
     offers: list[int] = []
     offer = Changes._offer
     monkeypatch.setattr(Changes, "_offer", lambda *offered: (offers.append(1), offer(*offered)))

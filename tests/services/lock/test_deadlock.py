@@ -56,10 +56,7 @@ def test_request_is_rejected_if_the_search_would_take_too_long(driver, monkeypat
 
 
 def test_long_wait_list_is_scanned_once_per_request(monkeypatch):
-    """The test forces the full search, which is used when many owners wait for the requester.
-
-    The search must be linear, although 1,000 waiters have a million edges. Its cost counts as work of the turn.
-    """
+    """The full search must be linear, although 1,000 waiters have a million edges. Its cost counts as work."""
     monkeypatch.setattr(graph, "LOOKED_BACK_MAX", 0)
     driver, line = crowd(300)
     driver.acquire("last", key="own-last")
@@ -141,8 +138,7 @@ class CountingValues(dict):
 
 
 def test_expired_hold_causes_no_deadlock_before_it_is_swept(monkeypatch):
-    """`a` may wait for `c`, because its hold on `k`, which `c` waits for, has expired. An entry sweeps only one
-    hold."""
+    """`c` waits for `k`, but the hold of `a` on `k` has expired. Each entry sweeps only one hold."""
     monkeypatch.setattr(lines, "SWEPT_PER_COMMAND_MAX", 1)
     driver = Driver()
     driver.acquire("early", key="another", ttl_ms=1_000)

@@ -75,8 +75,7 @@ def test_graph_shows_exactly_the_connected_edges(seed, swept_max, monkeypatch):
 
 
 def test_nearest_locks_come_first_and_truncation_is_reported():
-    """`a` waits for `b`, `b` waits for `c`, and so on. The uncontended locks of `c` appear only in the graph of
-    `c`."""
+    """`a` waits for `b`, `b` for `c`, and so on. The uncontended locks of `c` appear only in its own graph."""
     driver = Driver()
     for owner in "bcdefg":
         driver.acquire(owner, key=owner)

@@ -23,7 +23,7 @@ def driver() -> Driver:
     return Driver()
 
 
-class TestAnswers:
+class TestResults:
 
     def test_upgrade_from_shared_to_exclusive_is_rejected_with_a_hint(self, driver):
         driver.acquire("a", "S")
@@ -147,8 +147,7 @@ class TestLimits:
         assert driver.machine.used() == {"holds_max": 0, "waiters_max": 0, "bytes_max": 0}
 
     def test_a_lock_costs_less_than_600_bytes(self, driver):
-        """The measurement includes the key, owner, hold, TTL and all indexes. Every lock has its own key and owner.
-        """
+        """Includes the key, owner, hold, TTL and all indexes. Every lock has its own key and owner."""
         count = 5_000
         tracemalloc.start()
 
@@ -180,10 +179,7 @@ class TestWorkPerEntry:
 
     @pytest.mark.parametrize(("key", "advances"), [(None, 1), ("key", 2)])
     def test_command_sweeps_only_a_few_expired_holds(self, key, advances):
-        """Requests that follow a mass expiry must not wait for the whole sweep.
-
-        A command with an idempotency key advances the time twice, so it sweeps twice.
-        """
+        """Requests must not wait for a mass expiry. A command with an idempotency key sweeps twice."""
         machine = ReplicatedMachine(LockMachine)
         for number in range(1, 1_001):
             machine.apply(ApplyContext(number, 1_000), encode_command(Acquire(f"k{number}", "a", True, 5_000)))

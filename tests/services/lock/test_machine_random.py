@@ -198,10 +198,7 @@ def test_expired_holds_and_waiters_have_no_effect_before_the_sweep(seed, monkeyp
 
 @pytest.mark.parametrize("seed", range(20))
 def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
-    """Limits each entry to one step. After all due entries, the outcome must equal that of an unlimited run.
-
-    A replica that is restored between the entries must agree on the remaining work.
-    """
+    """With one step per entry, the final outcome is unchanged, and restored replicas agree at every step."""
     choose, comparison = random.Random(seed), Comparison()
     life = []
     for _ in range(250):

@@ -1,7 +1,4 @@
-"""Tests that a cycle caused only by the order of the wait lists is resolved and not reported as a deadlock.
-
-The requester "passes" (overtakes) the owners that wait for it.
-"""
+"""Tests that a requester passes (overtakes) waiters if only the order of the wait lists would cause a cycle."""
 
 import random
 from dataclasses import dataclass, field
@@ -171,10 +168,7 @@ def new_program(choose: random.Random, owner: str) -> Program:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_programs_that_lock_together_or_in_order_all_finish_in_any_mix(seed):
-    """No request may deadlock. Time does not advance, so no wait times out.
-
-    New programs keep arriving, so a starving program would still be running when the last program starts.
-    """
+    """No wait times out. New programs keep arriving, so a starving program would still run at the end."""
     choose, comparison = random.Random(seed), Comparison()
     arriving = [new_program(choose, f"owner{number}") for number in range(50)]
     first, running = arriving[:8], list[Program]()

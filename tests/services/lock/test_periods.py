@@ -1,7 +1,4 @@
-"""Tests lock periods, which let a job run once per period, such as a day.
-
-These tests check the result in each case. `test_machine_random` covers arbitrary command orders.
-"""
+"""Tests lock periods, which let a job run once per day, for example. `test_machine_random` covers random orders."""
 
 import pytest
 

@@ -1,7 +1,4 @@
-"""Tests lock retries with the same `Idempotency-Key`. Undoing a request also discards its stored result.
-
-These tests check the result in each case. `test_vanishing_random` covers arbitrary orders.
-"""
+"""Tests lock retries with the same `Idempotency-Key`. Undoing a request also discards its stored result."""
 
 from typing import Any
 

@@ -65,7 +65,7 @@ class TestErrors:
             ("/lock/force_release", {"key": "k", "client_id": "c", "owner": "c"}, "owner"),
         ],
     )
-    async def test_a_bad_field_is_named_and_nothing_is_done(self, cluster, path, body, named):
+    async def test_bad_field_is_named_and_no_entry_is_written(self, cluster, path, body, named):
         answer = await cluster.post(path, body, status=400)
 
         assert answer["reason"] == "bad_request"
@@ -99,7 +99,6 @@ class TestErrors:
         assert "Retry-After" in response.headers
 
     async def test_existing_lock_with_a_trailing_space_can_be_renewed_and_released(self, cluster):
-        """Earlier releases accepted such names."""
         cluster.log.apply(Acquire("k ", "c", True, None))
 
         await cluster.post("/lock/renew", {"key": "k ", "client_id": "c", "ttl": 5})

@@ -1,7 +1,4 @@
-"""Tests `acquire_many`, which grants several locks atomically.
-
-These tests check each case, also over HTTP. `test_machine_random` covers arbitrary command orders.
-"""
+"""Tests `acquire_many`, which grants several locks atomically. `test_machine_random` covers random orders."""
 
 import sys
 from itertools import count

@@ -1,7 +1,4 @@
-"""Tests locks with slots (semaphores), which a limited number of owners can hold at once.
-
-These tests check each case. `test_machine_random` covers arbitrary command orders.
-"""
+"""Tests locks with slots (counting semaphores). `test_machine_random` covers random command orders."""
 
 import pytest
 

@@ -1,7 +1,6 @@
-"""Tests waits that lose their client, node or quorum.
+"""Tests waits that lose their client, node or quorum, in cases that the random disconnect test cannot distinguish.
 
 No lock may stay with a disconnected client, and a client that receives `ok` must hold the lock.
-`test_vanishing_random` covers arbitrary orders. These tests cover the cases that it cannot distinguish.
 """
 
 import asyncio
@@ -49,8 +48,7 @@ class TestDisconnectedClients:
         assert cluster.log.index - before <= 3
 
     async def test_all_keys_of_a_request_are_cancelled_in_one_entry(self, cluster, monkeypatch):
-        """Log version 7 ends only the named holds, so a retry between two entries would find only some of its
-        locks."""
+        """Version 7 ends only the named holds, so a retry between two entries would find only some locks."""
         monkeypatch.setattr(withdrawals_module, "WITHDRAWN_PER_ENTRY_MAX", 3)
         cluster.log.apply(RaiseVersion(7))
         host, replica, holds_seen = cluster.hosts["node1"], cluster.replica(), []

@@ -35,7 +35,7 @@ class TwinLocks:
         #: deadline_ms, node and boot. A wait for several locks has one dict per lock, with the same id and
         #: requests.
         self.line: list[dict] = []
-        #: Keys whose wait lists must be served again, for example because a waiter for several locks has left.
+        #: Keys with a wait list to serve again, for example because a waiter for several locks has left.
         self.left: list[str] = []
         #: The last done period of each key, and the time when it was done.
         self.done: dict[str, tuple[str, int]] = {}
@@ -112,8 +112,7 @@ class TwinLocks:
         return [request for request in wait["requests"] if request["deadline_ms"] > self.now_ms]
 
     def end_late(self, wait: dict) -> tuple:
-        """Removes a waiter's timed-out requests. Returns (deadline, waiter id, requests, True if no request
-        remains)."""
+        """Removes timed-out requests. Returns (deadline, waiter id, requests, True if the waiter ended)."""
         when = soonest(wait)
         gone = [request for request in wait["requests"] if request not in self.live(wait)]
         wait["requests"][:] = self.live(wait)
@@ -137,8 +136,7 @@ class TwinLocks:
         return [hold for hold in self.holds if hold["key"] == key and not self.has_ended(hold)]
 
     def settle(self, key: str, owner: str | None = None) -> None:
-        """Removes the key's expired holds that are first, use slots or belong to `owner`, and serves the wait list.
-        """
+        """Serves the wait list after removing expired holds that are first, use slots or belong to `owner`."""
         if any(map(self.has_ended, self.holds)) or any(map(self.is_late, self.line)):
             self.holds = [
                 hold for hold in self.holds if not (hold["key"] == key and hold["slots"] and self.has_ended(hold))

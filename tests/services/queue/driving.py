@@ -26,7 +26,7 @@ class Driver(MachineLog):
         return self.context
 
     def restored(self) -> "Driver":
-        """Returns a new driver whose state machine is restored from a snapshot of the current state."""
+        """Returns a new driver, restored from a snapshot of the current state."""
         machine = QueueMachine()
         machine.restore(list(self.machine.snapshot()))
         twin = Driver(machine, self.time_ms)

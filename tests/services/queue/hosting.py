@@ -26,7 +26,7 @@ class LoneNode(Replica):
         super().__init__("node1", SharedLog("queue"))
         #: Total number of proposals.
         self.proposed = 0
-        #: Number of proposals whose caller was cancelled before the result arrived.
+        #: Number of proposals that were cancelled before their result arrived.
         self.deserted = 0
         self.applied: list[bytes] = []
         #: Proposals block until this event is set.

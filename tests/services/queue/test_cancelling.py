@@ -27,7 +27,7 @@ ENDS: dict[str, Callable[[Driver, int, str], Any]] = {
     "nack with a delay": lambda queue, id, receipt: queue(Nack(id, receipt, 5)),
     "time-out": lambda queue, id, receipt: queue.advance(30_000),
     "lost consumer": lambda queue, id, receipt: queue(GiveBack(((id, receipt),), seen=True)),
-    "unheard delivery": lambda queue, id, receipt: queue(GiveBack(((id, receipt),))),
+    "undelivered response": lambda queue, id, receipt: queue(GiveBack(((id, receipt),))),
     "reject": lambda queue, id, receipt: queue(Reject(id, receipt)),
 }
 
@@ -46,7 +46,7 @@ def cancelled_in_flight() -> tuple[Driver, int, str]:
     return queue, 1, message["receipt"]
 
 
-@pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("end", ENDS.values(), ids=ENDS)
 def test_cancelled_message_is_never_redelivered(end: Callable[..., Any], is_restarted: bool) -> None:
     """The counters record the message exactly once, as purged."""
@@ -90,10 +90,7 @@ def test_cancelling_an_expired_message_returns_not_found() -> None:
 
 
 async def test_cancel_returns_a_result_for_each_message(served: Queues) -> None:
-    """Ready and delayed messages are removed, and an in-flight message is not redelivered.
-
-    Dead letters are not affected, because `purge` removes them.
-    """
+    """Ready and delayed messages are removed, in-flight ones are not redelivered, and dead letters stay."""
     for value in ("done", "dead", "in flight"):
         await served.ok("enq", {"value": value})
     done, dead, in_flight = (await served.ok("deq", {"max": 3}))["messages"]

@@ -171,7 +171,7 @@ def test_date_that_has_just_passed_keeps_the_message_group_order() -> None:
     play(story)
 
 
-def test_a_follower_whose_clock_is_ahead_delivers_nothing_early() -> None:
+def test_fast_clock_on_a_follower_causes_no_early_delivery() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await cluster.leader("queue")
         follower = next(node for name, node in cluster.world.nodes.items() if name != leader)

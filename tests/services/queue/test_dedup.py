@@ -30,7 +30,7 @@ def once(payload: bytes = b"1", *, until_done: bool = True, **more: Any) -> Enqu
     return Enqueue("q", payload, dedup_id="order-1", until_done=until_done, **more)
 
 
-@pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
 def test_dedup_id_is_reserved_until_the_message_is_done(is_restarted: bool) -> None:
     """The id is reserved while the message is delayed, ready or in flight. The payloads do not have to match."""
     queue = Driver()
@@ -58,7 +58,7 @@ def test_dead_letter_releases_its_dedup_id() -> None:
     assert queue(once(b"2")) == {"ok": True, "msg_id": "2"}
 
 
-@pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("is_with_consumer", [False, True])
 def test_undeliverable_message_releases_its_dedup_id(is_with_consumer: bool, is_restarted: bool) -> None:
     """The first message expires while delayed, or is cancelled in flight. The second message must not be lost too."""
@@ -81,7 +81,7 @@ def test_undeliverable_message_releases_its_dedup_id(is_with_consumer: bool, is_
     assert [each["payload"] for each in queue(Dequeue("q", 9))["messages"]] == [b"2"]
 
 
-@pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
 def test_dedup_id_stays_reserved_for_the_window_even_after_an_ack(is_restarted: bool) -> None:
     """The memory of the id is freed when the window ends, without a further request."""
     queue = Driver()

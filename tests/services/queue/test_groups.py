@@ -58,7 +58,7 @@ def test_message_groups_are_served_fairly() -> None:
     assert payloads(take(queue, 9)) == [1]
 
 
-@pytest.mark.parametrize("is_restarted", [False, True], ids=["going on", "restarted"])
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("pause_ms", [0, 5_000])
 def test_requeued_message_blocks_only_its_own_message_group(pause_ms: int, is_restarted: bool) -> None:
     queue = Driver()
@@ -98,10 +98,7 @@ def test_next_message_is_ready_when_the_previous_one_ends(end: Any) -> None:
 
 
 def test_one_request_can_get_several_messages_of_a_message_group_in_order() -> None:
-    """The request first gets one message from each message group.
-
-    A requeued message waits until the other deliveries of its message group end, and is then delivered first.
-    """
+    """Each message group is served once first. A requeued message waits for the other deliveries of its group."""
     queue = Driver()
     put_in(queue, "a", "a", "a", "a", "b", "b")
 

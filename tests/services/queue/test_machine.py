@@ -76,8 +76,7 @@ def test_give_back_skips_a_delivery_that_was_extended_in_the_meantime(queue: Dri
 
 class TestLimits:
     def test_command_over_a_limit_is_rejected_and_changes_nothing(self, queue: Driver) -> None:
-        """Covers messages and bytes per queue, total bytes, the queue count and in-flight deliveries. A batch is
-        rejected as a whole."""
+        """Covers all message, byte, queue count and in-flight limits. A batch is rejected as a whole."""
         queue(Configure("few", max_messages=1))
         queue(Configure("small", max_bytes=303))
         queue(Enqueue("few", b"1"))
@@ -139,8 +138,7 @@ class TestWorkPerEntry:
     def test_dropping_expired_messages_counts_as_work(
         self, queue: Driver, monkeypatch: pytest.MonkeyPatch, ttl_ms: int, most: int, dropped: int
     ) -> None:
-        """Otherwise a node could apply many such entries in one turn and block for so long that its peers consider
-        it dead."""
+        """Otherwise many such entries in one turn could block a node until its peers consider it dead."""
         monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", most)
         for _ in range(5):
             queue(Enqueue("q", b"old", ttl_ms=ttl_ms))
@@ -228,8 +226,7 @@ class TestBounds:
 
 
 class TestSweeps:
-    """Redrive, purge and delete resume where the previous entry stopped. They skip messages enqueued in the
-    meantime."""
+    """Redrive, purge and delete resume where the previous entry stopped, and they skip newer messages."""
 
     @pytest.fixture(autouse=True)
     def few(self, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,8 +25,7 @@ CONSUMERS = (("", ""), ("worker-1", "node1"), ("worker-1", "node2"), ("wörker",
 
 
 def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id: int) -> Any:
-    """Returns a random command. Commands such as ack and nack usually refer to a real delivery, which may have
-    ended."""
+    """Returns a random command. Acks and nacks usually refer to a real delivery, which may have ended."""
     queue = rng.choice(QUEUES)
     any_queue = rng.choice((*QUEUES, FAILED))
     message_id, receipt = rng.randint(0, next_id + 1), "0"
@@ -135,7 +134,7 @@ def note_deliveries(answer: dict[str, Any], delivered: list[tuple[int, str]]) ->
 
 
 def ids_in(driver: Driver, queue: str, state: State) -> list[int]:
-    """Returns the ids of the real state machine's messages in `state`, in the format of `TwinQueues.ids`."""
+    """Returns the ids of the real messages in `state`, in the format of `TwinQueues.ids`."""
     held = driver.machine.store.queues.get(queue)
     if held is None:
         return []

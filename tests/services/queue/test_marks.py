@@ -15,7 +15,7 @@ from services.queue.replicated.limits import LABEL_BYTES_PER_QUEUE_MAX
 from tests.services.queue.driving import Driver
 
 
-def test_headers_come_with_each_delivery_and_count_as_bytes() -> None:
+def test_headers_are_delivered_and_count_as_bytes() -> None:
     queue = Driver()
     queue(Enqueue("q", b"1"))
     plain = queue.machine.store.bytes

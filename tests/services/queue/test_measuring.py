@@ -1,4 +1,4 @@
-"""Tests the per-queue Prometheus metrics, whose number of series is bounded."""
+"""Tests the per-queue Prometheus metrics and the limit on their number of series."""
 
 from collections.abc import Collection
 from typing import Any

@@ -91,10 +91,7 @@ async def test_peek_counts_down_to_a_date_by_the_wall_clock(served: Queues) -> N
 
 @pytest.mark.parametrize("path", ["push", "enq_batch"])
 async def test_later_retry_with_the_same_date_is_replayed(served: Queues, path: str) -> None:
-    """A retry matches although the remaining delay is shorter or zero, and also in another time zone.
-
-    A different date does not match, and neither does a `delay` that equals the original remaining time.
-    """
+    """A retry matches at any later time and in any time zone. Another date or an equal `delay` does not match."""
     key = {"headers": {"Idempotency-Key": "k"}}
 
     def asked(**when: Any) -> dict[str, Any]:
@@ -125,7 +122,7 @@ async def test_later_retry_with_the_same_date_is_replayed(served: Queues, path: 
         ({"not_before": "2027-12-21T20:00:00.001Z"}, "31622400 seconds, 366 days"),
         ({"not_before": AT_EIGHT, "ttl": 3600}, "`messages[0].ttl` must be longer than `messages[0].not_before`"),
     ],
-    ids=["no zone", "no moment", "a delay, too", "too far away", "over by then"],
+    ids=["no zone", "not a date", "with a delay", "too far away", "expired by then"],
 )
 async def test_invalid_not_before_is_rejected(served: Queues, when: dict[str, Any], told: str) -> None:
     status, answer = await served.post("enq_batch", {"messages": [{"payload": 1, **when}]})

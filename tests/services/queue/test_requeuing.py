@@ -28,10 +28,7 @@ def reject_next(queue: Driver) -> None:
 
 
 def with_two_holders(queue: Driver, dead_letter_queue: str, requeue: Requeue) -> Driver:
-    """Creates two messages with the same `dedup_id` and returns a driver restored from a snapshot.
-
-    Message 1 fails, message 2 reserves the id, and then message 1 is requeued.
-    """
+    """Message 1 fails, message 2 reserves its id, and message 1 is requeued. Returns a restored driver."""
     queue(Configure("q", dead_letter_queue=dead_letter_queue))
     queue(ONCE)
     reject_next(queue)

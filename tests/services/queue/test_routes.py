@@ -137,7 +137,7 @@ async def test_unknown_id_returns_not_in_flight(served: Queues, msg_id: str) -> 
     ],
 )
 async def test_a_bad_request_names_its_field(served: Queues, path: str, body: Any, named: str) -> None:
-    """The status is 400 and nothing is replicated. `tests/services/openapi` covers the schema constraints."""
+    """The request gets 400 and is not replicated. `tests/services/openapi` covers the schema constraints."""
     status, answer = await served.post(path, body)
 
     assert (status, answer["ok"], answer["reason"]) == (400, False, "bad_request")
@@ -182,8 +182,7 @@ async def test_too_large_payload_and_full_queue_are_rejected(served: Queues) -> 
 
 
 async def test_retried_deq_omits_deliveries_that_have_ended(served: Queues) -> None:
-    """The client must not process a message that was acknowledged or delivered to another consumer in the meantime.
-    """
+    """The client must not process a message that is already acknowledged or delivered to another consumer."""
     for value in range(3):
         await served.ok("push", {"queue": "q", "payload": value})
     key = {"Idempotency-Key": "get"}
@@ -286,10 +285,7 @@ async def test_redrive_can_select_messages_by_id(served: Queues) -> None:
 async def test_retried_redrive_reports_the_total_count(
     served: Queues, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The result of the second of five entries is lost.
-
-    Both retries with the same idempotency key report the full count. A different request with that key is rejected.
-    """
+    """The result of the second of five entries is lost. Another request with the same key is rejected."""
     monkeypatch.setattr("services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"messages": [{"value": n} for n in range(9)]})
     for message in (await served.ok("deq", {"max": 9}))["messages"]:

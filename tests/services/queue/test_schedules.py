@@ -159,7 +159,7 @@ def reviewed(served: Queues, after_ms: int) -> int:
     return len(wrong)
 
 
-async def test_a_clock_that_goes_back_a_little_fires_nothing_twice(served: Queues):
+async def test_small_backward_clock_jump_does_not_fire_twice(served: Queues):
     await served.ok("schedule", WEEKLY)
     assert await passed(served, 31 * MINUTE) == 1
 
@@ -176,7 +176,7 @@ async def test_schedule_recovers_from_a_clock_that_was_far_ahead(served: Queues)
     assert [await passed(served, each) for each in (0, 30 * MINUTE)] == [0, 1]
 
 
-async def test_interval_continues_after_the_clock_goes_back_a_few_minutes(served: Queues):
+async def test_interval_continues_after_a_backward_clock_jump(served: Queues):
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
     assert await passed(served, 10 * MINUTE) == 6
 

@@ -112,10 +112,7 @@ async def test_idle_subscription_writes_no_log_entries(served: Queues):
 
 
 async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery(served: Queues):
-    """Other consumers need not wait for the visibility timeout.
-
-    The delivery counts, so that a message that crashes every consumer becomes a dead letter.
-    """
+    """Requeuing is immediate. Counting turns a message that crashes every consumer into a dead letter."""
     await put(served, *range(20))
     consumer = await Consumer.connect(served, credit=20, visibility=3600)
     await eventually(lambda: len(consumer.messages) == 20)
@@ -213,7 +210,7 @@ async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
 
 
 async def test_unacknowledged_messages_per_client_are_limited(served: Queues, monkeypatch):
-    """When a client is at the limit, the next message goes to another consumer."""
+    """When a client is at the limit, another consumer gets the next message."""
     monkeypatch.setattr(subscribing, "HELD_MAX", 5)
     await put(served, *range(8))
     consumer = await Consumer.connect(served, credit=100)

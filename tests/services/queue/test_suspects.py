@@ -24,7 +24,7 @@ def marks(queue: Driver, ends: list[str], **details: str) -> list[bool]:
     return found
 
 
-@pytest.mark.parametrize("details", [{}, {"group": "g"}], ids=["plain", "in a group"])
+@pytest.mark.parametrize("details", [{}, {"group": "g"}], ids=["plain", "in a message group"])
 def test_message_is_suspect_after_two_unanswered_deliveries_until_a_nack(details: dict[str, str]) -> None:
     ends = ["late", "disconnect", "unseen", "late", "nack", "nack", "late"]
 

@@ -57,8 +57,7 @@ async def test_waiting_consumer_gets_the_next_ready_message(served: Queues) -> N
 
 
 async def test_one_message_wakes_one_consumer(served: Queues) -> None:
-    """Three messages for ten waiting consumers cause three dequeue proposals. Consumers are served in arrival
-    order."""
+    """Three messages for ten waiting consumers cause three dequeues. Consumers are served in arrival order."""
     consumers = await waiting_consumers(served, 10)
     asked = len(served.node.applied)
 
@@ -117,7 +116,7 @@ async def test_message_is_found_if_its_delay_ended_since_the_last_entry(served: 
 
 
 async def test_disconnected_consumer_leaves_the_wait_list(served: Queues) -> None:
-    """The next message goes to the next consumer and counts as a first delivery."""
+    """The next consumer gets the next message as a first delivery."""
     gone, stays = await waiting_consumers(served, 2)
 
     gone.cancel()
@@ -128,10 +127,7 @@ async def test_disconnected_consumer_leaves_the_wait_list(served: Queues) -> Non
 
 
 async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served: Queues) -> None:
-    """The node notices the disconnect before the consumer's task is cancelled.
-
-    The next consumer must wake immediately, without waiting for its periodic recheck.
-    """
+    """The disconnect is noticed before the task is cancelled. The next consumer must not need its recheck."""
     call = LoneCall(host=served.host, group="queue")
     gone = asyncio.create_task(consume(call, Dequeue("q", waits=True), 30.0))
     await eventually(lambda: served.room.waiting == 1)
@@ -145,8 +141,7 @@ async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served: Q
 
 
 async def test_delivery_to_a_disconnected_client_is_undone(served: Queues) -> None:
-    """The client disconnects during replication. The message is ready again at once, and the delivery does not
-    count."""
+    """The client disconnects during replication. The message is ready at once, and the delivery is not counted."""
     await served.ok("push", {"queue": "q", "payload": 1})
     served.node.open.clear()
     asking = asyncio.create_task(served.ok("deq", {"queue": "q"}))
@@ -256,8 +251,7 @@ async def test_one_request_drops_a_bounded_number_of_messages(
 async def test_empty_response_is_stored_for_the_idempotency_key(
     served: Queues, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    """A duplicate of the request may arrive after the response. It must not take a message that no client receives.
-    """
+    """A duplicate request may arrive after the response. It must not take a message that no client receives."""
     monkeypatch.setattr("services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     key = {"Idempotency-Key": "k"}
     await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": "old", "ttl": 1}] * 12})

@@ -1,8 +1,4 @@
-"""Reference model of the queue service, for comparison with `QueueMachine`.
-
-The model keeps all messages in one list of dicts and scans it for every operation. It has no heap, index or lazy
-deletion.
-"""
+"""Reference model for `QueueMachine`. It scans one list of messages and has no heap, index or lazy deletion."""
 
 from collections import Counter
 from itertools import takewhile
@@ -52,8 +48,7 @@ class TwinQueues:
         return True
 
     def _too_old_or_too_many(self, now_ms: int, queue: str) -> dict[str, Any] | None:
-        """Returns the next message to drop: the oldest dead letter if a limit is exceeded, or an expired head
-        message."""
+        """Returns the next message to drop: the oldest dead letter if due, or an expired head message."""
         settings = self.settings[queue]
         dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"]
         dead.sort(key=lambda m: m["id"])
@@ -95,8 +90,7 @@ class TwinQueues:
         return min(dues, default=None)
 
     def apply(self, now_ms: int, command: Any, part: int = 0) -> dict[str, Any]:
-        """Applies a command. `part` is its index within the log entry, and only the first command advances the
-        time."""
+        """Applies a command. `part` is its index in the log entry. Only the first command advances the time."""
         if not part:
             self.advance(now_ms)
         answer = getattr(self, "on_" + command.OP)(now_ms, command)
@@ -343,8 +337,7 @@ class TwinQueues:
         return sorted(m["id"] for m in self.messages if m["queue"] == queue and m["state"] == state)
 
     def shown(self, now_ms: int, queue: str, state: str) -> list[int]:
-        """Returns the ids that `peek` shows: `ids` plus messages blocked by their message group, minus expired
-        ones."""
+        """Returns the ids that `peek` shows, including blocked messages and excluding expired messages."""
         messages = {m["id"]: m for m in self.messages}
         ids = self.ids(queue, state)
         if state == "ready":
@@ -387,8 +380,7 @@ class TwinQueues:
         return None
 
     def _waiting(self, queue: str, group: str) -> list[dict[str, Any]]:
-        """Returns the blocked messages of a message group in order. In a FIFO queue, stops at the first delayed
-        message."""
+        """Returns a message group's blocked messages in order. A FIFO queue stops at the first delayed one."""
         of_group = [m for m in self.messages if (m["queue"], m["group"]) == (queue, group)]
         of_group.sort(key=lambda m: m["position"])
         if queue.endswith(".fifo"):

@@ -48,11 +48,7 @@ async def test_message_is_received_as_it_was_sent(sqs: Sqs) -> None:
 
 
 async def test_the_id_of_a_message_is_a_uuid(sqs: Sqs) -> None:
-    """Spring Cloud AWS accepts only UUIDs.
-
-    Ids also differ between clusters. Consumers deduplicate by id and would otherwise skip another cluster's
-    message.
-    """
+    """Spring Cloud AWS requires UUIDs. They differ between clusters, because consumers deduplicate by id."""
     url = await sqs.queue()
     ids = []
     for cluster in ("", "one", "two"):
@@ -294,8 +290,7 @@ async def test_long_poll_returns_as_soon_as_a_message_arrives(sqs: Sqs) -> None:
 
 
 async def test_late_delete_works_if_the_message_was_not_received_again(sqs: Sqs) -> None:
-    """Otherwise a message that takes longer than its visibility timeout would be processed again after its
-    deletion."""
+    """Otherwise a message that outlasts its visibility timeout would be processed again after its deletion."""
     url = await sqs.queue()
     for body in "12":
         await sqs.send_message(QueueUrl=url, MessageBody=body)

@@ -17,7 +17,7 @@ POLICY = f'{{"deadLetterTargetArn": "{arn_of("dead")}", "maxReceiveCount": 1}}'
 
 @pytest_asyncio.fixture
 async def sqs() -> AsyncIterator[Sqs]:
-    """An SQS client whose queue `dead` contains two dead letters from `jobs`."""
+    """An SQS client with two dead letters from `jobs` in the queue `dead`."""
     async with serving_sqs() as served:
         await served.queue("dead")
         url = await served.queue("jobs", RedrivePolicy=POLICY)
@@ -114,7 +114,7 @@ async def test_move_from_a_standard_queue_to_a_fifo_queue_is_rejected(sqs: Sqs) 
         ("cancel_message_move_task", {"TaskHandle": "one"}, "ResourceNotFoundException"),
     ],
 )
-async def test_what_cannot_be_meant_is_refused(sqs: Sqs, operation: str, members: dict[str, Any], code: str) -> None:
+async def test_invalid_request_is_rejected(sqs: Sqs, operation: str, members: dict[str, Any], code: str) -> None:
     with pytest.raises(sqs.exceptions.ClientError) as refused:
         await getattr(sqs, operation)(**members)
 

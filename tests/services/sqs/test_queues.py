@@ -115,8 +115,7 @@ async def test_retried_delete_does_not_remove_a_recreated_queue(sqs: Sqs) -> Non
 
 
 async def test_attribute_operations_do_a_linearizable_read(sqs: Sqs) -> None:
-    """Clients switch nodes. A request may depend on a queue or permission that was just created through another
-    node."""
+    """A request may depend on a queue or permission that was just created through another node."""
     url = await sqs.queue()
     permission = {"AWSAccountIds": ["1"], "Actions": ["*"]}
     for asking in (
