@@ -1,7 +1,7 @@
-"""A site of real nodes, and a browser that looks at it.
+"""Fixtures for browser tests: clusters of real nodes, and a Playwright browser.
 
-The browser is the system's Chromium (`apt-get install chromium`), since Playwright's own comes from a host that not
-everybody reaches. Where there is none, these tests are skipped; `.ci/run` installs it.
+The tests use the system's Chromium (`apt-get install chromium`), because Playwright's download host is not
+reachable everywhere. Without Chromium they are skipped. `.ci/run` installs it.
 """
 
 import os
@@ -22,7 +22,7 @@ CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shuti
 
 @pytest.fixture(scope="package")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Nine nodes, three for each service: a page has to find its way to the other groups."""
+    """Runs nine nodes, three per service, so that the page must reach the other groups through its own node."""
     with cluster_in(tmp_path_factory.mktemp("site")) as surroundings:
         request = Request("separated", "local", free_port_offset("separated"))
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)
@@ -30,7 +30,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="package")
 def large_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Another one, with very many locks and queues, and a long chain of owners who wait for each other."""
+    """Runs a cluster with many locks and queues, and a long chain of owners that wait for each other."""
     with running_cluster(tmp_path_factory.mktemp("large_site")) as cluster:
         port = cluster.port("node1")
         with crowd(port) as many:
@@ -41,11 +41,12 @@ def large_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    """For the tests of this folder only: while it is open, no test of the same process can have an event loop."""
+    """The scope is this package, because no other test in the process can run an event loop while Playwright is
+    open."""
     if CHROMIUM is None:
         pytest.skip("no Chromium was found; on Debian: apt-get install chromium")
     with sync_playwright() as playwright:
-        # The sandbox of Chromium does not run as root, and all that it sees here is ours.
+        # Chromium's sandbox does not run as root. The browser only loads our own pages.
         options = ["--no-sandbox"] if os.geteuid() == 0 else []
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=options)
         yield browser
@@ -54,7 +55,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def page(browser: Browser, site: Cluster, tmp_path: Path) -> Iterator[Page]:
-    """A tab that has opened nothing yet. Whatever goes wrong in a script fails the test."""
+    """Yields an empty tab. Any uncaught JavaScript error fails the test."""
     errors: list[str] = []
     with browser.new_context(base_url=f"http://127.0.0.1:{site.port('node1')}") as context:
         page = context.new_page()
@@ -64,6 +65,6 @@ def page(browser: Browser, site: Cluster, tmp_path: Path) -> Iterator[Page]:
 
 
 def obstacles(page: Page) -> dict[str, list[str]]:
-    """What shuts people out of what is shown, by the rules of axe-core: names, roles, contrast, order."""
+    """Returns the accessibility violations that axe-core finds, as HTML snippets by rule id."""
     found = Axe().run(page).response["violations"]
     return {each["id"]: [node["html"] for node in each["nodes"]] for each in found}

@@ -1,6 +1,7 @@
-"""Very many requests of one client, as a large site has them.
+"""A client that sends many requests, to fill a cluster with locks and queues.
 
-They go over one stream, in a thread with an event loop of its own, since the browser has that of the tests."""
+It uses one stream and runs its event loop in a separate thread, because Playwright occupies the main thread's loop.
+"""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -12,16 +13,16 @@ from aiohttp import ClientSession
 
 LOCKS = 20_000
 QUEUES = 5_000
-#: Further messages of the first queue: more than a page shows.
+#: Extra messages in the first queue, so that its messages need more than one page.
 BACKLOG = 50
-#: Owners who wait for each other.
+#: The length of the chain of owners that wait for each other.
 CHAIN = 300
-#: Requests in one frame.
+#: The number of requests per frame.
 TOGETHER = 500
 
 
 class Crowd:
-    """What it waits for, it waits for as long as it is there."""
+    """A stream client. Its waiting requests stay pending until `stop`."""
 
     def __init__(self, port: int) -> None:
         self._url = f"http://127.0.0.1:{port}/stream"
@@ -30,12 +31,12 @@ class Crowd:
         self._thread = Thread(target=self._loop.run_forever, name="crowd", daemon=True)
 
     def ask(self, operation: str, bodies: Sequence[dict[str, Any]]) -> None:
-        """Have the same done many times."""
+        """Runs the operation once for each body and waits for all responses."""
         for begin in range(0, len(bodies), TOGETHER):
             self._run(self._converse(operation, bodies[begin : begin + TOGETHER]))
 
     def begin(self, operation: str, bodies: Sequence[dict[str, Any]]) -> None:
-        """Ask without hearing the answers."""
+        """Sends the requests without waiting for responses."""
         self._run(self._send(operation, bodies))
 
     async def _converse(self, operation: str, bodies: Sequence[dict[str, Any]]) -> None:
@@ -72,7 +73,7 @@ class Crowd:
 
 @contextmanager
 def crowd(port: int) -> Iterator[Crowd]:
-    """One at a node."""
+    """Yields a `Crowd` that is connected to the node on `port`."""
     found = Crowd(port)
     found.start()
     try:
@@ -82,7 +83,7 @@ def crowd(port: int) -> Iterator[Crowd]:
 
 
 def fill(many: Crowd) -> None:
-    """Each owner of the chain has a lock, and waits for that of the next."""
+    """Creates the locks and queues. Each owner in the chain holds one lock and waits for the next owner's lock."""
     many.ask("lock.acquire", [{"key": f"invoice-{at:05}", "client_id": f"billing-{at % 50}"} for at in range(LOCKS)])
     many.ask("queue.push", [{"queue": f"mail-{at:04}", "payload": {"to": at}} for at in range(QUEUES)])
     many.ask("queue.push", [{"queue": "mail-0000", "payload": {"to": QUEUES + at}} for at in range(BACKLOG)])

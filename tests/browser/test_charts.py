@@ -1,4 +1,4 @@
-"""The charts: what was measured can be seen."""
+"""Tests that the charts make measurements visible."""
 
 import json
 
@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 SLOW_MS = 250.0
-#: How many points of a chart have the colour of its last line.
+#: JavaScript that counts the pixels of a chart that have the colour of its last series.
 COLOURED = """canvas => {
     const legend = canvas.closest(".chart").querySelector(".u-series:last-child .u-marker");
     const colour = getComputedStyle(legend).borderTopColor.match(/[0-9]+/g).map(Number);
@@ -20,7 +20,7 @@ COLOURED = """canvas => {
 
 
 def with_one_slow_change(text: str) -> str:
-    """What a node says, as if it had carried out nothing but one change for a while."""
+    """Rewrites a node's response so that the write latency series has one slow sample and no other samples."""
     answers = json.loads(text)
     for _, _, body in answers:
         for name, values in body.get("columns", {}).items():
@@ -31,8 +31,8 @@ def with_one_slow_change(text: str) -> str:
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", [1280, 390])
-def test_a_single_slow_change_is_seen(page, width, scheme):
-    """It stretches the axis, so people look for it."""
+def test_single_slow_write_is_visible_in_the_chart(page, width, scheme):
+    """The sample stretches the axis, so users will look for it."""
 
     def connect(socket):
         server = socket.connect_to_server()

@@ -1,4 +1,4 @@
-"""The page of the HTTP interface, as a browser shows it."""
+"""Tests the HTTP API documentation page (`/docs`) in a browser."""
 
 import json
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 @pytest.fixture
 def below(page: Page, site: Cluster) -> Iterator[Page]:
-    """The tab behind a proxy that has the node below a path of its own."""
+    """Yields a tab behind a simulated proxy that serves the node under a path prefix."""
 
     def pass_on(route: Route) -> None:
         route.continue_(url=route.request.url.replace("/some/path/", "/"))
@@ -24,8 +24,8 @@ def below(page: Page, site: Cluster) -> Iterator[Page]:
     page.unroute_all()
 
 
-def test_an_operation_can_be_tried_also_below_a_path_of_a_proxy(below):
-    """All that the page loads and asks is beside it."""
+def test_operation_can_be_tried_behind_a_proxy_with_a_path_prefix(below):
+    """All URLs that the page requests must be relative."""
     asked: list[str] = []
     below.on("request", lambda request: asked.append(request.url))
     below.goto("/some/path/docs")
@@ -41,8 +41,8 @@ def test_an_operation_can_be_tried_also_below_a_path_of_a_proxy(below):
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
-def test_the_operations_shut_nobody_out(page, scheme, width):
-    """Neither the list nor one that is tried."""
+def test_docs_page_has_no_accessibility_violations(page, scheme, width):
+    """Checks the list of operations and one executed operation."""
     page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
     page.set_viewport_size({"width": width, "height": 800})
     page.goto("/docs")

@@ -1,4 +1,4 @@
-"""Who waits for whom: what was asked for is found at once, by everybody, however much is connected with it."""
+"""Tests the wait-for graph view. The requested lock or owner must be easy to find, even in a large graph."""
 
 import pytest
 from playwright.sync_api import expect
@@ -7,7 +7,7 @@ from tests.cluster.tools import Cluster, ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: Twice as wide as most letters.
+#: A name made of letters that are twice as wide as most letters.
 WIDE = "W" * 30
 
 
@@ -19,8 +19,8 @@ def site(large_site: Cluster) -> Cluster:
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", [1280, 390])
-def test_what_was_asked_for_is_marked_in_the_middle(page, width, scheme):
-    """It used to lie far to the right of what was in sight."""
+def test_requested_lock_is_highlighted_and_centered(page, width, scheme):
+    """Regression: the lock was far to the right of the visible area."""
     page.emulate_media(color_scheme=scheme)
     page.set_viewport_size({"width": width, "height": 800})
     page.goto("/#/locks?show=graph&key=step-150")
@@ -35,7 +35,7 @@ def test_what_was_asked_for_is_marked_in_the_middle(page, width, scheme):
 
 @pytest.mark.parametrize("width", [1280, 390])
 def test_the_keyboard_follows_the_chain(page, width):
-    """From box to box, and on from the one that was followed."""
+    """Tab moves from box to box, and a box keeps the focus after its link is followed."""
     page.set_viewport_size({"width": width, "height": 800})
     page.goto("/#/locks?show=graph&key=step-150")
     expect(page.get_by_role("link", name="lock step-150", exact=True)).to_be_focused()
@@ -52,7 +52,7 @@ def test_the_keyboard_follows_the_chain(page, width):
     expect(further).to_have_attribute("aria-current", "true")
 
 
-def test_the_list_says_the_same_and_leads_on(page):
+def test_list_view_shows_the_same_edges_with_links(page):
     page.goto("/#/locks?show=graph&owner=worker-007")
     page.get_by_text("The same as a list").click()
     row = page.get_by_role("listitem").filter(has_text="worker-007 waits, at place 1, for step-008")
@@ -62,7 +62,7 @@ def test_the_list_says_the_same_and_leads_on(page):
     expect(page.get_by_role("link", name="lock step-008")).to_have_attribute("aria-current", "true")
 
 
-def test_a_small_picture_is_whole(page):
+def test_small_graph_is_shown_completely(page):
     page.goto(f"/#/locks?show=graph&key={WIDE}")
     expect(page.get_by_role("link", name="owner wide")).to_be_visible()
 

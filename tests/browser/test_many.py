@@ -1,4 +1,4 @@
-"""The page of a large site: what it asks and shows does not grow with what there is."""
+"""Tests the web page with a large cluster. Its requests and its content must not grow with the data."""
 
 import json
 import re
@@ -13,9 +13,9 @@ from tests.cluster.tools import Cluster, ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: Of a page of a list.
+#: The number of rows on one page of a list.
 ROWS_MAX = 50
-#: Letters of an answer to the page.
+#: The maximum number of characters in a frame that the page receives.
 ANSWER_MAX = 100_000
 
 
@@ -25,10 +25,10 @@ def site(large_site: Cluster) -> Cluster:
 
 
 class Heard:
-    """What the page asks of locks and queues, and how long the longest answer is."""
+    """Records the page's lock and queue requests, and the size of the largest received frame."""
 
     def __init__(self, page: Page) -> None:
-        #: Operations with their bodies. What it asks again, to stay up to date, counts once.
+        #: (operation, body) pairs. A request that the page repeats to refresh counts once.
         self._questions: set[tuple[str, str]] = set()
         self.longest = 0
         page.on("websocket", self._listen)
@@ -65,8 +65,7 @@ def heard(page: Page) -> Iterator[Heard]:
         ("queues", "queue.list", "mail-0000", f"mail-{QUEUES - 1:04}"),
     ],
 )
-def test_a_list_is_opened_searched_and_paged_by_one_request_each(page, heard, view, operation, first, last, width):
-    """Each for a page of it."""
+def test_opening_searching_and_paging_take_one_request_each(page, heard, view, operation, first, last, width):
     page.set_viewport_size({"width": width, "height": 800})
     page.goto(f"/#/{view}?contains={first[:-4]}")
     expect(page.get_by_role("link", name=first)).to_be_visible()
@@ -84,8 +83,8 @@ def test_a_list_is_opened_searched_and_paged_by_one_request_each(page, heard, vi
     assert heard.asked == [operation] * 3
 
 
-def test_the_longest_lines_and_the_most_dead_letters_are_found_among_all(page, heard, site):
-    """By one press of a heading, which keeps the focus; and the address shows others the same."""
+def test_sorting_finds_the_longest_wait_lists_and_the_most_dead_letters(page, heard, site):
+    """A column heading sorts all rows and keeps the focus. The URL reproduces the view."""
     port = site.port("node1")
     _, message = ask(port, "/queue/deq", {"queue": "mail-4321"})
     ask(port, "/queue/reject", {"msg_id": message["msg_id"], "receipt": message["receipt"]})
@@ -119,8 +118,7 @@ def test_the_longest_lines_and_the_most_dead_letters_are_found_among_all(page, h
         ("locks?show=graph&owner=billing-7", "More is connected than is shown.", ["lock.graph"]),
     ],
 )
-def test_one_thing_of_many_is_opened_at_once(page, heard, view, shown, operations):
-    """By one request for each part of the view."""
+def test_detail_view_takes_one_request_per_part(page, heard, view, shown, operations):
     page.goto(f"/#/{view}")
 
     expect(page.get_by_text(shown).first).to_be_visible()
@@ -138,8 +136,8 @@ def test_one_thing_of_many_is_opened_at_once(page, heard, view, shown, operation
         "queues?sort=ready&queue=mail-0000",
     ],
 )
-def test_no_view_of_many_things_shuts_anybody_out(page, view, scheme, width):
-    """Also where both a list and what is opened have pages."""
+def test_large_views_have_no_accessibility_violations(page, view, scheme, width):
+    """This includes a view in which both the list and the details have pagination."""
     page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
     page.set_viewport_size({"width": width, "height": 800})
     page.goto(f"/#/{view}")

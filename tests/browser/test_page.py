@@ -1,4 +1,4 @@
-"""The page of a node, as a browser shows it: live, safe, and for everybody."""
+"""Tests a node's web page in a browser: live updates, safety and accessibility."""
 
 import os
 import re
@@ -16,19 +16,19 @@ from services.version import VERSION
 from tests.browser.conftest import obstacles
 from tests.cluster.tools import Cluster, ask, wait_raised
 
-#: It starts nodes of its own.
+#: These tests start their own nodes.
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 VIEWS = ("cluster", "locks", "locks?show=graph", "queues?queue=jobs", "cache?key=user:1")
-#: A name that would be a script, if anybody took it for one.
+#: A name that would run a script if the page treated it as HTML.
 SCRIPT = "<img src=x onerror=\"document.title='taken'\">"
-#: More than a number of JavaScript can hold.
+#: An integer that a JavaScript number cannot represent exactly.
 LARGE = 2**63 - 25
 
 
 @pytest.fixture(scope="module", autouse=True)
 def used(site: Cluster) -> None:
-    """Something to look at in every view, asked of the groups' own nodes."""
+    """Creates data for every view, through a node of each group."""
     lock, queue, cache = (site.port(node) for node in ("node1", "queue1", "cache1"))
     ask(lock, "/lock/acquire", {"key": SCRIPT, "client_id": SCRIPT})
     ask(lock, "/lock/acquire", {"key": "nightly", "client_id": "host-a", "ttl": 600})
@@ -38,13 +38,13 @@ def used(site: Cluster) -> None:
 
 
 def press(page: Page, name: str, yes: str | None = None) -> None:
-    """A button that asks first, and its question."""
+    """Clicks a button and confirms its dialog."""
     page.get_by_role("button", name=name).click()
     page.get_by_role("dialog").get_by_role("button", name=yes or name).click()
 
 
 def test_one_port_shows_the_whole_site(page):
-    """node1 carries locks alone; the other groups are seen through it."""
+    """node1 hosts only the lock group and relays the page's requests to the other groups."""
     page.goto("/")
 
     expect(page.get_by_role("status").first).to_have_text("All 9 nodes answer, and every group has a leader.")
@@ -52,8 +52,8 @@ def test_one_port_shows_the_whole_site(page):
         expect(page.get_by_role("rowheader", name=name)).to_be_visible()
 
 
-def test_no_node_is_called_lost_before_it_was_asked(page):
-    """A page that was just opened knows nothing yet, and frightens nobody."""
+def test_no_node_is_shown_as_unreachable_before_its_first_response(page):
+    """A page that has just opened must not show false alarms."""
     page.add_init_script("""
         window.said = new Set();
         new MutationObserver(() => said.add(document.body?.innerText ?? "")).observe(
@@ -67,7 +67,7 @@ def test_no_node_is_called_lost_before_it_was_asked(page):
 
     page.route_web_socket(re.compile("node=queue3$"), connect)
     page.goto("/")
-    # Its own row, not that of an election which it won.
+    # Match the node's own row, and not the row of an election that it won.
     expect(page.get_by_role("row", name=re.compile("^queue3"))).to_contain_text("being asked")
     is_held = False
     for socket, text in greetings:
@@ -78,8 +78,8 @@ def test_no_node_is_called_lost_before_it_was_asked(page):
     assert re.findall("cannot be reached|not reached|takes no part|obody leads", said) == []
 
 
-def test_the_versions_of_the_nodes_are_named_where_they_differ(page, site):
-    """As in the middle of an upgrade."""
+def test_footer_lists_the_node_versions_if_they_differ(page, site):
+    """Versions differ during a rolling upgrade."""
     page.goto("/")
     footer = page.get_by_role("contentinfo")
     expect(footer).to_contain_text(f"Shown by node1, version {VERSION} · ")
@@ -93,8 +93,8 @@ def test_the_versions_of_the_nodes_are_named_where_they_differ(page, site):
     start_nodes(site.surroundings, ["cache3"])
 
 
-def test_a_leader_that_dies_is_seen_within_two_seconds(page, site):
-    """And so is the one that is elected."""
+def test_dead_leader_is_shown_within_two_seconds(page, site):
+    """The page also shows the new leader."""
     page.goto("/")
     leader = site.leader("queue")
     row = page.get_by_role("row", name=re.compile(f"^{leader}"))
@@ -114,7 +114,7 @@ def test_a_leader_that_dies_is_seen_within_two_seconds(page, site):
 
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 def test_the_page_outlives_the_node_that_served_it(page, site, fault):
-    """One that is frozen closes no connection, as one that has lost its power."""
+    """A frozen process closes no connections, like a host that has lost power."""
     with page.expect_response("**/openapi.json") as described:
         page.goto("/")
     described.value.finished()
@@ -139,7 +139,7 @@ def test_the_page_outlives_the_node_that_served_it(page, site, fault):
 
 
 @pytest.mark.parametrize("view", ["locks", "locks?show=graph", "queues?queue=jobs", "cache"])
-def test_what_users_have_named_is_text(page, view):
+def test_names_from_users_are_rendered_as_text(page, view):
     page.goto(f"/#/{view}")
 
     expect(page.get_by_role("heading", level=1)).to_be_visible()
@@ -150,7 +150,7 @@ def test_what_users_have_named_is_text(page, view):
 
 @pytest.mark.parametrize("written", ["1e400", "-0", "1.0", "0.30000000000000004", str(2**70)])
 def test_a_number_is_shown_as_it_was_written(page, site, written):
-    """JavaScript would make another one of it."""
+    """Parsing these values as JavaScript numbers would change them."""
     body = b'{"key": "number", "val": [%b]}' % written.encode()
     address = f"http://127.0.0.1:{site.port('cache1')}/cache/put"
     request = urllib.request.Request(address, body, {"Content-Type": "application/json"})
@@ -162,22 +162,22 @@ def test_a_number_is_shown_as_it_was_written(page, site, written):
 
 
 @pytest.mark.parametrize("view", ["constructor", "__proto__", "locks/x", "%E0%A4%A"])
-def test_an_odd_address_shows_the_cluster(page, view):
+def test_unknown_route_shows_the_cluster_view(page, view):
     page.goto(f"/#/{view}")
 
     expect(page.get_by_role("rowheader", name="node2")).to_be_visible()
 
 
 def test_every_operation_can_be_tried(page):
-    """Also those that every node has, and no group."""
+    """This includes node operations, which belong to no group."""
     page.goto("/#/try?operation=node.health")
     page.get_by_role("button", name="Send").click()
 
     expect(page.get_by_role("heading", name=re.compile("^200"))).to_be_visible()
 
 
-def test_what_hurts_others_is_not_sent_by_one_click(page, site):
-    """The example of a purge names a queue that may be there."""
+def test_destructive_operation_needs_confirmation(page, site):
+    """The example request for a purge may name a real queue."""
     ask(site.port("queue1"), "/queue/push", {"queue": "precious", "payload": 1})
     page.goto("/#/try?operation=queue.purge")
     page.get_by_role("textbox", name="queue").fill("precious")
@@ -190,8 +190,8 @@ def test_what_hurts_others_is_not_sent_by_one_click(page, site):
     expect(page.get_by_role("heading", name=re.compile("^200"))).to_be_visible()
 
 
-def test_who_cannot_try_an_operation_here_is_led_to_another_node(page):
-    """The node that served the page may die before it has said what can be asked."""
+def test_try_view_links_to_another_node_if_the_api_description_is_unavailable(page):
+    """The node that served the page may die before the page has loaded `/openapi.json`."""
     page.route("**/openapi.json", lambda route: route.abort())
     page.goto("/#/try?operation=node.health")
     expect(page.get_by_role("link", name="page of another node")).to_have_attribute("href", re.compile("/#/try"))
@@ -200,7 +200,7 @@ def test_who_cannot_try_an_operation_here_is_led_to_another_node(page):
     expect(page.get_by_role("button", name="Send")).to_be_visible()
 
 
-def test_large_numbers_stay_whole(page):
+def test_large_integers_keep_their_precision(page):
     page.goto("/#/queues?queue=jobs")
     expect(page.get_by_text(f'"number":{LARGE + 1}')).to_be_visible()
 
@@ -208,7 +208,7 @@ def test_large_numbers_stay_whole(page):
     expect(page.locator("pre")).to_have_text(str(LARGE))
 
 
-def test_a_value_is_changed_only_if_it_is_still_the_same(page, site):
+def test_edit_is_rejected_if_the_value_has_changed_in_the_meantime(page, site):
     page.goto("/#/cache?key=user:1")
     page.get_by_role("button", name="Edit").click()
     page.get_by_role("textbox", name="Value, as JSON").fill('"mine"')
@@ -222,8 +222,8 @@ def test_a_value_is_changed_only_if_it_is_still_the_same(page, site):
     expect(page.locator("pre")).to_have_text('"theirs"')
 
 
-def test_a_value_that_is_edited_keeps_its_time_and_its_tags(page, site):
-    """Else `invalidate` would leave it standing, for ever."""
+def test_edited_value_keeps_its_ttl_and_its_tags(page, site):
+    """Otherwise the value would never expire, and `invalidate` would miss it."""
     cache = site.port("cache1")
     ask(cache, "/cache/put", {"key": "tea", "val": "green", "ttl": 3000, "tags": ["drinks", "hot, sweet"]})
     page.goto("/#/cache?key=tea")
@@ -248,7 +248,7 @@ def test_a_value_that_is_edited_keeps_its_time_and_its_tags(page, site):
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
 @pytest.mark.parametrize("view", [*VIEWS, "locks?key=nightly", "locks?show=graph&key=nightly", "charts", "try"])
-def test_no_view_shuts_anybody_out(page, view, scheme, width):
+def test_views_have_no_accessibility_violations(page, view, scheme, width):
     page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
     page.set_viewport_size({"width": width, "height": 800})
     page.goto(f"/#/{view}")
@@ -258,7 +258,7 @@ def test_no_view_shuts_anybody_out(page, view, scheme, width):
     assert obstacles(page) == {}
 
 
-def test_a_message_in_flight_says_who_has_it(page, site):
+def test_message_in_flight_shows_its_consumer(page, site):
     queue = site.port("queue1")
     wait_raised(queue)
     ask(queue, "/queue/push", {"queue": "parcels", "payload": "hello"})
@@ -269,7 +269,7 @@ def test_a_message_in_flight_says_who_has_it(page, site):
     expect(page.get_by_role("cell", name="<i>worker-3 via queue1")).to_be_visible()
 
 
-def test_dead_letters_say_why_and_are_sent_back_with_a_count_before_and_after(page, site):
+def test_dead_letters_show_their_reason_and_are_redriven_with_counts(page, site):
     queue = site.port("queue1")
     wait_raised(queue)
     for _ in range(3):
@@ -289,8 +289,8 @@ def test_dead_letters_say_why_and_are_sent_back_with_a_count_before_and_after(pa
     expect(page.get_by_text("2 messages sent back. Dead letters: 2 before, 0 now.")).to_be_visible()
 
 
-def test_a_queue_is_paused_after_a_question_and_the_page_frozen_without_one(page, site):
-    """A click that was meant for the page must not stop the work of others."""
+def test_pausing_a_queue_needs_confirmation_but_freezing_the_page_does_not(page, site):
+    """A user who only wants to freeze the page must not stop the consumers by accident."""
     queue = site.port("queue1")
     ask(queue, "/queue/push", {"queue": "orders", "payload": 1})
     page.goto("/#/queues?queue=orders")
@@ -306,8 +306,8 @@ def test_a_queue_is_paused_after_a_question_and_the_page_frozen_without_one(page
     expect(page.get_by_role("button", name="Pause queue")).to_be_visible()
 
 
-def test_a_name_turns_no_warning_around_and_hides_nothing(page, site):
-    """U+202E lets all that follows run backwards, and two names with other spaces are two locks."""
+def test_invisible_and_bidirectional_characters_in_names_are_escaped(page, site):
+    """U+202E reverses the following text, and names that differ only in whitespace are different locks."""
     for name in ("\u202epayments", "night  ly", "night\u200bly"):
         ask(site.port("node1"), "/lock/acquire", {"key": name, "client_id": "host-b", "ttl": 600})
 
@@ -321,8 +321,8 @@ def test_a_name_turns_no_warning_around_and_hides_nothing(page, site):
 
 
 @pytest.mark.parametrize("width", [1280, 390])
-def test_the_hold_of_an_own_client_is_given_back_alone(page, site, width):
-    """A release by force would take the lock from all who share it."""
+def test_release_button_releases_the_hold_of_only_one_owner(page, site, width):
+    """A forced release would take a shared lock from all its holders."""
     lock, name = site.port("node1"), f"shared-{width}"
     for owner in ("mine", "theirs"):
         ask(lock, "/lock/acquire", {"key": name, "client_id": owner, "mode": "S"})
@@ -337,8 +337,8 @@ def test_the_hold_of_an_own_client_is_given_back_alone(page, site, width):
 
 
 @pytest.mark.parametrize("width", [1280, 390])
-def test_what_is_clicked_far_down_is_seen_and_can_be_sent_to_others(page, site, width):
-    """Its details are in sight and have the focus; the way back leads to its row."""
+def test_details_of_a_row_far_down_are_visible_and_have_a_shareable_url(page, site, width):
+    """The details get the focus. Closing them returns the focus to the row."""
     for number in range(40):
         ask(site.port("node1"), "/lock/acquire", {"key": f"far-{number:02}", "client_id": "host-c", "ttl": 600})
     page.set_viewport_size({"width": width, "height": 700})
@@ -361,8 +361,8 @@ def test_what_is_clicked_far_down_is_seen_and_can_be_sent_to_others(page, site, 
 
 
 @pytest.mark.parametrize("view", [*VIEWS, "queues", "cache", "charts", "try"])
-def test_a_phone_is_wide_enough(page, view):
-    """For the page, for its whole menu, and for names."""
+def test_views_fit_a_phone_screen(page, view):
+    """The page does not scroll sideways, the whole menu is visible, and names have enough space."""
     page.set_viewport_size({"width": 390, "height": 800})
     page.goto(f"/#/{view}")
     expect(page.locator("main section:visible").first).to_be_visible()
@@ -376,7 +376,7 @@ def test_a_phone_is_wide_enough(page, view):
         assert nodes.bounding_box()["width"] < 390
 
 
-def test_a_long_time_is_told_in_hours(page, site):
+def test_long_duration_is_shown_in_hours(page, site):
     ask(site.port("cache1"), "/cache/put", {"key": "daily", "val": 1, "ttl": 85_875})
 
     page.goto("/#/cache?prefix=daily")
@@ -384,7 +384,7 @@ def test_a_long_time_is_told_in_hours(page, site):
     expect(page.get_by_role("row", name=re.compile("^daily"))).to_contain_text("23 h")
 
 
-def test_a_queue_is_tried_emptied_and_deleted(page, site):
+def test_queue_can_be_sent_a_message_purged_and_deleted(page, site):
     page.goto("/#/queues?queue=trial")
     press(page, "Send a message", "Send")
     expect(page.get_by_role("cell", name='"test"')).to_be_visible()
@@ -398,7 +398,7 @@ def test_a_queue_is_tried_emptied_and_deleted(page, site):
     assert listed["queues"] == []
 
 
-def test_a_value_is_deleted_alone_or_with_all_that_have_its_tag(page, site):
+def test_value_can_be_deleted_by_key_or_by_tag(page, site):
     for key in ("cup:1", "cup:2", "cup:3"):
         ask(site.port("cache1"), "/cache/put", {"key": key, "val": 1, "tags": ["cups"]})
     page.goto("/#/cache?key=cup:1")
@@ -418,7 +418,7 @@ def test_a_value_is_deleted_alone_or_with_all_that_have_its_tag(page, site):
         ("admin", {"Send a message", "Pause queue", "Cancel the chosen", "Delete queue", "Purge ready"}),
     ],
 )
-def test_nobody_is_offered_what_the_role_may_not_do(page, role, offered):
+def test_page_offers_only_the_actions_that_the_role_allows(page, role, offered):
     def connect(socket):
         server = socket.connect_to_server()
         server.on_message(lambda text: socket.send(text.replace('"role":null', f'"role":"{role}"')))

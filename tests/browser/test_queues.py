@@ -1,4 +1,4 @@
-"""One queue on the page: who has its messages, and its settings."""
+"""Tests the queue views of the web page: consumers, settings, message groups and schedules."""
 
 import re
 
@@ -15,7 +15,7 @@ SIZES = pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 
 
 @SIZES
 def test_each_consumer_is_shown_with_its_messages(page, site, scheme, width):
-    """And each of them leads to what is in it."""
+    """Each message links to its payload."""
     queue, name = site.port("queue1"), f"taken-{width}"
     wait_raised(queue)
     for number in range(4):
@@ -39,8 +39,8 @@ def test_each_consumer_is_shown_with_its_messages(page, site, scheme, width):
 
 
 @SIZES
-def test_a_setting_is_changed_after_its_meaning_was_read(page, site, scheme, width):
-    """The others stay as they are."""
+def test_setting_is_changed_after_a_dialog_that_explains_it(page, site, scheme, width):
+    """The other settings stay unchanged."""
     queue, name = site.port("queue1"), f"set-{width}"
     ask(queue, "/queue/push", {"queue": name, "payload": 1})
     _, before = ask(queue, f"/queue/stats?queue={name}")
@@ -62,8 +62,7 @@ def test_a_setting_is_changed_after_its_meaning_was_read(page, site, scheme, wid
     assert after["settings"] == before["settings"] | {"visibility": 90}
 
 
-def test_a_setting_that_cannot_be_says_why(page, site):
-    """It stays as it is."""
+def test_invalid_setting_shows_the_error_and_stays_unchanged(page, site):
     ask(site.port("queue1"), "/queue/push", {"queue": "odd", "payload": 1})
     page.goto("/#/queues?queue=odd&state=settings")
     page.get_by_role("spinbutton", name="Time to acknowledge").fill("0")
@@ -76,9 +75,7 @@ def test_a_setting_that_cannot_be_says_why(page, site):
     expect(page.get_by_text("now 30 s")).to_be_visible()
 
 
-def test_who_may_only_read_sees_the_settings(page):
-    """Without a way to change them."""
-
+def test_reader_sees_the_settings_but_cannot_change_them(page):
     def connect(socket):
         server = socket.connect_to_server()
         server.on_message(lambda text: socket.send(text.replace('"role":null', '"role":"reader"')))
@@ -91,7 +88,7 @@ def test_who_may_only_read_sees_the_settings(page):
 
 
 @SIZES
-def test_a_message_is_cancelled_and_one_waits_for_its_group(page, site, scheme, width):
+def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(page, site, scheme, width):
     queue, name = site.port("queue1"), f"steps-{width}"
     wait_raised(queue)
     for payload in ("first", "second"):
@@ -112,7 +109,7 @@ def test_a_message_is_cancelled_and_one_waits_for_its_group(page, site, scheme, 
 
 
 @SIZES
-def test_a_schedule_is_shown_and_ended(page, site, scheme, width):
+def test_schedule_is_shown_and_can_be_ended(page, site, scheme, width):
     queue, name = site.port("queue1"), f"weekly-{width}"
     wait_raised(queue)
     said = {"name": name, "queue": "reports", "payload": 1, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}

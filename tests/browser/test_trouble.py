@@ -1,4 +1,4 @@
-"""Somebody says that some mails are not going out. What is wrong is found and put right on the page."""
+"""Tests troubleshooting on the web page: a user finds out why mails are not sent, and redrives them."""
 
 import json
 
@@ -12,7 +12,7 @@ SIZES = pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-#: More than other tests leave.
+#: More dead letters than other tests leave behind, so that this queue is sorted first.
 DEAD = 12
 
 
@@ -25,8 +25,8 @@ def reject(port, queue, count, reason):
 
 
 @SIZES
-def test_mails_that_do_not_go_out_are_found_and_sent_again(page, site, scheme, width):
-    """From the first view on, each step is one press."""
+def test_dead_letters_are_found_from_the_start_page_and_redriven(page, site, scheme, width):
+    """Each step takes one click."""
     port, queue = site.port("queue1"), f"mail-{width}"
     wait_raised(port)
     reject(port, queue, DEAD, "The mail server refused the password.")
@@ -35,7 +35,7 @@ def test_mails_that_do_not_go_out_are_found_and_sent_again(page, site, scheme, w
     page.set_viewport_size({"width": width, "height": 800})
 
     page.goto("/")
-    # The nodes count them every few seconds.
+    # The nodes count dead letters only every few seconds.
     page.get_by_role("link", name="dead letters").click(timeout=20_000)
 
     row = page.locator("tbody tr").first
@@ -53,8 +53,8 @@ def test_mails_that_do_not_go_out_are_found_and_sent_again(page, site, scheme, w
 
 
 @SIZES
-def test_dead_letters_that_went_to_another_queue_are_found_there_and_sent_back(page, site, scheme, width):
-    """Their queue says where they are, and each of them where it came from."""
+def test_messages_in_a_dead_letter_queue_are_found_and_redriven(page, site, scheme, width):
+    """The source queue links to its dead letter queue, and each message shows its source queue."""
     port, queue, letters = site.port("queue1"), f"news-{width}", f"failed-{width}"
     wait_raised(port)
     ask(port, "/queue/config", {"queue": queue, "dead_letter_queue": letters})
@@ -76,8 +76,8 @@ def test_dead_letters_that_went_to_another_queue_are_found_there_and_sent_back(p
     wait_until(lambda: ask(port, f"/queue/stats?queue={queue}")[1]["ready"] == 3)
 
 
-def test_what_keeps_messages_from_going_back_is_said(page, site):
-    """Those that are left stay, and so does the button."""
+def test_failed_redrive_shows_the_reason(page, site):
+    """The messages stay in the queue, and the button stays enabled."""
     port = site.port("queue1")
     wait_raised(port)
     ask(port, "/queue/config", {"queue": "gone", "dead_letter_queue": "left"})
@@ -92,8 +92,8 @@ def test_what_keeps_messages_from_going_back_is_said(page, site):
     expect(page.get_by_role("button", name="Send back all 2")).to_be_enabled()
 
 
-def test_a_queue_without_dead_letters_of_its_own_leads_to_them(page, site):
-    """From the list, and a search in another queue is over by then."""
+def test_queue_list_links_to_the_dead_letter_queue(page, site):
+    """Following the link clears the message search of the previously opened queue."""
     port = site.port("queue1")
     wait_raised(port)
     ask(port, "/queue/config", {"queue": "orders", "dead_letter_queue": "letters"})
@@ -106,8 +106,8 @@ def test_a_queue_without_dead_letters_of_its_own_leads_to_them(page, site):
     expect(page.get_by_role("searchbox", name="Name contains")).to_have_value("orders")
 
 
-def test_a_node_that_does_not_know_a_field_yet_is_passed_over(page, site):
-    """As in the middle of an upgrade."""
+def test_page_skips_a_node_that_does_not_support_a_field_yet(page, site):
+    """This happens during a rolling upgrade."""
 
     def connect(socket):
         server = socket.connect_to_server()

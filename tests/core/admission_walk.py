@@ -39,7 +39,7 @@ class Broken(AssertionError):
 
 
 class Node(Replica):
-    """A replica whose disk can be wiped. After a wipe it does not run until it is admitted."""
+    """A replica with a wipeable disk. After a wipe it does not run until it is admitted."""
 
     runs = True
     disks = 1
@@ -90,10 +90,10 @@ class Walk:
             if self.agree():
                 return
         if self.careful:
-            raise Broken("not everybody came back")
+            raise Broken("not all nodes rejoined")
 
     def is_whole(self, node: Node) -> bool:
-        """Returns True if the node is a running voter whose log reaches the last committed entry."""
+        """Returns True if the node is a running voter and its log reaches the last committed entry."""
         return node.runs and node.core.is_voter and node.core.log.last_index >= len(self.committed)
 
     def agree(self) -> bool:

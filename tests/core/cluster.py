@@ -1,8 +1,5 @@
-"""A cluster of replicas that a test or scenario controls step by step.
-
-A message stays in flight until it is delivered or dropped. Every node has its own clock. Each change adds one line
-to a trace.
-"""
+"""A cluster of replicas that a test or scenario controls step by step. A message stays in flight until it is
+delivered or dropped. Every node has its own clock. Each change adds one line to a trace."""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -123,7 +120,7 @@ class Cluster:
         for _ in range(ROUNDS_MAX):
             if not self.deliver(chosen):
                 return
-        raise AssertionError("the cluster does not come to rest")
+        raise AssertionError("the cluster keeps sending messages")
 
     def drop(self, chosen: Chosen, count: int | None = None) -> None:
         for message in [message for message in self.flying if chosen(message)][:count]:

@@ -272,7 +272,7 @@ def win(replica: Replica) -> None:
 
 
 def settled_leader(configuration: Configuration = THREE, **options: Any) -> Replica:
-    """Returns a leader whose log is fully replicated and committed. All peers are in state REPLICATE."""
+    """Returns a leader with a fully replicated and committed log. All peers are in state REPLICATE."""
     leader = leader_of(configuration, **options)
     acknowledge_all(leader)
     return leader

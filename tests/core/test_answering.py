@@ -21,7 +21,7 @@ def silence(leader: Replica, *silent: str) -> Replica:
 
 
 def heard_by_b_alone() -> Replica:
-    """Returns a new leader whose no-op only b has acknowledged."""
+    """Returns a new leader. Only b has acknowledged its no-op."""
     leader = leader_of()
     return leader.receive(*(acknowledge(request) for request in leader.sent(AppendEntries) if request.to == "b"))
 

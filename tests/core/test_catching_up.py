@@ -1,7 +1,4 @@
-"""Tests how a leader helps a follower that is far behind.
-
-The leader keeps the log that the follower needs, and slows down writers before that log exceeds its limit.
-"""
+"""Tests that a leader keeps the log that a lagging follower needs, and slows writers to limit its size."""
 
 import pytest
 
@@ -18,7 +15,6 @@ ROOM = 8 * (len(DATA) + ENTRY_OVERHEAD_BYTES)
 
 def leader_that_sends_b_a_snapshot(*, newer: int = 0) -> tuple[Replica, InstallSnapshot]:
     """Returns a leader that has compacted the entries that b lacks, and the snapshot message for b.
-
     The leader appends `newer` entries after taking the snapshot. Follower b has replied recently.
     """
     leader = settled_leader(catch_up_bytes_max=ROOM)
@@ -30,10 +26,7 @@ def leader_that_sends_b_a_snapshot(*, newer: int = 0) -> tuple[Replica, InstallS
 
 
 def write(leader: Replica, count: int) -> list[AppendEntries]:
-    """Proposes entries that c acknowledges at once, while b only acknowledges heartbeats.
-
-    Returns the requests that are in flight to b.
-    """
+    """Proposes entries that only c acknowledges (b replies to heartbeats). Returns the requests in flight to b."""
     on_their_way = []
     for _ in range(count):
         leader.propose(DATA)

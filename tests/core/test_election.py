@@ -24,7 +24,7 @@ WITH_LEARNER = Configuration(("a", "b", "c"), ("l",))
 
 
 def lost_leader(**options) -> Replica:
-    """Returns a follower whose connection from leader b has just broken."""
+    """Returns a follower that has just lost its connection from leader b."""
     follower = follower_of("b", 1, **options)
     follower.core.peer_lost("b", follower.now_ms)
     return follower.drain()
@@ -44,7 +44,7 @@ def lost_leader(**options) -> Replica:
     ids=["append", "vote request", "vote reply", "append reply"],
 )
 def test_node_that_sees_a_later_term_adopts_it_and_becomes_a_follower(message) -> None:
-    """Paper 5.1: a leader or candidate whose term is out of date becomes a follower at once."""
+    """Paper 5.1."""
     for server in (follower_of("b", 1), Replica(pre_vote=False).time_out(), settled_leader()):
         server.now_ms += MIN_MS
 
@@ -151,7 +151,7 @@ def test_candidate_gives_up_after_a_majority_rejects_it() -> None:
 
 @pytest.mark.parametrize("pre_vote", [True, False])
 @pytest.mark.parametrize("term", [1, 2], ids=["the same term", "a later term"])
-def test_a_candidate_follows_a_leader_whose_term_is_at_least_its_own(term, pre_vote) -> None:
+def test_candidate_follows_a_leader_of_the_same_or_a_later_term(term, pre_vote) -> None:
     """Paper 5.2. With PreVote the node has not raised its term yet (thesis 9.6)."""
     node = Replica(disk=Disk(HardState(int(pre_vote))), pre_vote=pre_vote).time_out()
     assert (node.role, node.term) == (Role.PRE_CANDIDATE if pre_vote else Role.CANDIDATE, 1)
@@ -238,7 +238,7 @@ def test_node_in_contact_with_a_leader_grants_no_vote_and_keeps_its_term(pre_vot
         assert [reply.granted for reply in server.sent(RequestVoteReply)] == [False, True]
 
 
-def test_a_vote_is_given_to_and_by_servers_outside_of_the_configuration() -> None:
+def test_votes_are_granted_to_and_by_servers_outside_the_configuration() -> None:
     """Thesis 4.1: the voter's configuration may be outdated, so the candidate decides which votes count."""
     learner = Replica("l", configuration=WITH_LEARNER)
 

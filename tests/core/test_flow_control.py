@@ -56,7 +56,7 @@ def test_a_leader_sends_no_more_than_the_window_allows() -> None:
     assert [e.index for request in leader.sent(AppendEntries, "b") for e in request.entries] == [4]
 
 
-def test_a_window_in_bytes_is_overrun_by_one_message_at_most() -> None:
+def test_byte_window_is_exceeded_by_at_most_one_message() -> None:
     """Known bug 36: the leader checks the limit before each message, and each message has a size limit."""
     leader = settled_leader(inflight_bytes_max=100, append_bytes_max=60)
 

@@ -60,7 +60,7 @@ def test_replies_to_old_requests_do_not_keep_a_leader_in_office() -> None:
 
 
 @pytest.mark.parametrize("reads", [False, True], ids=["idle", "busy with reads"])
-def test_a_leader_whose_disk_hangs_steps_down_within_two_election_timeouts(reads) -> None:
+def test_leader_with_a_hung_disk_steps_down_within_two_election_timeouts(reads) -> None:
     """Known bug 38: heartbeats alone would keep a leader that commits nothing. Read rounds need no disk and must
     not postpone the disk check."""
     leader = settled_leader()
@@ -91,7 +91,7 @@ def test_leader_with_a_slow_but_working_disk_stays_leader() -> None:
     assert leader.leads
 
 
-def test_a_node_whose_disk_hangs_is_not_elected() -> None:
+def test_node_with_a_hung_disk_is_not_elected() -> None:
     """Vote requests are sent only after the node's own vote is durable."""
     node = Replica()
     node.disk_holds = True

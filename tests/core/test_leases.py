@@ -41,8 +41,7 @@ def answer(request: AppendEntries, *, applied: int, number: int = 7) -> AppendEn
 
 
 def leading(*peers: str, configuration: Configuration = AGREED, **options: int) -> Replica:
-    """Returns a leader whose no-op it and `peers` have applied. The other peers have never replied.
-
+    """Returns a leader that has applied its no-op, as have `peers`. The other peers have never replied.
     CheckQuorum is off, so that tests can advance the time without deposing the leader.
     """
     leader = leader_of(configuration, **{"check_quorum": False, **LEASE, **options})
@@ -311,7 +310,7 @@ def test_time_until_a_node_notices_its_removal_depends_on_the_agreed_length() ->
 # Waiting for lease holders
 
 
-def test_a_node_is_done_once_it_has_applied_the_entry_or_its_lease_is_over() -> None:
+def test_write_waits_for_a_node_until_it_applies_the_entry_or_its_lease_expires() -> None:
     leader = leading("b", "c")
     index = leader.propose(b"x")
 
@@ -341,7 +340,7 @@ def test_re_added_id_does_not_end_the_wait_for_the_lease_of_the_removed_server()
     assert leases.is_done(leader.core, "c", index)
 
 
-def test_no_node_is_done_before_every_lease_of_an_earlier_leader_has_ended() -> None:
+def test_write_waits_for_a_silent_node_until_leases_of_earlier_leaders_expire() -> None:
     leader = leading("b")
     elected_ms = leader.now_ms
 

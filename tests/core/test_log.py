@@ -140,7 +140,7 @@ def test_compaction_drops_the_entries_that_the_snapshot_covers(options, first_in
 
 
 def test_a_log_can_be_compacted_or_restored_to_its_very_end() -> None:
-    """Known bug 49: index, term and cluster time of the last entry are still known, so appends and votes go on."""
+    """Known bug 49: appends and votes still need the index, term and cluster time of the last entry."""
     log = make_log()
     log.append([Entry(1, 1, 700, EntryKind.COMMAND, b"")])
     log.take_unsubmitted()

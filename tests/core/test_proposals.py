@@ -109,7 +109,7 @@ def test_deposed_leader_resets_its_count_of_uncommitted_bytes() -> None:
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 6, 7])
 def test_commit_needs_a_majority_of_the_voters_and_no_more(size) -> None:
-    """Known bug 31: every group size, the leader's own copy included."""
+    """Known bug 31. The leader's own copy counts toward the majority."""
     voters = ("a", "b", "c", "d", "e", "f", "g")[:size]
     leader = Replica(configuration=Configuration(voters), pre_vote=False)
     leader.time_out()

@@ -111,7 +111,7 @@ def test_rejected_append_also_confirms_a_round() -> None:
     assert leader.read_states == [ReadState(1, 1)]
 
 
-def test_a_later_heartbeat_confirms_a_round_whose_own_messages_were_lost() -> None:
+def test_later_heartbeat_confirms_a_round_after_lost_messages() -> None:
     """Rounds are identified by sequence numbers, and a reply confirms all earlier rounds."""
     leader = settled_leader()
     leader.read(1)
@@ -141,7 +141,7 @@ def test_reply_to_a_request_from_before_the_leaders_restart_confirms_nothing() -
     assert leader.read_states == []
 
 
-def test_the_index_is_the_commit_index_when_the_round_began() -> None:
+def test_read_index_is_the_commit_index_at_the_start_of_the_round() -> None:
     """Thesis 6.4, step 2: the read need not wait for entries that are committed during the round."""
     leader = settled_leader()
     leader.read(1)

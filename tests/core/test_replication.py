@@ -22,7 +22,7 @@ from tests.core.replica import (
 
 
 def holding(*terms: int, term: int = 5, snapshot: SnapshotMeta | None = None) -> Replica:
-    """Returns a follower of b in `term` whose log has entries of these terms."""
+    """Returns a follower of b in `term`, with one log entry for each of the `terms`."""
     first = 1 if snapshot is None else snapshot.index + 1
     return follower_of("b", term, disk=Disk(HardState(term), entries(*terms, first=first), snapshot))
 

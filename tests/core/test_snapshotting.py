@@ -41,7 +41,7 @@ def holding(*terms: int, commit: int = 0) -> Replica:
 
 
 def compacted_leader(**options) -> Replica:
-    """Returns a leader whose log starts at index 3, while follower b has only index 1."""
+    """Returns a leader with a log that starts at index 3, while follower b has only index 1."""
     leader = settled_leader(**options)
     leader.propose(b"lost on its way to b")
     acknowledge_all(leader, "c")

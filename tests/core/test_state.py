@@ -58,7 +58,8 @@ def test_error_of_an_illegal_transition_includes_the_recent_history() -> None:
 
 
 def test_violating_an_invariant_of_the_paper_fails_an_assertion() -> None:
-    """Paper 5.1, 5.2: terms never fall; one vote and one leader in a term (known bug 16); only followers vote."""
+    """Paper 5.1, 5.2, known bug 16. The term never decreases, a term has one vote and one leader, and only
+    followers grant votes."""
     voted, following = in_role(Role.FOLLOWER), in_role(Role.FOLLOWER)
     voted.grant_vote("b")
     voted.grant_vote("b")

@@ -1,7 +1,7 @@
-"""The manifests in docker/kubernetes as kubectl renders them, and what they make of a pod's environment.
+"""Renders the manifests in docker/kubernetes with kubectl, and computes the environment of a pod.
 
-The rule of the file: no kinder than a kubelet. A variable that is used above the place where it is set stays as it is
-written, and Services make variables of their own where nobody forbids it.
+The emulation is as strict as a kubelet. A reference to a variable that is defined later is not expanded, and
+Services add their own variables unless `enableServiceLinks` is false.
 """
 
 import re
@@ -20,17 +20,17 @@ from tests.helpers import programs_of
 
 ROOT = Path(__file__).parents[2]
 KUBERNETES = ROOT / "docker" / "kubernetes"
-#: The first kubectl that knows all that the manifests say (kustomize 4.1). Debian 12 has an older one.
+#: The oldest kubectl that supports all features of the manifests (kustomize 4.1). Debian 12 has an older version.
 KUBECTL_MINOR_MIN = 22
 
 *_awake, _asleep, _watching = (
     text.replace("mufakat/docker/kubernetes/", "") for text in programs_of("kubernetes.md", "yaml")
 )
-#: The whole kustomization.yaml of somebody who does all that docs/kubernetes.md says.
+#: The complete kustomization.yaml of a user who follows all of docs/kubernetes.md.
 OWN = "".join(_awake)
-#: The same while a backup is restored.
+#: The same file while the pods sleep for a restore.
 OWN_ASLEEP = OWN + _asleep
-#: The one for Prometheus.
+#: The kustomization for Prometheus.
 OWN_WATCHING = _watching
 
 Manifest = dict[str, Any]
@@ -38,35 +38,35 @@ Manifest = dict[str, Any]
 
 @cache
 def rendered(overlay: str, own: str = "") -> tuple[Manifest, ...]:
-    """All that `kubectl apply -k docker/kubernetes/OVERLAY` would send. Skips the test where there is no kubectl.
+    """Returns the manifests that `kubectl apply -k docker/kubernetes/OVERLAY` would send. Skips without kubectl.
 
     Args:
-        own: what stands in the kustomization of a new folder OVERLAY there.
+        own: if given, OVERLAY is a new folder with this text as its kustomization.yaml.
     """
     kubectl = shutil.which("kubectl")
     if kubectl is None:
-        pytest.skip("there is no kubectl; on Debian: apt-get install kubernetes-client")
+        pytest.skip("kubectl is not installed; on Debian: apt-get install kubernetes-client")
     version = subprocess.run([kubectl, "version", "--client"], capture_output=True, text=True, check=True).stdout
     minor = re.search(r"v1\.(\d+)\.", version)
     assert minor is not None, version
     is_earlier = int(minor[1]) < KUBECTL_MINOR_MIN
     if is_earlier and own:
-        pytest.skip(f"kubectl 1.{minor[1]} does not know `replicas`; 1.{KUBECTL_MINOR_MIN} does")
+        pytest.skip(f"kubectl 1.{minor[1]} does not support `replicas`; 1.{KUBECTL_MINOR_MIN} does")
     with tempfile.TemporaryDirectory() as folder:
         source = _copied(Path(folder), {overlay: own} if own else {}, is_earlier=is_earlier)
         done = subprocess.run([kubectl, "kustomize", source / overlay], capture_output=True, text=True, check=False)
-    # A warning is about a word that kubectl will not know for ever.
+    # Fail on warnings too, because they indicate deprecated fields.
     assert (done.returncode, done.stderr) == (0, "")
     manifests = tuple(yaml.safe_load_all(done.stdout))
     for pods in of_kind(manifests, "StatefulSet").values() if is_earlier else ():
-        # The one selector that it does not know of.
+        # An old kubectl does not add the labels to this selector.
         for each in pods["spec"]["template"]["spec"]["topologySpreadConstraints"]:
             each["labelSelector"] = pods["spec"]["selector"]
     return manifests
 
 
 def _copied(folder: Path, new: Mapping[str, str], *, is_earlier: bool) -> Path:
-    """A copy of the manifests, with new folders, and for an earlier kubectl if that is all that there is."""
+    """Copies the manifests and adds the `new` overlays. With `is_earlier`, converts them for an old kubectl."""
     copy = folder / KUBERNETES.relative_to(ROOT)
     shutil.copytree(KUBERNETES, copy)
     shutil.copytree(KUBERNETES.parent / "monitoring", copy.parent / "monitoring")
@@ -79,7 +79,7 @@ def _copied(folder: Path, new: Mapping[str, str], *, is_earlier: bool) -> Path:
 
 
 def in_earlier_words(kustomization: Manifest) -> Manifest:
-    """The same as kustomize 2 says it."""
+    """Converts a kustomization to the syntax of kustomize 2."""
     said = dict(kustomization)
     resources = said.pop("resources", [])
     patches, labels = said.pop("patches", []), said.pop("labels", [])
@@ -93,7 +93,7 @@ def in_earlier_words(kustomization: Manifest) -> Manifest:
 
 
 def of_kind(manifests: tuple[Manifest, ...], kind: str) -> dict[str, Manifest]:
-    """By name."""
+    """Returns the manifests of this kind by name."""
     return {each["metadata"]["name"]: each for each in manifests if each["kind"] == kind}
 
 
@@ -105,11 +105,11 @@ def environment(
     namespace: str,
     kept: Mapping[str, Mapping[str, str]],
 ) -> dict[str, str]:
-    """What the container of a pod finds in its environment.
+    """Returns the environment variables of the pod's container.
 
     Args:
-        template: of the StatefulSet or the Job that the pod is of.
-        kept: what is in the Secrets of the cluster, by name.
+        template: the pod template of the StatefulSet or Job.
+        kept: the contents of the Kubernetes Secrets, by name.
     """
     (container,) = template["spec"]["containers"]
     found: dict[str, str] = {}

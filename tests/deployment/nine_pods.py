@@ -1,4 +1,4 @@
-"""Nine pods of the separated manifests in three zones, each of which is cut off in turn: `make test-deployment`."""
+"""Runs the nine pods of the separated manifests and isolates each of three zones in turn: `make test-deployment`."""
 
 
 import pytest
@@ -15,7 +15,7 @@ WRITES = {
 }
 
 
-def test_every_service_outlives_the_loss_of_any_zone(tmp_path):
+def test_every_service_survives_the_loss_of_any_zone(tmp_path):
     counts = dict.fromkeys((f"mufakat-{group}" for group in WRITES), 3)
     with PodSite(tmp_path, rendered("separated"), counts) as site:
         site.start(*site.pods)

@@ -1,8 +1,8 @@
-"""Pods without Kubernetes: what a manifest says, run on network namespaces that stand in for machines.
+"""Runs the pods of a manifest without Kubernetes, with one network namespace for each host.
 
-Each pod has an address, a file system of its own that it cannot write to, its volumes, the user and the (missing)
-rights that its securityContext names, and the environment that a kubelet would make. `PodSite` does by hand what the
-controllers would do: it starts and ends pods, and asks their probes. Needs root, iproute2 and util-linux.
+Each pod has an address, a read-only root filesystem, its volumes, the user and capabilities of its securityContext,
+and the environment that a kubelet would set. `PodSite` replaces the controllers: it starts and stops pods and calls
+their probes. Requires root, iproute2 and util-linux.
 """
 
 import os
@@ -23,7 +23,7 @@ from services.cluster.calls import ELSEWHERE
 from tests.cluster.tools import wait_until
 from tests.deployment.manifests import ROOT, Manifest, environment, of_kind
 
-#: A state that a pod comes to is waited for so long. Only a test that fails waits so long.
+#: The timeout for a pod to reach a state. Only a failing test waits this long.
 WITHIN_SECONDS = 60
 NAMESPACE = "apps"
 SECRETS = {
@@ -33,18 +33,18 @@ SECRETS = {
     }
 }
 ADMIN = access(SECRETS["mufakat-secrets"])
-#: Folders that the program needs, as an image would have them. Those of the clone one by one: other users may not be
-#: allowed to enter the clone itself.
+#: The folders that an image would contain. The clone's folders are mounted separately, because other users may not
+#: be allowed to enter the clone's root.
 IMAGE = dict.fromkeys(
     (
         *("/usr", "/lib", "/lib64", "/bin", "/sbin", "/dev", sys.base_prefix, sys.prefix),
         *(str(ROOT / folder) for folder in ("clients", "common", "raft", "services")),
     )
 )
-#: `mufakat` of this clone, whichever user calls it.
+#: The `mufakat` command of this clone, in a form that any user can run.
 PROGRAM = (sys.executable, str(Path(sys.executable).with_name("mufakat")))
-#: In `ip netns exec`: a root of its own. $1 is an empty folder and $2 the hosts file; then come each volume and its
-#: place, `--`, and the command.
+#: A shell script that runs a command in its own root, inside `ip netns exec`. $1 is an empty folder and $2 is the
+#: hosts file. Then follow pairs of volume and mount point, `--`, and the command.
 CONTAINER = """
 set -e
 root=$1 hosts=$2; shift 2
@@ -65,10 +65,10 @@ exec chroot "$root" "$@"
 
 
 class PodSite:
-    """Machines for pods, none of which runs yet. Use as a context; where there can be none, it skips the test.
+    """A context manager that provides hosts for pods. It skips the test if network namespaces are unavailable.
 
     Args:
-        counts: how many pods each StatefulSet may get.
+        counts: the maximum number of pods of each StatefulSet.
     """
 
     def __init__(self, folder: Path, manifests: tuple[Manifest, ...], counts: Mapping[str, int]) -> None:
@@ -78,7 +78,7 @@ class PodSite:
         self.pods = [f"{name}-{number}" for name, count in counts.items() for number in range(count)]
         self.networks = Networks(len(self.pods))
         self._running: dict[str, subprocess.Popen[bytes]] = {}
-        #: How a client of the pods asks them.
+        #: The credentials and TLS settings for requests to the pods.
         self.access = ADMIN
 
     def __enter__(self) -> "PodSite":
@@ -111,14 +111,14 @@ class PodSite:
             self._running[pod] = self._run(pod, self._set_of(pod)["spec"]["template"], pod)
 
     def stop(self, pod: str) -> None:
-        """As a kubelet does it: SIGTERM, and SIGKILL once the time is over."""
+        """Sends SIGTERM, as a kubelet does. The pod must exit with status 0 within its grace period."""
         process = self._running.pop(pod)
         process.terminate()
         seconds = self._set_of(pod)["spec"]["template"]["spec"]["terminationGracePeriodSeconds"]
         assert process.wait(seconds) == 0
 
     def run_job(self, job: Manifest, on: str) -> str:
-        """Run the one pod of a Job beside the pod `on`; what it said."""
+        """Runs the Job's pod in the network namespace of the pod `on`, and returns its output."""
         process = self._run("job", job["spec"]["template"], on)
         process.wait(WITHIN_SECONDS)
         said = self.log("job")
@@ -126,7 +126,7 @@ class PodSite:
         return said
 
     def ask(self, pod: str, path: str, body: Any = None) -> dict[str, Any]:
-        """What a pod answers to an administrator once it has a leader."""
+        """Sends a request as an administrator and returns the response. Retries until the pod has a leader."""
 
         def answer() -> dict[str, Any] | None:
             status, told = call((self.host(pod), 8000), path, body, access=self.access)
@@ -141,7 +141,7 @@ class PodSite:
         return (self._folder / f"{pod}.log").read_text()
 
     def wait_says(self, pod: str, reason: str) -> None:
-        """Until it gives this as a reason for not being ready."""
+        """Waits until the pod's `/readyz` response contains `reason`."""
 
         def told() -> str:
             return str(call((self.host(pod), 8000), "/readyz", access=ADMIN)[1])
@@ -155,13 +155,13 @@ class PodSite:
         wait_until(lambda: all(map(self.is_ready, pods)), timeout_seconds=WITHIN_SECONDS, what=f"{pods} are ready")
 
     def wait_unready(self, *pods: str) -> None:
-        """Until a Service leads to none of them."""
+        """Waits until the readiness probes of all these pods fail."""
         wait_until(
             lambda: not any(map(self.is_ready, pods)), timeout_seconds=WITHIN_SECONDS, what=f"{pods} are not ready"
         )
 
     def is_ready(self, pod: str) -> bool:
-        """What the readiness probe finds."""
+        """Runs the pod's readiness probe."""
         (container,) = self._set_of(pod)["spec"]["template"]["spec"]["containers"]
         probe = container["readinessProbe"]
         ports = {port["name"]: port["containerPort"] for port in container["ports"]}
@@ -171,13 +171,14 @@ class PodSite:
         return False
 
     def secret(self, name: str) -> Path:
-        """The folder with the files of a Secret; empty where there is none."""
+        """Returns the folder for the files of a Secret. Creates an empty folder if needed."""
         folder = self._folder / "secrets" / name
         folder.mkdir(parents=True, exist_ok=True)
         return folder
 
     def _disk(self, pod: str, group: int) -> Path:
-        """Its volume. A new one comes as disks do: of root, and open to the group of the pod."""
+        """Returns the pod's volume. A new volume is owned by root and writable by the pod's `fsGroup`, like a real
+        one."""
         volume = self.volume(pod)
         if not volume.exists():
             (volume / "lost+found").mkdir(mode=0o700, parents=True)

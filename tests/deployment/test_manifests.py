@@ -1,4 +1,4 @@
-"""docker/kubernetes: the manifests are what Kubernetes takes, and what they tell the nodes is right."""
+"""Tests that the manifests in docker/kubernetes are valid and give the nodes the correct settings."""
 
 import kubernetes_validate
 import pytest
@@ -20,7 +20,7 @@ from tests.deployment.manifests import (
 )
 
 SECRETS = {"mufakat-secrets": {"MUFAKAT_CLUSTER_SECRET": "a secret of many letters"}}
-#: The first Kubernetes that does all that is said (1.25 ignores `nodeTaintsPolicy`), and a late one.
+#: The oldest Kubernetes that supports all used features (1.25 ignores `nodeTaintsPolicy`), and a recent version.
 VERSIONS = ("1.26", "1.34")
 OVERLAYS = {"combined": {"mufakat"}, "separated": {"mufakat-lock", "mufakat-queue", "mufakat-cache"}}
 
@@ -28,21 +28,21 @@ overlays = pytest.mark.parametrize("overlay", OVERLAYS)
 
 
 def settings_of(manifests: tuple[Manifest, ...], name: str, number: int) -> Settings:
-    """What a pod of a StatefulSet reads at its start."""
+    """Returns the settings that a pod of the StatefulSet loads at startup."""
     template = of_kind(manifests, "StatefulSet")[name]["spec"]["template"]
     return load_settings(environment(manifests, template, f"{name}-{number}", namespace="apps", kept=SECRETS))
 
 
 @overlays
 @pytest.mark.parametrize("version", VERSIONS)
-def test_kubernetes_takes_the_manifests(overlay, version):
+def test_manifests_are_valid_for_kubernetes(overlay, version):
     for manifest in rendered(overlay):
         kubernetes_validate.validate(manifest, version, strict=True)
 
 
 @overlays
-def test_a_pod_knows_who_it_is_and_who_began_the_cluster(overlay):
-    """However many there are: those beyond the first three join."""
+def test_pod_knows_its_id_and_the_founding_members(overlay):
+    """The first three pods create the cluster. All further pods join it."""
     manifests = rendered(overlay)
 
     assert of_kind(manifests, "StatefulSet").keys() == OVERLAYS[overlay]
@@ -59,8 +59,8 @@ def test_a_pod_knows_who_it_is_and_who_began_the_cluster(overlay):
 
 
 @overlays
-def test_names_that_kustomize_changes_are_changed_in_the_settings(overlay):
-    """Else the nodes look for each other under the old names, and no cluster begins."""
+def test_name_prefix_and_suffix_of_kustomize_reach_the_settings(overlay):
+    """Otherwise the nodes would look for each other under the old names and never form a cluster."""
     manifests = rendered("staging", f"resources: [../{overlay}]\nnamePrefix: staging-\nnameSuffix: -x\n")
     nodes = {}
 
@@ -76,7 +76,7 @@ def test_names_that_kustomize_changes_are_changed_in_the_settings(overlay):
 
 
 @overlays
-def test_what_selects_the_pods_of_one_set_selects_no_others(overlay):
+def test_selectors_match_only_the_pods_of_their_own_stateful_set(overlay):
     manifests = rendered(overlay)
     sets = of_kind(manifests, "StatefulSet")
     labels = {name: pods["spec"]["template"]["metadata"]["labels"] for name, pods in sets.items()}
@@ -101,7 +101,7 @@ def test_what_selects_the_pods_of_one_set_selects_no_others(overlay):
 
 
 @overlays
-def test_only_nodes_reach_the_port_of_the_nodes(overlay):
+def test_only_nodes_can_reach_the_peer_port(overlay):
     manifests = rendered(overlay)
 
     for name, policy in of_kind(manifests, "NetworkPolicy").items():
@@ -112,7 +112,7 @@ def test_only_nodes_reach_the_port_of_the_nodes(overlay):
 
 
 @overlays
-def test_clients_of_redis_reach_the_nodes_with_the_cache(overlay):
+def test_redis_clients_can_reach_the_nodes_that_host_the_cache(overlay):
     manifests = rendered(overlay)
 
     for name, pods in of_kind(manifests, "StatefulSet").items():
@@ -125,7 +125,7 @@ def test_clients_of_redis_reach_the_nodes_with_the_cache(overlay):
         assert {"name": "redis", "port": 6380, "targetPort": "redis"} in ports
 
 
-def test_each_service_knows_where_the_others_are():
+def test_each_service_knows_the_addresses_of_the_other_services():
     manifests = rendered("separated")
     nodes = {}
     for name in OVERLAYS["separated"]:
@@ -138,7 +138,7 @@ def test_each_service_knows_where_the_others_are():
             assert addresses == tuple(f"{host}:{port}" for id, (host, port) in nodes.items() if group in id)
 
 
-def test_what_the_docs_write_into_a_folder_of_ones_own_reaches_the_pods():
+def test_custom_overlay_from_the_docs_reaches_the_pods():
     manifests = rendered("own", OWN)
 
     (pods,) = of_kind(manifests, "StatefulSet").values()
@@ -148,7 +148,7 @@ def test_what_the_docs_write_into_a_folder_of_ones_own_reaches_the_pods():
     assert (settings.join, settings.tls_key) == (True, "/certs/mufakat-0.key")
 
 
-def test_pods_that_sleep_have_all_but_their_nodes_and_are_not_ended_for_it():
+def test_sleeping_pods_differ_only_in_their_command_and_have_no_probes():
     (awake,) = of_kind(rendered("own", OWN), "StatefulSet").values()
     (asleep,) = of_kind(rendered("asleep_own", OWN_ASLEEP), "StatefulSet").values()
 
@@ -160,7 +160,7 @@ def test_pods_that_sleep_have_all_but_their_nodes_and_are_not_ended_for_it():
     }
 
 
-def test_prometheus_finds_the_pods_under_the_name_that_its_rules_have():
+def test_pod_monitor_selects_the_pods_with_the_job_name_that_the_rules_use():
     watching, watched = rendered("monitoring"), rendered("combined")
     (monitor,) = of_kind(watching, "PodMonitor").values()
     pods = of_kind(watched, "StatefulSet")["mufakat"]["spec"]["template"]
@@ -172,8 +172,9 @@ def test_prometheus_finds_the_pods_under_the_name_that_its_rules_have():
     assert asked["port"] in {port["name"] for port in pods["spec"]["containers"][0]["ports"]}
 
 
-def test_prometheus_asks_pods_by_tls_as_the_page_says():
-    """By their addresses, which no certificate has: so it is told a name that each of them has."""
+def test_prometheus_scrapes_pods_over_tls_as_documented():
+    """Prometheus connects to pod IPs, which are in no certificate. So it verifies a name that all certificates
+    have."""
     manifests = rendered("watching", OWN_WATCHING)
 
     (monitor,) = of_kind(manifests, "PodMonitor").values()
@@ -182,8 +183,8 @@ def test_prometheus_asks_pods_by_tls_as_the_page_says():
     assert {each["metadata"]["labels"]["release"] for each in manifests} == {"kube-prometheus-stack"}
 
 
-def test_the_alerts_and_dashboards_for_kubernetes_are_those_of_the_others():
-    """To mend the alerts: `make dashboards`."""
+def test_alerts_and_dashboards_for_kubernetes_match_the_originals():
+    """Run `make dashboards` to regenerate the alerts."""
     watching = rendered("monitoring")
 
     assert kubernetes.MANIFEST.read_text("utf-8") == kubernetes.manifest()
@@ -193,7 +194,7 @@ def test_the_alerts_and_dashboards_for_kubernetes_are_those_of_the_others():
     assert found == files()
 
 
-def test_kubernetes_takes_the_job_that_removes_a_member():
+def test_job_that_removes_a_member_is_valid_for_kubernetes():
     job = yaml.safe_load((KUBERNETES / "remove-member.yaml").read_text())
 
     for version in VERSIONS:

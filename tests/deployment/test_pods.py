@@ -1,6 +1,6 @@
-"""Pods of the combined manifests are a cluster: it outlives the loss of a zone, grows, and shrinks again.
+"""Tests that the pods of the combined manifests form a cluster that survives a zone loss, grows and shrinks.
 
-`make test-deployment` does more (nine_pods.py, tls_pods.py).
+`make test-deployment` also runs nine_pods.py and tls_pods.py.
 """
 
 import shutil
@@ -20,7 +20,7 @@ FOURTH = "mufakat-3"
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PodSite]:
-    """Three pods that are ready, and a machine for one more."""
+    """Yields three ready pods and a host for a fourth."""
     with PodSite(tmp_path_factory.mktemp("pods"), rendered("combined"), {"mufakat": 4}) as site:
         site.start(*FIRST)
         site.wait_ready(*FIRST)
@@ -28,12 +28,12 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PodSite]:
 
 
 def members(site: PodSite) -> dict[str, str]:
-    """Id to role, in the group of locks."""
+    """Returns the role of each member of the lock group, by id."""
     told = site.ask("mufakat-0", "/admin/members")["groups"]["lock"]["members"]
     return {each["id"]: each["role"] for each in told}
 
 
-def test_the_pods_of_two_zones_go_on_without_the_third(site):
+def test_pods_of_two_zones_keep_serving_without_the_third(site):
     leader = site.ask("mufakat-0", "/admin/members")["groups"]["lock"]["leader"]
     other = next(pod for pod in FIRST if pod != leader)
 
@@ -45,8 +45,8 @@ def test_the_pods_of_two_zones_go_on_without_the_third(site):
     site.wait_ready(*FIRST)
 
 
-def test_a_further_pod_joins_by_itself_and_leaves_only_by_a_job(site):
-    """`kubectl scale` up; a pod that is replaced; and down again."""
+def test_added_pod_joins_automatically_and_is_removed_only_by_a_job(site):
+    """Simulates scaling up, replacing the pod, and scaling down."""
     site.start(FOURTH)
     site.wait_ready(FOURTH)
     assert members(site) == dict.fromkeys((*FIRST, FOURTH), "voter")
@@ -62,8 +62,8 @@ def test_a_further_pod_joins_by_itself_and_leaves_only_by_a_job(site):
     assert members(site) == dict.fromkeys(FIRST, "voter")
 
 
-def test_a_pod_that_was_removed_joins_again_with_an_empty_volume_only(site):
-    """Else a restart between the Job and `kubectl scale` would undo the removal."""
+def test_removed_pod_rejoins_only_with_an_empty_volume(site):
+    """Otherwise a restart between the Job and `kubectl scale` would undo the removal."""
     site.start(FOURTH)
     site.wait_says(FOURTH, "no member of the group")
     assert members(site) == dict.fromkeys(FIRST, "voter")

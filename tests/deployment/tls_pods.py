@@ -1,4 +1,4 @@
-"""Pods with certificates, made as docs/kubernetes.md says: `make test-deployment`."""
+"""Runs pods with certificates that are created as in docs/kubernetes.md: `make test-deployment`."""
 
 import os
 import subprocess
@@ -10,8 +10,8 @@ from tests.deployment.manifests import OWN, rendered
 from tests.deployment.pods import NAMESPACE, SECRETS, PodSite
 
 
-def test_pods_speak_tls_with_clients_and_with_each_other(tmp_path):
-    # This cluster has yet to begin.
+def test_pods_use_tls_with_clients_and_with_each_other(tmp_path):
+    # This is a new cluster, so its pods must not wait to join an existing one.
     manifests = rendered("own", OWN.replace("MUFAKAT_JOIN=true", "MUFAKAT_LOG_LEVEL=info"))
     with PodSite(tmp_path, manifests, {"mufakat": 3}) as site:
         folder = site.secret("mufakat-certs")

@@ -1,4 +1,4 @@
-"""Clusters of containers; everything here is skipped, with the reason, where that is not possible."""
+"""Fixtures for clusters of containers. The tests are skipped, with the reason, if containers are unavailable."""
 
 import os
 import subprocess
@@ -15,12 +15,12 @@ from services.cluster.nodes import start_nodes
 from services.cluster.waiting import wait_ready
 from tests.cluster.tools import Cluster, free_port_offset
 
-#: Keeps the containers and volumes of tests apart from those of a cluster that somebody uses.
+#: The Compose project name. It separates the tests' containers and volumes from those of a real cluster.
 PROJECT = "mufakat-test"
 
 BASE_IMAGE_DEFAULT = "python:3.13-slim"
 
-#: What the compose files call the image that they build.
+#: The name of the image that the compose files build.
 IMAGE = "mufakat:local"
 
 
@@ -34,19 +34,19 @@ def _has_image(*command: str) -> bool:
 
 @pytest.fixture(scope="session")
 def base_image() -> str:
-    """The name of a base image from which ours can be built here; skips where there is none."""
+    """Returns the name of an available base image. Skips the test if none is available."""
     engine = detect_engine()
     if isinstance(engine, str):
         pytest.skip(f"containers cannot be used: {engine}")
     name = os.environ.get("MUFAKAT_BASE_IMAGE") or BASE_IMAGE_DEFAULT
     if not (_has_image("image", "inspect", name) or _has_image("pull", "--quiet", name)):
-        pytest.skip(f"the base image {name} cannot be fetched; MUFAKAT_BASE_IMAGE may name one that is here")
+        pytest.skip(f"the base image {name} cannot be fetched; MUFAKAT_BASE_IMAGE can name a local image")
     return name
 
 
 @pytest.fixture(scope="session")
 def built_image(tmp_path_factory: pytest.TempPathFactory, base_image: str) -> str:
-    """The image, built once as `mufakat up` builds it; all clusters use it as a finished one."""
+    """Builds the image once for all clusters, as `mufakat up` does, and returns its name."""
     environ = {"PATH": os.environ["PATH"], "COMPOSE_PROJECT_NAME": PROJECT, "MUFAKAT_BASE_IMAGE": base_image}
     surroundings = Surroundings(Home(tmp_path_factory.mktemp("built")), environ)
     record = Record("docker", "combined", free_port_offset("combined"))
@@ -67,13 +67,13 @@ def _running(folder: Path, image: str, topology: str) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def shared_combined(tmp_path_factory: pytest.TempPathFactory, built_image: str) -> Iterator[Cluster]:
-    """Three containers with all three services each, started once: that takes a while."""
+    """Runs three containers with all three services each. Startup is slow, so the tests of a module share them."""
     yield from _running(tmp_path_factory.mktemp("combined"), built_image, "combined")
 
 
 @pytest.fixture
 def combined(shared_combined: Cluster) -> Cluster:
-    """The shared cluster with all of its nodes running, whatever the test before did to them."""
+    """Returns the shared cluster, after restarting any nodes that an earlier test stopped."""
     nodes = shared_combined.backend.topology.nodes
     start_nodes(shared_combined.surroundings, [node.id for node in nodes])
     wait_ready(shared_combined.backend, nodes)
@@ -82,5 +82,5 @@ def combined(shared_combined: Cluster) -> Cluster:
 
 @pytest.fixture
 def separated(tmp_path: Path, built_image: str) -> Iterator[Cluster]:
-    """Nine containers, three for each service."""
+    """Runs nine containers, three for each service."""
     yield from _running(tmp_path / "home", built_image, "separated")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the tests of this folder, as `make test-docker` does. Where the engine has no base image yet, and Debian's packages
-# can be had, it makes one; so no registry is needed. Without an engine or an image the tests are skipped, and say why.
+# Runs the tests of this folder, as `make test-docker` does. If the base image is missing, the script builds it from
+# Debian's packages, so no registry is needed. Without an engine or an image, the tests are skipped with the reason.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 made_here=mufakat-base:local

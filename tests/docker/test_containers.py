@@ -1,4 +1,4 @@
-"""The same cluster in containers: built from the Dockerfile, run by the compose files, used as in local mode."""
+"""Tests a cluster in containers that are built from the Dockerfile and run by the compose files."""
 
 import json
 from typing import Any
@@ -24,10 +24,10 @@ from tests.docker.conftest import PROJECT
 
 pytestmark = pytest.mark.docker
 
-#: From the last word of a leader that was cut off until the next one has committed an entry.
+#: The maximum time from the last message of an isolated leader to the first commit of the next leader.
 NEW_LEADER_SECONDS_MAX = 2.0
 
-#: Asks the node of the container in which it runs for a lock, and prints the status and the answer.
+#: A script that requests a lock from the node in its own container, and prints the status and the response.
 ACQUIRE = """
 import http.client, os
 connection = http.client.HTTPConnection("127.0.0.1", int(os.environ["MUFAKAT_CLIENT_PORT"]), timeout=10)
@@ -39,24 +39,23 @@ print(response.status, response.read().decode())
 
 
 def container_of(node_id: str) -> str:
-    """The name of a node's container."""
+    """Returns the id of the node's container."""
     labels = (f"com.docker.compose.project={PROJECT}", f"com.docker.compose.service={node_id}")
     return call_docker("ps", "--all", "--quiet", *(f"--filter=label={each}" for each in labels)).strip()
 
 
 def last_election(port: int, group: str) -> dict[str, Any]:
-    """The latest one that a node knows of."""
+    """Returns the latest election that the node on `port` has recorded."""
     found: dict[str, Any] = call(port, "/elections")[1]["groups"][group]["elections"][-1]
     return found
 
 
-def test_the_recorded_use_of_separate_roles_works_in_containers(separated):
-    """Nine containers, one image."""
+def test_recorded_requests_work_with_separated_containers(separated):
     play(SEPARATED_USE, port_offset=separated.port_offset)
 
 
-def test_the_recorded_use_of_combined_nodes_works_in_containers(combined):
-    """With a container stopped and started on the way; its volume keeps what it stored."""
+def test_recorded_requests_work_with_combined_containers(combined):
+    """One container is stopped and restarted in between. Its volume keeps the data."""
     play(COMBINED_USE, port_offset=combined.port_offset)
     stop_nodes(combined.surroundings, ["node2"])
     assert combined.backend.processes()["node2"].state == "stopped"
@@ -66,7 +65,7 @@ def test_the_recorded_use_of_combined_nodes_works_in_containers(combined):
 
 
 def test_a_killed_container_stays_down_and_another_node_leads(combined, capsys):
-    """No restart policy brings it back; `start` does."""
+    """No restart policy restarts the container. Only `start` does."""
     combined.leader("lock")
 
     kill_leader(combined.surroundings, "lock")
@@ -81,9 +80,9 @@ def test_a_killed_container_stays_down_and_another_node_leads(combined, capsys):
     assert combined.backend.processes()[victim].is_running
 
 
-def test_containers_are_shut_off_as_promised(combined):
-    """No root and no way to become it, no file but in the volume, client ports on this machine only, peer ports not
-    published, no restarts."""
+def test_containers_are_hardened(combined):
+    """Checks: no root and no privilege escalation, a read-only root filesystem, client ports on localhost only,
+    unpublished peer ports, and no automatic restarts."""
     ids = call_docker("ps", "--quiet", "--filter", f"label=com.docker.compose.project={PROJECT}").split()
 
     found = json.loads(call_docker("inspect", *ids))
@@ -96,12 +95,11 @@ def test_containers_are_shut_off_as_promised(combined):
         assert (host["ReadonlyRootfs"], host["CapDrop"], host["CapAdd"]) == (True, ["ALL"], None)
         assert host["SecurityOpt"] == ["no-new-privileges:true"]
         published = [bindings for bindings in container["NetworkSettings"]["Ports"].values() if bindings]
-        # One port is for Redis's clients.
+        # The two ports are for HTTP and Redis clients.
         assert [[binding["HostIp"] for binding in bindings] for bindings in published] == [["127.0.0.1"]] * 2
 
 
-def test_what_nodes_stored_outlives_their_kill(combined):
-    """The volumes are what counts, not the containers."""
+def test_stored_data_survives_killing_all_containers(combined):
     play(COMBINED_USE, port_offset=combined.port_offset)
     kill_nodes(combined.surroundings, ["node1", "node2", "node3"])
 
@@ -110,8 +108,8 @@ def test_what_nodes_stored_outlives_their_kill(combined):
     play(AFTER_NODE2_IS_BACK, port_offset=combined.port_offset)
 
 
-def test_a_leader_that_is_cut_off_serves_nothing_and_another_one_leads_soon(combined):
-    """And once it is back it follows."""
+def test_isolated_leader_serves_nothing_and_another_node_leads_soon(combined):
+    """After it is reconnected, the old leader sees the new state."""
     leader = combined.leader("lock")
     port, container = combined.ports(without=leader)[0], container_of(leader)
     network = f"{PROJECT}_default"
@@ -128,7 +126,7 @@ def test_a_leader_that_is_cut_off_serves_nothing_and_another_one_leads_soon(comb
     committed = next(step["after_ms"] for step in election["steps"] if step["step"] == "committed")
     assert (election["previous_leader"], election["term"] > term) == (leader, True)
     assert (election["silence_ms"] + committed) / 1000 <= NEW_LEADER_SECONDS_MAX
-    # "Not done", or "not known" if it took the request before it knew that it is alone.
+    # 503 means not done. 504 means unknown outcome: the node accepted the request before it noticed its isolation.
     assert told.startswith(("503 ", "504 ")) and '"ok":false' in told
     wait_until(lambda: call(combined.port(leader), "/readyz")[0] == 200, timeout_seconds=20, what=f"{leader} is back")
     status, answer = ask(combined.port(leader), "/lock/acquire", {"key": "cut off", "client_id": "ana"})
@@ -136,7 +134,8 @@ def test_a_leader_that_is_cut_off_serves_nothing_and_another_one_leads_soon(comb
 
 
 def test_containers_that_are_added_and_removed_lose_no_acknowledged_write(combined):
-    """Each catches up from the others, votes, and goes; its volume stays until the cluster is wiped."""
+    """Each added container catches up, becomes a voter and is removed. Its volume stays until the cluster is wiped.
+    """
     with writers(combined.ports(), count=2) as done:
         scale(combined.surroundings, "queue", 5)
         grown = combined.surroundings.require_backend().processes()
@@ -148,21 +147,21 @@ def test_containers_that_are_added_and_removed_lose_no_acknowledged_write(combin
     assert missing_messages(combined.ports()[1], done) == set()
 
 
-def test_a_container_that_is_stopped_hands_over_what_it_leads(combined):
-    """`docker stop` alone, as an engine ends its containers when the machine goes down."""
+def test_stopped_container_transfers_its_leadership(combined):
+    """The test uses plain `docker stop`, as the engine does when the host shuts down."""
     leader = combined.leader("queue")
     port = combined.ports(without=leader)[0]
 
     call_docker("stop", container_of(leader))
 
     assert ask(port, "/queue/enq", {"key": "a", "value": 1})[1]["ok"] is True
-    # Nobody had to find out by its silence that the leader is gone.
+    # No silence was recorded, so this was a transfer and not a failover.
     assert last_election(port, "queue")["silence_ms"] is None
     assert combined.backend.processes()[leader].state == "stopped"
 
 
-def test_down_leaves_the_volumes_alone_and_down_with_wipe_leaves_nothing(shared_combined, combined):
-    """What was stored is there after the next `up`, in containers that were made anew."""
+def test_down_keeps_the_volumes_and_down_with_wipe_removes_everything(shared_combined, combined):
+    """After the next `up`, the new containers have the stored data."""
     surroundings, port = combined.surroundings, combined.ports()[0]
     body = {"key": "kept", "client_id": "ana", "ttl": 600}
     assert ask(port, "/lock/acquire", body)[1]["ok"] is True
@@ -178,7 +177,7 @@ def test_down_leaves_the_volumes_alone_and_down_with_wipe_leaves_nothing(shared_
 
 
 def things_of_the_project() -> dict[str, int]:
-    """How many containers, networks and volumes there are, by kind."""
+    """Returns the number of containers, networks and volumes of the Compose project, by kind."""
     label = f"--filter=label=com.docker.compose.project={PROJECT}"
     found = {
         "container": call_docker("ps", "--all", "--quiet", label),

@@ -1,4 +1,4 @@
-"""The image: how large it is, what it says of itself, and what must not be in it."""
+"""Tests the Docker image: its size, its labels, and that it contains no build leftovers."""
 
 import json
 import tomllib
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.docker
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
 
-#: What the image may add to its base.
+#: The maximum size that the image may add to its base image.
 ADDED_BYTES_MAX = 70_000_000
 
 
@@ -25,12 +25,11 @@ def inspect(image: str) -> dict[str, Any]:
 
 @pytest.fixture
 def image(built_image: str) -> dict[str, Any]:
-    """What the engine says about the image."""
+    """Returns the output of `docker image inspect`."""
     return inspect(built_image)
 
 
-def test_the_image_is_little_more_than_its_base(image, base_image, capsys):
-    """Whoever has the base fetches the rest in a moment."""
+def test_image_is_not_much_larger_than_its_base(image, base_image, capsys):
     added = image["Size"] - inspect(base_image)["Size"]
 
     with capsys.disabled():
@@ -38,8 +37,8 @@ def test_the_image_is_little_more_than_its_base(image, base_image, capsys):
     assert added <= ADDED_BYTES_MAX
 
 
-def test_the_image_says_what_it_is(image):
-    """By the annotations of the Open Container Initiative, which registries and scanners read."""
+def test_image_has_oci_labels(image):
+    """Registries and scanners read the labels of the Open Container Initiative."""
     labels = {name.rpartition(".")[2]: text for name, text in image["Config"]["Labels"].items()}
 
     assert labels["title"] == "Mufakat"
@@ -51,14 +50,14 @@ def test_the_image_says_what_it_is(image):
 
 
 def test_the_image_knows_its_version(built_image):
-    """There is no git in it to ask."""
+    """The image has no git from which to read the version."""
     said = call_docker("run", "--rm", "--network=none", built_image, "mufakat", "--version")
 
     assert said == f"mufakat, version {VERSION}\nmufakat-server, version {VERSION}\n"
 
 
-def test_nothing_of_the_build_is_in_the_image(built_image):
-    """Neither what could install more, nor where the packages came from."""
+def test_image_contains_no_build_leftovers(built_image):
+    """The image must contain no pip, no source folder and no package index settings."""
     look = "python3 -m pip --version; ls -d /src /opt/mufakat/bin/pip* /etc/pip.conf ~/.config; env | grep PIP_; true"
 
     left = call_docker("run", "--rm", "--network=none", built_image, "sh", "-c", look)

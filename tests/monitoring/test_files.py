@@ -1,4 +1,4 @@
-"""The files of `docker/monitoring/` fit together, and fit the nodes: rules, their page, their tests, dashboards."""
+"""Tests that the alert rules and dashboards in `docker/monitoring/` match their docs and the nodes' metrics."""
 
 import re
 import shutil
@@ -18,11 +18,11 @@ ROOT = FOLDER.parents[1]
 ALERTS = (FOLDER / "alerts.yml").read_text("utf-8")
 NAMES = re.findall(r"- alert: (\w+)", ALERTS)
 
-#: What Prometheus knows by itself, and what the library for metrics adds.
+#: Metrics that Prometheus itself or the metrics library provides.
 NOT_OURS = {"up", "ALERTS", "process_cpu_seconds_total", "process_resident_memory_bytes"}
 
 needs_promtool = pytest.mark.skipif(
-    shutil.which("promtool") is None, reason="there is no `promtool`; Debian has it in the package prometheus"
+    shutil.which("promtool") is None, reason="`promtool` is not installed; Debian has it in the package prometheus"
 )
 
 
@@ -34,14 +34,14 @@ def promtool(*arguments: str | Path) -> None:
 @needs_promtool
 @pytest.mark.long
 def test_each_alert_fires_when_it_should_and_at_no_other_time():
-    """`alerts_test.yml` has a story for each."""
+    """`alerts_test.yml` has a scenario for each alert."""
     promtool("test", "rules", FOLDER / "alerts_test.yml")
 
 
 @needs_promtool
 @pytest.mark.parametrize("topology", TOPOLOGIES)
 def test_prometheus_can_read_its_settings(topology, tmp_path):
-    """As the compose files put them together."""
+    """The test combines the files in the same way as the compose files."""
     write_settings(tmp_path)
     shutil.copy(FOLDER / "targets" / f"{topology}.yml", tmp_path / "targets.yml")
 
@@ -50,8 +50,9 @@ def test_prometheus_can_read_its_settings(topology, tmp_path):
 
 @needs_promtool
 @pytest.mark.parametrize("place", [0, 1])
-def test_prometheus_can_read_what_the_page_shows(place, tmp_path):
-    """The files that it names are the reader's. Debian's Prometheus cannot ask Kubernetes, but all else is read."""
+def test_prometheus_can_read_the_examples_in_the_docs(place, tmp_path):
+    """Only the syntax is checked, because the examples refer to the user's own files. Debian's Prometheus has no
+    Kubernetes discovery, so the test replaces that section."""
     shown = programs_of("monitoring.md", "yaml")[place]
     readable = shown.replace("kubernetes_sd_configs:\n      - role: pod", "static_configs: []")
     (tmp_path / "shown.yml").write_text(readable)
@@ -59,14 +60,14 @@ def test_prometheus_can_read_what_the_page_shows(place, tmp_path):
     promtool("check", "config", "--syntax-only", tmp_path / "shown.yml")
 
 
-def test_each_alert_is_seen_firing_by_a_test():
+def test_each_alert_has_a_test_in_which_it_fires():
     expected = re.findall(r'alertname="(\w+)"[^\n]*value: 1', (FOLDER / "alerts_test.yml").read_text("utf-8"))
 
     assert set(NAMES) == set(expected)
 
 
-def test_each_alert_says_what_happened_and_where_to_read_on():
-    """Under its own name, in the order of the rules."""
+def test_each_alert_has_a_description_and_a_runbook_section():
+    """docs/monitoring.md has one section for each alert, in the order of the rules."""
     page = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
     headings = re.findall(r"^### (\w+)\n\n[^*#]+\n\n\*\*Do:\*\* ", page, re.MULTILINE)
 
@@ -76,14 +77,14 @@ def test_each_alert_says_what_happened_and_where_to_read_on():
         assert len(re.findall(said, ALERTS)) == len(NAMES), said
 
 
-def test_only_metrics_are_asked_for_that_there_are():
-    """An alert on a name that is mistyped never fires, and a panel beside `or vector(0)` says that all is well."""
+def test_queries_use_only_metrics_that_exist():
+    """With a mistyped name an alert never fires, and a panel with `or vector(0)` always looks healthy."""
     there = {family.name for family in Metrics()._families} | NOT_OURS
     rules = ["".join(each) for each in re.findall(r"expr: (?:\|\n((?: {10}.*\n)+)|(.*))", ALERTS)]
     panels = [panel for board in BOARDS.values() for line in board.lines for panel in line]
     queries = [*rules, *(query for panel in panels for query in panel.queries.values())]
 
-    # Not what stands between quotes or in a list of labels, nor a function.
+    # Skip quoted strings, label lists and function names.
     texts = [re.sub(r'"[^"]*"|\b(by|on) \([^)]*\)', "", query) for query in queries]
     named = {name for text in texts for name in re.findall(r"\b(?:\w+_\w+|up|ALERTS)\b(?![(=!])", text)}
 
@@ -91,13 +92,13 @@ def test_only_metrics_are_asked_for_that_there_are():
     assert set() == {name.removesuffix("_bucket") for name in named} - there
 
 
-def test_the_dashboards_are_what_is_described():
-    """`make dashboards` makes them."""
+def test_dashboard_files_are_up_to_date():
+    """Run `make dashboards` to regenerate them."""
     assert grafana.files() == {path.name: path.read_text("utf-8") for path in grafana.FOLDER.iterdir()}
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_the_containers_of_a_topology_are_watched(topology):
+def test_all_containers_of_a_topology_are_scrape_targets(topology):
     targets = (FOLDER / "targets" / f"{topology.name}.yml").read_text("utf-8")
 
     assert re.findall(r"^    - (\S+)$", targets, re.MULTILINE) == [
@@ -105,8 +106,8 @@ def test_the_containers_of_a_topology_are_watched(topology):
     ]
 
 
-def test_what_has_no_password_is_published_on_this_machine_only():
-    """Neither Prometheus nor Grafana has a password here."""
+def test_prometheus_and_grafana_are_published_on_localhost_only():
+    """Neither service has a password in this setup."""
     published = re.findall(r'^      - "(.*:\d+)"$', (FOLDER / "compose.yml").read_text("utf-8"), re.MULTILINE)
 
     assert len(published) == 2

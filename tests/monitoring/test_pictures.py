@@ -1,4 +1,4 @@
-"""docker/monitoring/pictures.py draws each panel of a dashboard with what Prometheus answers."""
+"""Tests that docker/monitoring/pictures.py draws each panel of a dashboard from Prometheus data."""
 
 import json
 from typing import Any
@@ -11,7 +11,7 @@ from docker.monitoring.server import Prometheus
 
 
 class Answering(Prometheus):
-    """It knows two nodes, of which the second was away for a while, and nothing of their processors."""
+    """A fake Prometheus with two nodes and no CPU metrics. The second node's data has a gap."""
 
     def __init__(self) -> None:
         super().__init__("nowhere")

@@ -1,4 +1,4 @@
-"""A real Prometheus watches a real cluster: with our rules, and with what the dashboards ask."""
+"""Runs a real Prometheus against a real cluster, with our alert rules and dashboard queries."""
 
 import json
 import re
@@ -18,11 +18,11 @@ from tests.monitoring.work import at_work
 pytestmark = [
     pytest.mark.long,
     pytest.mark.cluster,
-    pytest.mark.skipif(shutil.which("prometheus") is None, reason="there is no `prometheus` on this machine"),
+    pytest.mark.skipif(shutil.which("prometheus") is None, reason="`prometheus` is not installed"),
 ]
 
 INTERVAL = "1s"
-#: Some seconds are enough on a quiet machine.
+#: An idle host needs only a few seconds.
 PATIENCE_SECONDS = 60.0
 
 
@@ -34,7 +34,7 @@ def cluster() -> Iterator[mufakat.testing.Cluster]:
 
 @pytest.fixture(scope="module")
 def watching(cluster: mufakat.testing.Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
-    """It looks every second, and at the same rules as usual, but an alert fires at once."""
+    """Runs a Prometheus that scrapes every second. It uses our rules, but alerts fire without delay."""
     folder = tmp_path_factory.mktemp("prometheus")
     addresses = [urlsplit(address).netloc for address in cluster.addresses]
     write_targets(folder, "test", dict(zip(cluster.nodes, addresses, strict=True)))
@@ -44,8 +44,8 @@ def watching(cluster: mufakat.testing.Cluster, tmp_path_factory: pytest.TempPath
         yield server
 
 
-def test_every_query_of_every_dashboard_finds_something(cluster, watching):
-    """A name that is mistyped, or no longer there, gives an empty panel and no error."""
+def test_every_query_of_every_dashboard_returns_data(cluster, watching):
+    """A mistyped or removed metric gives an empty panel and no error."""
     wait_until(lambda: watching.query("up"), timeout_seconds=PATIENCE_SECONDS, what="nodes are watched")
     source = Source(watching, 0, 1)
     panels = [panel for path in DASHBOARDS.glob("*.json") for panel in json.loads(path.read_text())["panels"]]
@@ -64,7 +64,7 @@ def test_every_query_of_every_dashboard_finds_something(cluster, watching):
     assert [each["health"] for each in watching.ask("targets")["activeTargets"]] == ["up"] * 3
 
 
-def test_an_alert_tells_of_a_killed_leader_until_it_is_back(cluster, watching):
+def test_alert_fires_for_a_killed_leader_until_it_is_restarted(cluster, watching):
     def down() -> set[str]:
         alerts = watching.ask("alerts")["alerts"]
         return {each["labels"]["instance"] for each in alerts if each["labels"]["alertname"] == "MufakatNodeDown"}

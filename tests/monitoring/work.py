@@ -1,4 +1,4 @@
-"""Programs that use all of a cluster a little, each node in turn, so that there is something to watch."""
+"""Generates light lock, queue and cache traffic on all nodes, so that the metrics have data."""
 
 import itertools
 import threading
@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.cluster.tools import ask
 
-#: Between two requests of one program, and between two messages that one sends.
+#: The pause between two steps of one client, and the extra pause after a client enqueues a message.
 PAUSE_SECONDS, SEND_SECONDS = 0.02, 0.3
 LOCKS, PROGRAMS, LINES = 3, 6, 12
 HOLD_SECONDS = 0.03
@@ -17,19 +17,19 @@ HOLD_SECONDS = 0.03
 
 @contextmanager
 def at_work(ports: Sequence[int]) -> Iterator[None]:
-    """Let programs work for as long as the context lasts, at nodes with all services, of which some may end."""
+    """Runs clients for the duration of the context. Each node must host all services, and some nodes may stop."""
     is_over = threading.Event()
 
     def repeat(step: Callable[[int, int], None], program: int) -> None:
         for count in itertools.count():
-            # It had no leader for long, or ends before the programs do.
+            # A step fails if there is no leader for a long time, or if the cluster stops before the clients.
             with suppress(AssertionError):
                 step(program, count)
             if is_over.wait(PAUSE_SECONDS):
                 return
 
     def ask_from(node: int, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        """Ask one node, or the next one if it is away."""
+        """Sends the request to the given node, or to the next reachable node."""
         for port in (*ports[node % len(ports) :], *ports):
             with suppress(OSError, HTTPException):
                 return ask(port, path, body)[1]

@@ -78,10 +78,7 @@ class ListMachine:
 
 
 class Group:
-    """A group with `ids` as voters. Each node can be crashed and restarted from its disk.
-
-    By default, request timeouts are longer than an election.
-    """
+    """A group of voters that can be crashed and restarted. By default, requests wait longer than an election."""
 
     def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
         self.ids = ids
@@ -174,11 +171,8 @@ class Group:
         return self.leaders[0]
 
     async def leader_after(self, former: RaftNode) -> RaftNode:
-        """Waits for a leader other than `former` and returns it.
-
-        Send the next requests directly to this leader. Other nodes may still forward to `former`, which can give an
-        unknown outcome.
-        """
+        """Waits for a leader other than `former` and returns it. Send the next requests directly to this leader,
+        because other nodes may still forward to `former`, which can give an unknown outcome."""
         return await eventually(lambda: next((node for node in self.leaders if node is not former), None))
 
     async def follower(self) -> RaftNode:

@@ -90,7 +90,7 @@ async def test_isolated_holder_delays_only_the_first_write_by_at_most_one_lease(
         later_s = await group.seconds_of(group.put(writer, "held", b"3"))
         too_s = await group.seconds_of(group.put(writer, "held too", b"3"))
 
-        assert served_before == b"1", "the lease had not ended: the other line did not wait for it"
+        assert served_before == b"1", "the write to another cache line must not wait for the lease"
         assert served_after is None
         assert first_s <= DELAY_MAX_S
         assert later_s < NO_WAIT_S

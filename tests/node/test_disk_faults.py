@@ -93,7 +93,7 @@ async def test_memory_use_stays_bounded_while_the_disk_is_full(monkeypatch: pyte
         assert (await caught_up(group))[-1] == b"last"
 
 
-async def test_a_failed_sync_ends_the_node() -> None:
+async def test_failed_sync_stops_the_node() -> None:
     """Known bug 54: the contents of the disk are unknown. The other nodes may still commit the pending write."""
     async with group_with_faults() as group:
         leader = await group.leader()
@@ -111,7 +111,7 @@ async def test_a_failed_sync_ends_the_node() -> None:
 async def test_snapshot_is_abandoned_on_a_full_disk_and_retried_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Known bug 48: the trigger re-arms."""
+    """Known bug 48: a failed snapshot must not disable the trigger."""
     monkeypatch.setattr(snapshotter, "RETRY_ENTRIES", 20)
     async with group_with_faults(snapshot_entries=50, snapshot_retain_entries=10) as group:
         leader = await group.leader()

@@ -97,7 +97,7 @@ def test_record_includes_how_long_the_leader_was_silent() -> None:
 
 
 def test_failed_rounds_are_steps_of_the_same_election() -> None:
-    """Lost pre-votes and a split vote, and then another node wins."""
+    """The sequence is a lost pre-vote, a split vote, and a win by another node."""
     replica = follower()
     replica.time_out()
     replica.time_out()

@@ -23,10 +23,7 @@ from tests.node.group import Group, ListMachine
 
 
 class Follower:
-    """The `Proposals` of node `f`, which follows `leader` in term 5. Sent messages are collected in `sent`.
-
-    A new instance simulates a restart of the node.
-    """
+    """The `Proposals` of node `f`, which follows `leader` in term 5. A new instance simulates a restart."""
 
     def __init__(self, leader: str = "x") -> None:
         core = RaftCore(
@@ -205,7 +202,7 @@ async def test_idle_node_keeps_no_reference_to_completed_commands() -> None:
     assert not node.proposals.placed.by_deadline
 
 
-async def test_result_of_a_cancelled_command_goes_to_its_undelivered_callback() -> None:
+async def test_result_of_a_cancelled_command_is_passed_to_its_undelivered_callback() -> None:
     """This holds only if the command already has a log position and is applied before its deadline."""
     life, unheard = Follower(), []
     for number, ended in enumerate(("applied", "expired", "never placed")):

@@ -28,7 +28,7 @@ SIZE = 100
 
 
 class Asking:
-    """A client whose commands stay in progress until the test calls `come_back`."""
+    """A client with commands that stay in progress until the test calls `come_back`."""
 
     def __init__(self, share: Share) -> None:
         self._share = share

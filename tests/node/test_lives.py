@@ -1,7 +1,5 @@
-"""Tests the group identity, which the code calls `life` (raft/life.py, docs/membership.md).
-
-A group gets its identity once, every disk stores it, and data with different identities is never mixed.
-"""
+"""Tests the group identity, which the code calls `life` (raft/life.py, docs/membership.md). A group gets its
+identity once, every disk stores it, and data with different identities is never mixed."""
 
 from dataclasses import replace
 
@@ -148,7 +146,7 @@ async def test_joining_node_adopts_the_group_identity() -> None:
 
 
 async def test_identity_file_without_a_log_is_ignored() -> None:
-    """A directory without a log counts as new, whatever other files it contains."""
+    """A directory without a log counts as new, even if it contains other files."""
     files = MemoryFiles()
     files.create(MEMORY_DIRECTORY / LIFE_NAME).write(0, given_life().encode() + b"\n")
 

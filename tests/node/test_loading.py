@@ -18,7 +18,7 @@ GATE_SECONDS_MAX = 20
 
 
 class GatedMachine(ListMachine):
-    """A state machine whose restore waits for the `gate` event after each snapshot chunk."""
+    """A state machine that waits for the `gate` event after restoring each snapshot chunk."""
 
     def __init__(self, gate: threading.Event) -> None:
         super().__init__()
@@ -36,7 +36,7 @@ class GatedMachine(ListMachine):
 
 
 class GatedGroup(Group):
-    """A group whose nodes load their snapshots only while `gate` is set."""
+    """A group in which nodes load their snapshots only while `gate` is set."""
 
     def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
         super().__init__(ids, **config)
@@ -128,13 +128,13 @@ async def test_stopping_node_aborts_loading() -> None:
 
 
 class SlowGroup(Group):
-    """A group whose nodes apply one entry per turn."""
+    """A group in which each node applies one entry per turn."""
 
     def prepare(self, node: RaftNode) -> None:
         node.turn_work_max = 1
 
 
-async def test_a_node_is_ready_only_after_it_has_applied_what_was_committed_at_its_start() -> None:
+async def test_node_is_ready_only_after_applying_all_entries_committed_before_its_start() -> None:
     """The node's own log does not show the group's commit index, and its lag may be below `READY_LAG_MAX`."""
     async with SlowGroup() as group:
         leader = await group.leader()

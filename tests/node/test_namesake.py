@@ -41,7 +41,7 @@ def node_a() -> tuple[web.Application, Identity]:
 
 
 def at(port: int, identity: Identity, **changed: Any) -> Identity:
-    """Returns a copy of the identity whose peer port is `port`."""
+    """Returns a copy of the identity with `port` as its peer port."""
     return replace(identity, address=f"127.0.0.1:{port - PEER_PORT_OFFSET}", **changed)
 
 

@@ -121,7 +121,7 @@ async def test_non_member_may_request_admission() -> None:
     assert decode_admission_reply(reply).verdict == EMPTY
 
 
-async def test_fc3f489_can_read_that_a_node_has_data() -> None:
+async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data() -> None:
     """Otherwise a node of that release with an empty disk would create a second group."""
     headers = headers_of("d", "d1")
     del headers[LIVES_HEADER], headers[KNOWN_HEADER]

@@ -15,7 +15,7 @@ ROOM = "the disk has room again"
 
 
 class Told:
-    """A stub node whose state the test sets, with the log lines that were written about it."""
+    """A stub node that the test modifies, with the log lines that were written about it."""
 
     def __init__(self, lines: list[Any]) -> None:
         self.state = SimpleNamespace(leader="", term=0, leader_changes=0)

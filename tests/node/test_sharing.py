@@ -14,7 +14,7 @@ join = b"+".join
 
 
 class Sharing(Follower):
-    """A follower whose lowercase commands may share an entry."""
+    """A follower that lets lowercase commands share an entry."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -50,7 +50,7 @@ async def beat(link: PeerLink) -> None:
         await asyncio.sleep(0.02)
 
 
-async def test_a_stream_whose_pings_are_not_answered_is_broken(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stream_is_closed_if_pings_get_no_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pings detect a silent peer on every operating system."""
     monkeypatch.setattr(stream_module, "PING_SECONDS", 0.2)
     watched = set()
@@ -105,7 +105,7 @@ def test_kernel_reports_the_unacknowledged_bytes() -> None:
     assert unacknowledged_bytes(None) == 0
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the kernel has no such option")
+@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the kernel has no TCP_USER_TIMEOUT")
 async def test_break_on_silence_sets_the_tcp_timeout_and_keepalive_options() -> None:
     with socket.socket() as connection:
         break_on_silence(connection, 1_500)

@@ -27,10 +27,7 @@ def compacting_group() -> Group:
 
 
 async def fall_behind(group: Group) -> tuple[RaftNode, str]:
-    """Crashes a follower and writes until the entries that it lacks are compacted.
-
-    Returns the leader and the follower's id.
-    """
+    """Crashes a follower and compacts the entries that it lacks. Returns the leader and the follower's id."""
     leader = await group.leader()
     await leader.propose(b"everybody has this")
     follower = await group.follower()
@@ -129,7 +126,7 @@ async def test_node_that_is_far_behind_is_not_ready_and_catches_up_with_one_snap
         assert 1 == returned.snapshotter.installed
 
 
-async def test_lag_is_measured_against_what_the_leader_has_committed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lag_is_measured_against_the_leaders_commit_index(monkeypatch: pytest.MonkeyPatch) -> None:
     """Entries that the node has not received yet count as lag."""
     monkeypatch.setattr("raft.status.READY_LAG_MAX", 100)
     async with Group() as group:

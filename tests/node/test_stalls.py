@@ -46,7 +46,7 @@ async def test_core_is_notified_of_a_stall_before_it_gets_buffered_messages(monk
         assert core.state.role is not Role.LEADER
 
 
-async def test_a_short_delay_is_no_stall() -> None:
+async def test_short_delay_is_not_a_stall() -> None:
     """Up to half an election timeout is tolerated, so that a busy host causes no needless leader change."""
     async with ClockGroup() as group:
         leader = await group.leader()

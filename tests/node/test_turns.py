@@ -33,7 +33,7 @@ ENTRY_WORK_MAX = 5_000
 
 
 class Alone(Replica):
-    """The only voter of its group."""
+    """A replica that is the only voter of its group."""
 
     def __init__(self, machine: type[ServiceMachine]) -> None:
         self.clock_ms = 0

@@ -88,7 +88,7 @@ async def test_version_is_raised_to_the_highest_that_all_members_support() -> No
 
 
 async def test_version_is_not_raised_while_a_member_is_down() -> None:
-    """A voter or learner may come back with an older release."""
+    """A voter or learner may restart with an older release."""
     async with VersionedGroup(known=dict.fromkeys("abcd", NEXT)) as group:
         leader = await started(group)
         away = next(id for id in group.ids if id != leader.id)
@@ -198,7 +198,7 @@ async def test_group_at_the_first_version_admits_a_node_that_reports_no_version(
         assert leader.versions.to_raise() is None
 
 
-# On the wire
+# The version header
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
-"""PowerShell, as far as the docs show it: what it reads, what it sends, and where 5.1 and 7 differ.
+"""An emulator for the PowerShell subset that the docs use, including the differences between 5.1 and 7.
 
-    session        somebody who types a script
-    commands       what the script calls
-    web, json      the bytes of a request, and of a value
-    errors         how a script fails
+    session        the interpreter
+    commands       the cmdlets
+    web, json      the encoding of HTTP requests and of JSON values
+    errors         exceptions and error records
 """

@@ -1,4 +1,4 @@
-"""The commands of PowerShell that the docs show. Each takes what the one before it printed, and prints values."""
+"""The PowerShell cmdlets that the docs use. Each takes its pipeline input and yields its output values."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -12,7 +12,7 @@ SWITCHES = {"usebasicparsing", "compress"}
 
 
 class Commands:
-    """Those of one edition. `ask` sends a request."""
+    """The cmdlets of one PowerShell edition. `ask` sends an HTTP request."""
 
     def __init__(self, edition: Edition, ask: Callable[[Request], Response]) -> None:
         self._edition = edition
@@ -58,5 +58,5 @@ def as_list(value: Any) -> list[Any]:
 
 
 def one_or_all(values: list[Any]) -> Any:
-    """What a variable gets of what was printed."""
+    """Returns the value that PowerShell assigns for this output: None, the only value, or the list."""
     return values[0] if len(values) == 1 else values or None

@@ -1,7 +1,7 @@
-"""How a script fails, and what a `catch` finds in `$_` where a node says no.
+"""PowerShell errors, and the value of `$_` in a `catch` block after a node's error response.
 
-    Windows PowerShell 5.1   at worst, only the stream from which the answer was read before
-    PowerShell 7             `ErrorDetails.Message` is the answer
+    Windows PowerShell 5.1   in the worst case, only the response stream, which has already been read
+    PowerShell 7             `ErrorDetails.Message` has the response body
 """
 
 from collections.abc import Callable
@@ -14,14 +14,14 @@ from tests.powershell.web import Edition, Response
 
 
 class NotKnown(Exception):
-    """The docs show something that nobody carries out here."""
+    """The script uses a feature that this emulator does not implement."""
 
     def __init__(self, what: Node | str) -> None:
         super().__init__(what if isinstance(what, str) else f"{what.type}: {what.text!r}")
 
 
 class Failed(Exception):
-    """A command failed; `record` is `$_` in a `catch`."""
+    """A command failed. `record` is the value of `$_` in a `catch` block."""
 
     def __init__(self, record: Any) -> None:
         super().__init__(record)
@@ -29,11 +29,11 @@ class Failed(Exception):
 
 
 class Thrown(Failed):
-    """It ends the whole script, and not its statement alone."""
+    """An error that ends the whole script, and not only its statement."""
 
 
 def record_of(response: Response, edition: Edition) -> Members:
-    """`$_`"""
+    """Returns the error record (`$_`) for an error response."""
     message = f"The remote server returned an error: ({response.status})."
     if not edition.is_windows:
         return Members(ErrorDetails=Members(Message=response.text), Exception=Members(Message=message))
@@ -45,5 +45,5 @@ def _reader(stream: Members) -> Members:
     return Members(BaseStream=stream, ReadToEnd=lambda: stream["Text"][stream["Position"] :])
 
 
-#: By type and name, the methods that need no object.
+#: The supported static methods, by type and name.
 STATIC: dict[str, Callable[..., Any]] = {"[IO.StreamReader]::new": _reader}

@@ -1,7 +1,7 @@
-"""JSON as the two PowerShells read and write it.
+"""Reads and writes JSON as the two PowerShell editions do.
 
-    Windows PowerShell 5.1   what belongs together begins in one column; writes ', <, > and & as \\u0027 and so on
-    PowerShell 7             indents by two, and writes these characters as they are
+    Windows PowerShell 5.1   aligns nested values in columns, and escapes ', <, > and & as Unicode escapes
+    PowerShell 7             indents by two spaces, and does not escape these characters
 """
 
 import json
@@ -10,12 +10,12 @@ from typing import Any
 
 from tests.powershell.web import Edition
 
-#: So deep `ConvertTo-Json` looks into a value, unless it is told otherwise. The name of a type stands for the rest.
+#: The default depth of `ConvertTo-Json`. Deeper values are converted to strings.
 DEPTH_DEFAULT = 2
 
 
 class Members(dict[str, Any]):
-    """A hashtable, or an object that came as JSON: names are the same in capitals."""
+    """A hashtable or a parsed JSON object. Keys are case-insensitive."""
 
     def __getitem__(self, name: str) -> Any:
         return next((value for each, value in self.items() if each.lower() == name.lower()), None)
@@ -26,7 +26,7 @@ def from_json(text: str) -> Any:
 
 
 def to_json(value: Any, edition: Edition, *, depth: int = DEPTH_DEFAULT, compress: bool = False) -> str:
-    """What `ConvertTo-Json` prints."""
+    """Returns the output of `ConvertTo-Json`."""
     seen = _cut_off(value, depth)
     if compress:
         text = json.dumps(seen, ensure_ascii=False, separators=(",", ":"))
@@ -34,7 +34,7 @@ def to_json(value: Any, edition: Edition, *, depth: int = DEPTH_DEFAULT, compres
         text = _aligned(seen)
     else:
         text = json.dumps(seen, ensure_ascii=False, indent=2).replace("\n", "\r\n")
-    # Only texts have these characters.
+    # These characters occur only inside JSON strings.
     return re.sub("['<>&]", lambda found: f"\\u{ord(found[0]):04x}", text) if edition.is_windows else text
 
 

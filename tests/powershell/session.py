@@ -1,11 +1,11 @@
-"""As much of PowerShell as the docs show: somebody who types a script into 5.1 or 7.
+"""An interpreter for the PowerShell subset that the docs use. It emulates version 5.1 or 7.
 
-The grammar is that of tree-sitter-powershell. What a piece of the tree means stands in a table here, and a piece that
-is in no table is refused. So no page can show what was not carried out.
+tree-sitter-powershell parses the script. Tables map each supported node type to its implementation, and any other
+node raises `NotKnown`. The docs therefore cannot contain untested syntax.
 
-    text ──grammar──> statements ──> what they print
-                        ├── commands, such as Invoke-RestMethod ──> `ask`
-                        └── programs, such as docker ──> `run`
+    text ──grammar──> statements ──> output values
+                        ├── cmdlets, such as Invoke-RestMethod ──> `ask`
+                        └── external programs, such as docker ──> `run`
 """
 
 import re
@@ -23,7 +23,7 @@ from tests.powershell.web import Edition, Request, Response
 
 GRAMMAR = Language(tree_sitter_powershell.language())
 
-#: How a window begins to speak UTF-8 with programs.
+#: The statement that makes a session use UTF-8 for external programs.
 SPEAKS_UTF8 = "$OutputEncoding = [Console]::OutputEncoding = [Text.UTF8Encoding]::new($false)"
 
 
@@ -32,19 +32,19 @@ def text_of(node: Node) -> str:
 
 
 def tree_of(script: str) -> Node:
-    """Raises: NotKnown: it is no PowerShell."""
+    """Parses the script. Raises `NotKnown` on a syntax error."""
     root = Parser(GRAMMAR).parse(script.encode()).root_node
     if root.has_error:
-        raise NotKnown(f"this is no PowerShell:\n{script}")
+        raise NotKnown(f"invalid PowerShell syntax:\n{script}")
     return root
 
 
 class Session:
-    """One window.
+    """One PowerShell session.
 
     Args:
-        ask: sends a request.
-        run: runs a program: its words and what it reads, and then what it prints.
+        ask: sends an HTTP request.
+        run: runs an external program with the given arguments and input, and returns its output.
     """
 
     def __init__(
@@ -52,11 +52,11 @@ class Session:
     ) -> None:
         self._edition = edition
         self._run = run
-        #: What programs find.
+        #: The environment variables for external programs.
         self.environ: dict[str, str] = {}
-        #: Of what programs read, and of what they print.
+        #: The encodings of the input and of the output of external programs.
         self._encodings = "ascii" if edition.is_windows else "utf-8", "cp850"
-        #: What the window shows in red.
+        #: Non-terminating errors, which PowerShell shows in red.
         self.errors: list[Any] = []
         self._tries = 0
         self._variables: ChainMap[str, Any] = ChainMap({"true": True, "false": False, "null": None})
@@ -72,7 +72,7 @@ class Session:
         }
         self._expressions: dict[str, Callable[[Node], Any]] = {
             "variable": self._look_up,
-            # All of these end a text in single quotes, unless they are there twice.
+            # A single quote, including the typographic variants, is escaped by doubling it.
             "verbatim_string_characters": lambda node: re.sub("(['\u2018-\u201b])\\1", r"\1", text_of(node)[1:-1]),
             "expandable_string_literal": self._expand,
             "generic_token": text_of,
@@ -88,15 +88,15 @@ class Session:
         self._commands = {**Commands(edition, ask).by_name, "foreach-object": self._for_each}
 
     def type(self, script: str) -> list[Any]:
-        """What the script prints.
+        """Runs the script and returns its output values.
 
         Raises:
-            NotKnown: it is no PowerShell, or more than the docs show.
-            Thrown: it ended itself.
+            NotKnown: the script has a syntax error or uses an unsupported feature.
+            Thrown: the script ended with `throw`.
         """
         return self._outputs(tree_of(script))
 
-    # Statements print values
+    # Statements, which output values
 
     def _outputs(self, node: Node) -> list[Any]:
         if node.type in self._statements:
@@ -108,7 +108,7 @@ class Session:
         return self._outputs(node.named_children[0])
 
     def _output(self, statement: Node) -> list[Any]:
-        """As `_outputs`. The next statement comes also where this one fails, unless that is to be caught."""
+        """Like `_outputs`, but outside a `try` block a failure is only recorded and the script continues."""
         try:
             return self._outputs(statement)
         except Thrown:
@@ -174,7 +174,7 @@ class Session:
             raise NotKnown(node)
         raise Thrown(self._variables["_"])
 
-    # Expressions have one
+    # Expressions, which have one value
 
     def _value(self, node: Node) -> Any:
         while node.type not in self._expressions:
@@ -234,7 +234,7 @@ class Session:
             raise NotKnown(node)
         return not self._value(operand)
 
-    # Commands take values from the one before, and print some
+    # Commands, which read pipeline input and output values
 
     def _call(self, node: Node, given: list[Any]) -> list[Any]:
         name = text_of(node.named_children[0])
@@ -256,14 +256,14 @@ class Session:
     def _call_program(self, name: str, words: list[Node], given: list[Any]) -> list[str]:
         arguments = [text_of(word) if word.type == "command_parameter" else str(self._value(word)) for word in words]
         if self._edition.is_windows:
-            # It does not say that they belong to the argument. So the program takes them for what holds it together.
+            # PowerShell 5.1 does not escape embedded double quotes, so the program treats them as delimiters.
             arguments = [each.replace('"', "") for each in arguments]
         reads, prints = self._encodings
         text = "".join(f"{line}\r\n" for line in given)
         return self._run([name, *arguments], text.encode(reads, errors="replace")).decode(prints).splitlines()
 
     def _arguments(self, words: list[Node]) -> tuple[list[Any], dict[str, Any]]:
-        """Those without a name, and those with one. `@json` stands for all that the hashtable `$json` has."""
+        """Returns the positional and the named arguments. `@json` expands the hashtable `$json` (splatting)."""
         places: list[Any] = []
         names: dict[str, Any] = {}
         left = iter(words)

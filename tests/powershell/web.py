@@ -1,9 +1,9 @@
-"""What the two PowerShells send when a script calls `Invoke-RestMethod` or `Invoke-WebRequest`, byte for byte.
+"""Sends the exact bytes that PowerShell sends for `Invoke-RestMethod` and `Invoke-WebRequest`.
 
-    Windows PowerShell 5.1   .NET's HttpWebRequest: User-Agent first, and a body waits until the node says 100
-    PowerShell 7             .NET's HttpClient: Host first; takes compressed answers; sends all at once
+    Windows PowerShell 5.1   .NET's HttpWebRequest: User-Agent first; sends the body after `100 Continue`
+    PowerShell 7             .NET's HttpClient: Host first; accepts compression; sends the body at once
 
-A body is text in the charset of its content type. Without one it is Latin-1 in 5.1, and UTF-8 in 7 (from 7.4 on).
+The body is encoded in the charset of its content type. The default is Latin-1 in 5.1, and UTF-8 from 7.4 on.
 """
 
 import asyncio
@@ -14,25 +14,25 @@ from email.message import Message
 from http.client import parse_headers
 from io import BytesIO
 
-#: What a POST says of its body where the script does not.
+#: The default content type of a POST.
 FORM = "application/x-www-form-urlencoded"
 
-#: How long 5.1 waits for a node to say 100 before it sends the body all the same, in seconds. A user would notice.
+#: PowerShell 5.1 waits this long for `100 Continue` and then sends the body anyway. A user would notice the delay.
 CONTINUE_SECONDS = 0.35
 
 
 @dataclass(frozen=True, slots=True)
 class Edition:
-    """One of the two."""
+    """A PowerShell edition: 5.1 or 7."""
 
     name: str
     user_agent: str
-    #: Of a body or an answer that does not say its own.
+    #: The default charset of request and response bodies.
     charset: str
 
     @property
     def is_windows(self) -> bool:
-        """It is the one that comes with Windows."""
+        """True for Windows PowerShell 5.1."""
         return self.name == "5.1"
 
 
@@ -44,7 +44,7 @@ EDITIONS = (
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a script asks for."""
+    """An HTTP request of a script."""
 
     method: str
     host: str
@@ -54,7 +54,7 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
 
     def written(self, edition: Edition) -> tuple[bytes, bytes]:
-        """The head and the body."""
+        """Returns the encoded request head and body."""
         content_type = self.content_type or (FORM if self.method == "POST" else None)
         body = (self.body or "").encode(charset_of(content_type) or edition.charset, errors="replace")
         about_body = [] if content_type is None else [("Content-Type", content_type)]
@@ -77,17 +77,17 @@ class Response:
 
 
 class Connection:
-    """Kept open, as both PowerShells do."""
+    """A keep-alive HTTP connection, as both editions use."""
 
     def __init__(self, edition: Edition) -> None:
         self._edition = edition
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def ask(self, address: str, port: int, request: Request) -> Response:
-        """Send a request to a node, and read its answer.
+        """Sends a request to a node and returns the response.
 
         Raises:
-            TimeoutError: the node lets a body wait.
+            TimeoutError: the node did not send `100 Continue` in time.
         """
         if self._streams is None:
             self._streams = await asyncio.open_connection(address, port)
@@ -111,7 +111,7 @@ class Connection:
 
 
 def charset_of(content_type: str | None) -> str | None:
-    """The charset that a content type names."""
+    """Returns the charset parameter of a content type, or None."""
     message = Message()
     message["Content-Type"] = content_type or ""
-    return message.get_param("charset")  # type: ignore[return-value]  # it is text
+    return message.get_param("charset")  # type: ignore[return-value]  # The value is a string.

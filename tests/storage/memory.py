@@ -51,7 +51,7 @@ class MemoryLock:
 
 
 class MemoryFiles:
-    """Implements `Files`."""
+    """An in-memory implementation of `Files`."""
 
     def __init__(self) -> None:
         self.contents: dict[Path, bytearray] = {}
@@ -117,10 +117,7 @@ class MemoryFiles:
 def open_memory_storage(
     files: MemoryFiles | None = None, *, segment_bytes: int = SEGMENT_BYTES_DEFAULT
 ) -> tuple[Storage, Recovered]:
-    """Like `open_storage`, but in memory. Passing the same `files` again simulates a restart.
-
-    If the previous storage was not closed, its locks are released as after a crash.
-    """
+    """Like `open_storage`, but in memory. Passing the same `files` again simulates a restart or a crash."""
     files = files if files is not None else MemoryFiles()
     files.release_locks()
     return open_storage(MEMORY_DIRECTORY, segment_bytes=segment_bytes, files=files)

@@ -1,8 +1,7 @@
-"""A simple reference model of the log. It states what a data directory must contain after a crash.
+"""A simple reference model of the log. It lists the states that a data directory may have after a crash.
 
 `Oracle` drives a `Storage` and records the acknowledged state. During a write, any prefix of its records may have
-reached the disk. So at each moment there is a list of states that recovery may find. Any other state means that the
-storage lost acknowledged data or invented data.
+reached the disk. Recovering any other state means that the storage lost acknowledged data or invented data.
 """
 
 from collections.abc import Callable

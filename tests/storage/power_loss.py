@@ -1,6 +1,4 @@
-"""A simulated filesystem that enumerates the disk images that a power loss could leave.
-
-It tracks what the process reads, what is durable, and the unsynced changes. After a power loss:
+"""A simulated filesystem that enumerates the disk images that a power loss could leave:
 
 - Each sector independently has its old content or the content after any unsynced write. One sector may be torn if
   all later writes are lost.
@@ -63,10 +61,7 @@ class Inode:
 
 @dataclass(frozen=True, slots=True)
 class Naming:
-    """One unsynced directory change. `name` now refers to `inode`, or is removed if `inode` is None.
-
-    For a rename, `gone` is the old name.
-    """
+    """One unsynced directory change: `name` points to `inode` (None removes it). `gone` is a rename's old name."""
 
     name: str
     inode: Inode | None
@@ -111,7 +106,7 @@ class PowerLossFiles:
         """Simulates a process crash without a power loss. Unsynced data stays readable."""
         self.locked = False
 
-    # -- Files ---------------------------------------------------------------------------------------------------
+    # The `Files` interface
 
     def make_directory(self, path: Path) -> bool:
         return False
@@ -166,7 +161,7 @@ class PowerLossFiles:
             raise FileNotFoundError(errno.ENOENT, "no such file", str(path))
         return inode
 
-    # -- power loss ----------------------------------------------------------------------------------------------
+    # Power loss
 
     def freeze(self) -> "Moment":
         """Captures the current state, so that its disk images can be enumerated later."""

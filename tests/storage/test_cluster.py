@@ -28,7 +28,7 @@ def test_stored_id_is_read_back(tmp_path: Path, id: str) -> None:
 
 
 def test_mismatch_is_rejected_with_both_ids_and_advice(tmp_path: Path) -> None:
-    """Otherwise the node would join a cluster whose data it does not have."""
+    """Otherwise the node would join a cluster with the data of another cluster."""
     keep_cluster(tmp_path, "c-1")
 
     with pytest.raises(WrongCluster) as refusal:

@@ -291,7 +291,7 @@ async def test_closing_aborts_a_snapshot_and_fails_its_caller() -> None:
 
 
 async def test_idle_log_is_sealed_once(tmp_path: Path) -> None:
-    """With the seal, recovery can tell damage to the last batch from a torn write."""
+    """With the seal, recovery can distinguish a damaged last batch from a torn write."""
     storage, listener, queue = faked(seal_after_seconds=0.01)
     queue.submit(write_of(1, 1), lambda: listener.durable(1))
     await listener.until("done == [1]")

@@ -1,7 +1,4 @@
-"""Tests that the storage writes exactly the same bytes as earlier releases.
-
-The data in tests/released/data covers reading.
-"""
+"""Tests that the storage writes the same bytes as earlier releases. tests/released/data covers reading."""
 
 from dataclasses import replace
 from hashlib import sha256

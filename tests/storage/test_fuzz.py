@@ -1,7 +1,5 @@
-"""Fuzzes the files of a data directory. Opening the directory must return a state or raise a typed error.
-
-It must never crash, hang, or allocate much more than the file size (known bug 60: CVE-2020-15106, CVE-2020-15112).
-"""
+"""Fuzzes the files of a data directory. Opening it must return a state or raise a typed error, and must never
+crash, hang, or allocate much more than the file size (known bug 60: CVE-2020-15106, CVE-2020-15112)."""
 
 import random
 import struct

@@ -1,7 +1,4 @@
-"""Tests the incarnation, which binds a node id to a data directory, and the group identity (`life`).
-
-Both are stored in files and in snapshot metadata.
-"""
+"""Tests how the incarnation (the id of a data directory) and the group identity (`life`) are stored."""
 
 from dataclasses import replace
 from pathlib import Path

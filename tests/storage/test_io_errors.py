@@ -1,7 +1,4 @@
-"""Injects an I/O error at every filesystem operation.
-
-After an error nothing more is written, and a restart recovers. A full disk loses no data.
-"""
+"""Injects an error at every filesystem operation. Writing must stop, and no acknowledged data may be lost."""
 
 import errno
 from zlib import crc32
@@ -26,10 +23,8 @@ NEED_SPACE = ("create", "write", "preallocate")
 
 
 class Fault:
-    """Fails one operation of the given kinds, after letting `number` of them succeed.
-
-    With `lasts`, all later operations of these kinds fail too. `after` records the operations after the first
-    failure.
+    """Fails one operation of the given kinds after `number` successes. With `lasts`, all later ones fail too.
+    `after` records the operations after the first failure.
     """
 
     def __init__(self, number: int, code: int, kinds: tuple[str, ...] = ("",), *, lasts: bool = False) -> None:

@@ -162,7 +162,7 @@ def test_planted_bugs_are_caught(
 
 
 class _Untruncated:
-    """A file whose `truncate` does nothing."""
+    """A file that ignores `truncate`."""
 
     def __init__(self, file) -> None:
         self._file = file
@@ -231,10 +231,7 @@ def check_image(image: Image, allowed: list[State], counts: Counts) -> None:
 
 
 def in_place_of_lost(oracle: Oracle, allowed: list[State]) -> Persist:
-    """Returns a write as long as the truncated entry, if there was one.
-
-    Old records after that entry would then line up again, and they must not reappear.
-    """
+    """Returns a write as long as the truncated entry, if any. The old records after it must not reappear."""
     after = allowed[min(allowed.index(oracle.state) + 1, len(allowed) - 1)].entries
     size = len(after[-1].data) if after else 20
     return write_of(oracle.last_index + 1, oracle.last_index + 1, term=99, size=size)

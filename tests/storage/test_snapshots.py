@@ -35,7 +35,6 @@ def loaded(storage: Storage) -> tuple[SnapshotMeta, list[bytes]] | None:
 
 
 def test_chunks_and_metadata_round_trip(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`restore` gets exactly the chunks that `snapshot` produced, whatever their sizes."""
     monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 10_000)
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 1)])
@@ -56,7 +55,7 @@ def test_chunks_and_metadata_round_trip(tmp_path: Path, monkeypatch: pytest.Monk
     storage.close()
 
 
-def test_the_last_two_are_kept(tmp_path: Path) -> None:
+def test_last_two_snapshots_are_kept(tmp_path: Path) -> None:
     storage = with_snapshots(tmp_path, 3, 6, 9, 12)
     storage.close()
 
@@ -164,7 +163,7 @@ def test_a_flipped_bit_or_a_missing_end_is_found_at_every_byte() -> None:
                 snapshot_file.inspect(files, path)
 
 
-# -- snapshots from a leader
+# Snapshots from a leader
 
 
 def send(storage: Storage, snapshot_id: str, content: bytes, offset: int, size: int) -> int:

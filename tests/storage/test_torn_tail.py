@@ -15,7 +15,7 @@ FIRST = MEMORY_DIRECTORY / segment_name(1)
 
 
 class Log:
-    """An in-memory log whose first segment a test can corrupt. `ends` has the end offset of each batch."""
+    """An in-memory log that a test can corrupt. `ends` has the end offset of each batch."""
 
     def __init__(self) -> None:
         self.files = MemoryFiles()
@@ -31,7 +31,7 @@ class Log:
         return bytes(self.files.contents[FIRST])
 
     def recover(self, content: bytes) -> Recovered:
-        """Recovers a copy of the log whose first segment has this content."""
+        """Recovers a copy of the log, with `content` as its first segment."""
         storage, recovered = open_memory_storage(self.copy(content), segment_bytes=64 * 1024)
         storage.close(seal=False)
         return recovered

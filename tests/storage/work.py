@@ -61,7 +61,6 @@ def leaders_snapshot(oracle: Oracle) -> None:
 
 def seal_at_a_sectors_end(oracle: Oracle) -> None:
     """Writes a seal at the end of a sector, so that a power loss can lose the seal and keep the next batch.
-
     Seals are not synced, so the next batch must not claim that the seal is durable.
     """
     end = oracle.storage.log_bytes
