@@ -57,7 +57,7 @@ def test_removal_is_rejected_if_the_remaining_voters_would_have_no_quorum(voters
         (FIVE, "e", without(FIVE, "d")),
         (Configuration(("a", "b", "c"), ("l",)), "c", THREE),
     ],
-    ids=["the silent one", "a live one of five", "a learner"],
+    ids=["the silent voter", "a live voter of five", "a learner"],
 )
 def test_removal_is_allowed_if_a_majority_of_the_remaining_voters_responds(configuration, silent, wanted) -> None:
     leader = silence(settled_leader(configuration), silent)

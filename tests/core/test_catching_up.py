@@ -98,7 +98,7 @@ def test_entries_from_before_the_snapshot_transfer_do_not_block_writers() -> Non
     assert refuses(leader)
 
 
-@pytest.mark.parametrize("answers", [False, True], ids=["silent", "without room for the snapshot"])
+@pytest.mark.parametrize("answers", [False, True], ids=["silent", "no space for the snapshot"])
 def test_leader_stops_waiting_for_a_follower_that_makes_no_progress(answers) -> None:
     """A dead member must not block writes. Failed snapshot transfers do not count as progress."""
     leader, _ = leader_that_sends_b_a_snapshot()

@@ -61,16 +61,16 @@ def in_a_new_term() -> Replica:
 
 REPLIES_IN_A_NEW_TERM: dict[str, tuple[Message, type]] = {
     "append accepted": (append("c", 5), AppendEntriesReply),
-    "append refused for its place": (append("c", 5, (7, 4)), AppendEntriesReply),
-    "append refused for its term": (append("b", 1), AppendEntriesReply),
-    "snapshot that brings nothing": (
+    "append rejected for its log position": (append("c", 5, (7, 4)), AppendEntriesReply),
+    "append rejected for its term": (append("b", 1), AppendEntriesReply),
+    "outdated snapshot": (
         InstallSnapshot("c", "a", 5, 9, SnapshotMeta(0, 0, 0, THREE)),
         InstallSnapshotReply,
     ),
-    "vote refused": (vote_request("b", 5), RequestVoteReply),
-    "pre-vote refused": (vote_request("b", 3, pre_vote=True), RequestVoteReply),
-    "read refused": (ReadIndex("b", "a", 5, 3), ReadIndexReply),
-    "read refused for its term": (ReadIndex("b", "a", 2, 3), ReadIndexReply),
+    "vote rejected": (vote_request("b", 5), RequestVoteReply),
+    "pre-vote rejected": (vote_request("b", 3, pre_vote=True), RequestVoteReply),
+    "read rejected": (ReadIndex("b", "a", 5, 3), ReadIndexReply),
+    "read rejected for its term": (ReadIndex("b", "a", 2, 3), ReadIndexReply),
 }
 
 
@@ -172,7 +172,7 @@ LEADER_SENDS: dict[str, tuple[Callable[[Replica], object], type]] = {
     "heartbeat": (lambda leader: leader.pass_ms(50), AppendEntries),
     "read round": (lambda leader: leader.read(1), AppendEntries),
     "TimeoutNow": (lambda leader: leader.transfer("b"), TimeoutNow),
-    "ReadIndex refusal": (lambda leader: leader.receive(ReadIndex("b", "a", 0, 1)), ReadIndexReply),
+    "ReadIndex rejection": (lambda leader: leader.receive(ReadIndex("b", "a", 0, 1)), ReadIndexReply),
     "snapshot": (lambda leader: leader.lose("c"), InstallSnapshot),
 }
 

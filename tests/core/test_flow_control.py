@@ -252,7 +252,7 @@ def test_commit_without_waiting_clients_is_sent_with_the_next_heartbeat() -> Non
         lambda core, now_ms: core.read(7, now_ms),
         lambda core, now_ms: core.transfer_leadership("c", now_ms),
     ],
-    ids=["nobody", "a writer", "a client of the follower", "a reader", "who takes over"],
+    ids=["idle", "a writer", "a client of the follower", "a reader", "a leadership transfer"],
 )
 def test_processing_a_reply_may_wait_for_the_next_heartbeat_if_nothing_needs_it(wants_more) -> None:
     """This saves the driver one turn for each write and each heartbeat."""
@@ -316,7 +316,7 @@ def test_follower_with_a_pending_read_is_notified_of_the_commit_at_once() -> Non
     assert [(told.to, told.leader_commit) for told in leader.sent(AppendEntries)] == [("b", 2)]
 
 
-@pytest.mark.parametrize("own", [True, False], ids=["its own command", "what another wrote"])
+@pytest.mark.parametrize("own", [True, False], ids=["its own command", "another node's command"])
 def test_follower_with_waiting_clients_is_notified_of_the_commit_at_once(own) -> None:
     """The follower either forwarded the command, or has consumers or lock waiters that wait for another writer."""
     leader = settled_leader(commit_notice_ms=5)

@@ -7,14 +7,14 @@ from raft.core.types import Configuration, EntryKind, SnapshotMeta
 from tests.core.replica import append, entries, entry, follower_of, settled_leader, vote_request
 
 MALFORMED = {
-    "a gap behind the previous entry": append("b", 1, (0, 0), [entry(2, 1)]),
+    "a gap after the previous entry": append("b", 1, (0, 0), [entry(2, 1)]),
     "a gap between two entries": append("b", 1, (0, 0), [entry(1, 1), entry(3, 1)]),
     "the same index twice": append("b", 1, (0, 0), [entry(1, 1), entry(1, 1)]),
     "an entry of a later term than the message's": append("b", 1, (0, 0), [entry(1, 2)]),
-    "terms that fall": append("b", 2, (0, 0), [entry(1, 2), entry(2, 1)]),
+    "decreasing terms": append("b", 2, (0, 0), [entry(1, 2), entry(2, 1)]),
     "an entry of an earlier term than the previous one": append("b", 2, (0, 2), [entry(1, 1)]),
     "a negative previous index": append("b", 1, (-1, 0), [entry(0, 1)]),
-    "a configuration that is none, behind a good one": append(
+    "an invalid configuration after a valid one": append(
         "b",
         1,
         (0, 0),

@@ -41,9 +41,8 @@ def answer(request: AppendEntries, *, applied: int, number: int = 7) -> AppendEn
 
 
 def leading(*peers: str, configuration: Configuration = AGREED, **options: int) -> Replica:
-    """Returns a leader that has applied its no-op, as have `peers`. The other peers have never replied.
-    CheckQuorum is off, so that tests can advance the time without deposing the leader.
-    """
+    """Returns a leader that has applied its no-op, as have `peers`. The other peers have never replied. CheckQuorum
+    is off, so that tests can advance the time without deposing the leader."""
     leader = leader_of(configuration, **{"check_quorum": False, **LEASE, **options})
     for _ in range(2):
         for request in leader.sent(AppendEntries):
@@ -183,7 +182,7 @@ def test_a_new_leader_grants_nothing_to_a_node_that_has_not_applied_its_no_op() 
     assert granted(leader, "c") == (0, 0)
 
 
-def test_expired_lease_is_renewed_only_after_the_node_applies_the_released_writes() -> None:
+def test_expired_lease_is_renewed_only_after_the_node_applies_the_writes_it_missed() -> None:
     leader = leading("b", "c")
     behind = leader.core.applied_index
     index = leader.propose(b"x")
@@ -261,7 +260,7 @@ def test_lease_of_a_lagging_node_is_bounded_even_with_rare_heartbeats() -> None:
 # Nodes with different settings
 
 
-@pytest.mark.parametrize(("agreed_ms", "own_ms"), [(0, 600), (600, 1_200)], ids=["none yet", "shorter ones"])
+@pytest.mark.parametrize(("agreed_ms", "own_ms"), [(0, 600), (600, 1_200)], ids=["not agreed yet", "shorter length"])
 def test_leader_grants_no_lease_longer_than_the_agreed_length(agreed_ms, own_ms) -> None:
     """The next leader would not wait for a longer lease. The leader first commits the new length in a configuration
     entry, which does not count as a membership change."""

@@ -97,7 +97,7 @@ def test_invalid_configuration_bytes_raise_an_error(data) -> None:
         (LEARNING, {"remove": "d"}, THREE),
         (WHOLE, {"remove": "b"}, Configuration(("a",), ("c",), (("a", "[::1]:8000"),), life="life", lease_ms=600)),
     ],
-    ids=["new", "promoted", "voter removed", "learner removed", "leaves no binding behind"],
+    ids=["new", "promoted", "voter removed", "learner removed", "binding dropped"],
 )
 def test_a_server_is_added_as_a_learner_promoted_or_removed(before, change, after) -> None:
     """Thesis 4.2.1. Removal drops the binding, because the server may rejoin with another disk."""
@@ -140,7 +140,7 @@ def test_quorums_before_and_after_a_change_share_a_member(voters, id) -> None:
         Configuration(("a", "b", "c"), ("l", "m", "x", "y")),
         Configuration((), ("l", "m")),
     ],
-    ids=["two removed", "two added", "one replaced", "out and in", "two promoted", "two learners", "nobody left"],
+    ids=["two removed", "two added", "one replaced", "out and in", "two promoted", "two learners", "no voters"],
 )
 def test_change_of_more_than_one_server_is_rejected(configuration) -> None:
     """Thesis 4.1: two changes at once could make two majorities without a common member."""
@@ -160,7 +160,7 @@ def test_change_of_more_than_one_server_is_rejected(configuration) -> None:
         *(Configuration(("a", "b", "c"), (id,)) for id in ("x,y", "x;y", "é", "")),
         described(THREE, "b", address="host:1,c=evil:2"),
     ],
-    ids=["both", "unsorted", "twice", "comma", "semicolon", "not ASCII", "nobody", "two addresses"],
+    ids=["both", "unsorted", "twice", "comma", "semicolon", "not ASCII", "empty id", "two addresses"],
 )
 def test_configuration_that_does_not_round_trip_is_rejected(configuration) -> None:
     """The configuration that the leader uses must equal the configuration in the log."""

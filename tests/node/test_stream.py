@@ -154,7 +154,7 @@ async def test_frames_are_parsed_however_the_bytes_are_split() -> None:
         bytes((FINAL | 0x40 | BINARY, 1, 0)),
         bytes((FINAL | BINARY, 127)) + MESSAGE_BYTES_MAX.to_bytes(8),
     ],
-    ids=["in several frames", "an unknown kind", "packed", "too large"],
+    ids=["fragmented", "an unknown opcode", "compressed", "too large"],
 )
 async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(data: bytes) -> None:
     wire, heard = Wire(), Heard()
