@@ -1,4 +1,4 @@
-"""`python -m tests.scenarios [--rewrite] FILE...`: what the commands of scenario files do now."""
+"""`python -m tests.scenarios [--rewrite] FILE...` prints the current traces, or writes them into the files."""
 
 import sys
 from pathlib import Path

@@ -1,5 +1,4 @@
-"""What must occur in a campaign: every fault, every manner of a client, and rare situations, by the names under which
-they are counted. A campaign that is long enough fails where one of them never did."""
+"""Coverage counters for faults, client behaviours and rare situations. A long campaign fails if one stays at zero."""
 
 from tests.simulation.plan import FAULT_WEIGHTS, MANNERS, SPEED_FAULTS
 

@@ -1,4 +1,4 @@
-"""What must hold after every round of a node's callbacks: bounds in bytes and in work, and nobody died unheard."""
+"""Checks each node's work and memory limits, and looks for unhandled errors, after each event loop iteration."""
 
 from __future__ import annotations
 
@@ -14,19 +14,17 @@ from mufakat_server.services.simulation.node import Node
 if TYPE_CHECKING:
     from tests.simulation.run import Run
 
-#: What one entry may cost: the dearest command of any machine.
+#: Work limit for one entry. It covers the most expensive command of any state machine.
 ENTRY_WORK_MAX = 20_000
-#: Tasks of one node beside one for each of its connections.
+#: Task limit of a node, in addition to the tasks of its connections.
 TASKS_MAX = 400
 
 
 class Turns:
-    """Looks at the nodes of a run, a round at a time."""
-
     def __init__(self, run: Run) -> None:
         self._run = run
         self._world = run.world
-        #: By group: the newest term of which a leader is known.
+        #: The latest term with a known leader, by group.
         self._led_terms: dict[str, int] = {}
         self._unhandled = 0
 
@@ -39,7 +37,7 @@ class Turns:
             return
         for group, replica in node.here.nodes.items():
             if replica.turn_work_max != self._run.plan.turn_work_max:
-                # A node that is just being made.
+                # The node has just been created and does not use the plan's budget yet.
                 replica.turn_work_max = self._run.plan.turn_work_max
                 continue
             if replica.applier.turn_work:
