@@ -109,7 +109,7 @@ demo: $(DEV)  ## watch a cluster at work while its leader is killed; draws docs/
 	@$(BIN)/python -m bench.demo --picture docs/images/failover.png
 
 screenshots: $(DEV)  ## take the pictures of the page and the dashboards anew, with Chromium and Prometheus
-	@$(BIN)/python -m docs.images.photograph
+	@$(BIN)/python -m docs.images.screenshots
 	@$(BIN)/python -m docs.images.dashboards
 
 monitoring: $(RUN)  ## watch the cluster that is up, with the Prometheus of this machine: PORT=n
@@ -168,7 +168,7 @@ bench-calls: $(DEV)  ## calls of Python functions that a request costs the nodes
 	@$(BIN)/python -m bench.calls $(BASE)
 
 bench-stream-beside: $(DEV)  ## what a busy stream does to others, how soon messages arrive, what an idle one takes
-	@$(BIN)/python -m bench.costs.stream_beside
+	@$(BIN)/python -m bench.costs.streams
 
 bench-large-values: $(DEV)  ## how long a lock takes beside clients that put large values into the cache
 	@$(BIN)/python -m bench.large_values
@@ -202,10 +202,10 @@ bench-entries: $(DEV)  ## processor time of the most expensive log entry of each
 	@$(BIN)/python -m bench.costs.entries $(if $(ONLY),--only "$(ONLY)")
 
 bench-rounds: $(DEV)  ## the longest time for which a crowd of requests keeps a node from everything else: ONLY=text
-	@$(BIN)/python -m bench.costs.rounds $(if $(ONLY),--only "$(ONLY)")
+	@$(BIN)/python -m bench.costs.loop_stall $(if $(ONLY),--only "$(ONLY)")
 
 bench-crowd: $(DEV)  ## what others notice while 9,900 readers are granted a lock
-	@$(BIN)/python -m bench.costs.crowd
+	@$(BIN)/python -m bench.costs.many_readers
 
 bench-snapshot: $(DEV)  ## largest stall of the event loop while a million messages are snapshotted
 	$(BIN)/python -m bench.costs.snapshot_stall
@@ -214,7 +214,7 @@ bench-network: $(DEV)  ## what slow networks and disks do to writes and election
 	@$(BIN)/python -m bench.faults.network $(if $(SECONDS),--seconds $(SECONDS))
 
 bench-thin-line: $(DEV)  ## what a follower behind a thin line costs its leader, and how often entries are sent to it
-	@$(BIN)/python -m bench.faults.thin_line
+	@$(BIN)/python -m bench.faults.slow_link
 
 bench-cache: $(DEV)  ## writes of what other nodes hold, fills, a frozen holder
 	$(BIN)/python -m bench.costs.cache

@@ -11,13 +11,13 @@ from dataclasses import replace
 from itertools import groupby
 
 from bench.fill import fill
-from bench.host import StolenTime
 from bench.measure import measure
 from bench.program import run_program
 from bench.results import FOLDER, Point, begin_run
 from bench.scenarios import SCENARIOS, Case, Scenario
-from bench.systems.floor import Floor
-from bench.systems.mufakat import GROUPS, Mufakat, led_by_the_first
+from bench.steal_time import StolenTime
+from bench.systems.baseline import Floor
+from bench.systems.mufakat import GROUPS, Mufakat, leader_first
 from bench.users import Address, Refused
 from mufakat_server.common.runtime import run
 
@@ -63,7 +63,7 @@ async def _points(
                 yield case, await measure(Floor(), floors, case, seconds=seconds)
                 continue
             # The leader may have changed since the last case.
-            addresses = led_by_the_first(addresses, GROUPS[case.work])
+            addresses = leader_first(addresses, GROUPS[case.work])
             if case.state:
                 held = await fill(addresses, case.work, case.value_bytes, held=held, wanted=case.state)
                 case = replace(case, state=held)

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from bench.checkout import HERE, code_path, commit_beside, programs
+from bench.checkout import HERE, code_path, programs, temporary_worktree
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.replicated.envelope import Command, propose
@@ -125,8 +125,8 @@ def _count_batches(group: str, command: Callable[[int, str], Command]) -> tuple[
     with mufakat_world(seed=1, groups=(group,)) as world:
         world.sleep(SETTLED_SECONDS)
         node = world.leader(group)
-        assert node is not None and node.here is not None
-        replica, numbers = node.here.nodes[group], itertools.count()
+        assert node is not None and node.context is not None
+        replica, numbers = node.context.nodes[group], itertools.count()
         assert node.process is not None
 
         async def write(count: int) -> None:
@@ -195,7 +195,7 @@ def main(arguments: list[str]) -> int:
     ours = count_in(HERE)
     others = {}
     if arguments:
-        with commit_beside(arguments[0]) as base:
+        with temporary_worktree(arguments[0]) as base:
             others = count_in(base)
     for kind, calls in ours.items():
         beside = f", before {others[kind]:7.1f}, ratio {others[kind] / calls:.3f}" if others else ""

@@ -24,7 +24,7 @@ def code_path(checkout: Path) -> str:
 
 
 @contextmanager
-def commit_beside(commit: str, python: str = "") -> Iterator[Path]:
+def temporary_worktree(commit: str, python: str = "") -> Iterator[Path]:
     """Yields a temporary worktree of `commit`.
 
     The worktree gets its own virtual environment if its requirements differ from ours or if `python` is given.

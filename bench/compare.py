@@ -17,13 +17,13 @@ from contextlib import ExitStack
 from itertools import product
 from math import comb
 
-from bench.checkout import commit_beside
-from bench.host import StolenTime
+from bench.checkout import temporary_worktree
 from bench.measure import measure
 from bench.program import run_program
 from bench.results import Point
 from bench.scenarios import Case
-from bench.systems.mufakat import GROUPS, Mufakat, led_by_the_first
+from bench.steal_time import StolenTime
+from bench.systems.mufakat import GROUPS, Mufakat, leader_first
 from bench.users import Address, Refused
 from mufakat_server.common.runtime import run
 
@@ -31,14 +31,14 @@ USERS = (1, 64)
 #: Relative differences below this value are not reported as regressions.
 SMALL = 0.03
 #: Significance level of the sign test.
-CHANCE_MAX = 0.05
+SIGNIFICANCE_LEVEL = 0.05
 
 
 def is_beyond_noise(ratios: Sequence[float]) -> bool:
     """Returns True if a two-sided sign test finds that the ratios differ significantly from 1."""
     dissenting = min(sum(ratio <= 1 for ratio in ratios), sum(ratio >= 1 for ratio in ratios))
     ways = sum(comb(len(ratios), number) for number in range(dissenting + 1))
-    return bool(2 * ways / 2 ** len(ratios) <= CHANCE_MAX)
+    return bool(2 * ways / 2 ** len(ratios) <= SIGNIFICANCE_LEVEL)
 
 
 def shown(ratios: Sequence[float]) -> str:
@@ -58,7 +58,7 @@ async def take_turns(
     for number in range(rounds):
         points = {}
         for nodes in (ours, others) if number % 2 else (others, ours):
-            led = led_by_the_first(nodes, GROUPS[case.work])
+            led = leader_first(nodes, GROUPS[case.work])
             points[nodes] = await measure(Mufakat(), led, case, seconds=seconds, turn=number + 1)
         pairs.append((points[ours], points[others]))
     return pairs
@@ -97,7 +97,7 @@ def main() -> int:
     works = [options.only] if options.only else list(GROUPS)
     try:
         with ExitStack() as stack:
-            base = stack.enter_context(commit_beside(options.commit, options.python))
+            base = stack.enter_context(temporary_worktree(options.commit, options.python))
             others = stack.enter_context(Mufakat(base).running(3))
             ours = stack.enter_context(Mufakat().running(3))
             return run(compare(ours, others, works, options.rounds, options.seconds))

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from bench.systems import LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE, System
+from bench.systems.baseline import Floor
 from bench.systems.etcd import Etcd
-from bench.systems.floor import Floor
 from bench.systems.moto import Moto
 from bench.systems.nats import Nats
 from bench.systems.rabbitmq import RabbitMQ

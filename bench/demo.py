@@ -34,13 +34,13 @@ DRAIN_SECONDS = 15.0
 SLICE_SECONDS = 0.05
 
 #: A client task that sends requests until it is cancelled.
-Program = Callable[[mufakat.Client, "Told", int], Coroutine[Any, Any, None]]
+Program = Callable[[mufakat.Client, "Observations", int], Coroutine[Any, Any, None]]
 
 console = Console(highlight=False)
 
 
 @dataclass(slots=True)
-class Told:
+class Observations:
     """Observations of the client tasks. Times are seconds since the start."""
 
     began: float = field(default_factory=time.monotonic)
@@ -93,13 +93,13 @@ class Told:
 # Client tasks
 
 
-async def take_locks(client: mufakat.Client, told: Told, number: int) -> None:
+async def take_locks(client: mufakat.Client, told: Observations, number: int) -> None:
     for count in itertools.count():
         body = {"key": f"job:{number}", "client_id": f"program-{number}"}
         await told.call(client.ask("lock.acquire" if count % 2 == 0 else "lock.release", body))
 
 
-async def send(client: mufakat.Client, told: Told, number: int) -> None:
+async def send(client: mufakat.Client, told: Observations, number: int) -> None:
     queue = client.queue("demo")
     for count in itertools.count():
         message = count * PROGRAMS + number
@@ -107,7 +107,7 @@ async def send(client: mufakat.Client, told: Told, number: int) -> None:
             told.sent.add(message)
 
 
-async def receive(client: mufakat.Client, told: Told, number: int) -> None:
+async def receive(client: mufakat.Client, told: Observations, number: int) -> None:
     queue = client.queue("demo")
     while True:
         # This long poll blocks by design, so it is not recorded as a call.
@@ -117,7 +117,7 @@ async def receive(client: mufakat.Client, told: Told, number: int) -> None:
                 told.news.set()
 
 
-async def use_cache(client: mufakat.Client, told: Told, number: int) -> None:
+async def use_cache(client: mufakat.Client, told: Observations, number: int) -> None:
     cache = client.cache(prefix="demo:")
     for count in itertools.count():
         await told.call(cache.put(str(number), count) if count % 5 == 0 else cache.get(str(number)))
@@ -129,16 +129,16 @@ async def use_cache(client: mufakat.Client, told: Told, number: int) -> None:
 async def show(seconds: int, picture: str) -> int:
     console.print("Starting three nodes, each with locks, queues and a cache…")
     async with mufakat.testing.cluster() as cluster, mufakat.connect(cluster.addresses) as client:
-        told = Told()
+        told = Observations()
 
         def begin(*kinds: Program) -> list[asyncio.Task[None]]:
             return [asyncio.create_task(kind(client, told, number)) for kind in kinds for number in range(PROGRAMS)]
 
         programs, receivers = begin(take_locks, send, use_cache), begin(receive)
-        accident = asyncio.create_task(let_it_happen(cluster, told, seconds / 3))
+        accident = asyncio.create_task(kill_and_restart_leader(cluster, told, seconds / 3))
         for second in range(1, seconds + 1):
             await asyncio.sleep(told.began + second - time.monotonic())
-            tell_second(told, second)
+            print_second(told, second)
         await accident
         for program in programs:
             program.cancel()
@@ -146,7 +146,7 @@ async def show(seconds: int, picture: str) -> int:
         for receiver in receivers:
             receiver.cancel()
         await asyncio.gather(*programs, *receivers, return_exceptions=True)
-    tell_end(told)
+    print_summary(told)
     file = write_timeline(SLICE_SECONDS, told.slices(seconds), len(told.errors), told.gap(), told.events)
     console.print(f"The results are in {file}.", soft_wrap=True)
     if picture:
@@ -154,7 +154,7 @@ async def show(seconds: int, picture: str) -> int:
     return int(not is_whole)
 
 
-async def let_it_happen(cluster: mufakat.testing.AsyncCluster, told: Told, after: float) -> None:
+async def kill_and_restart_leader(cluster: mufakat.testing.AsyncCluster, told: Observations, after: float) -> None:
     await asyncio.sleep(after)
     leader = await cluster.leader("lock")
     told.note(f"{leader} leads the locks, and is killed")
@@ -165,7 +165,7 @@ async def let_it_happen(cluster: mufakat.testing.AsyncCluster, told: Told, after
     told.note(f"{leader} is back, and catches up")
 
 
-async def has_arrived(told: Told) -> bool:
+async def has_arrived(told: Observations) -> bool:
     """Waits up to `DRAIN_SECONDS` for all sent messages. Returns True if they all arrived."""
     with suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_SECONDS):
@@ -175,7 +175,7 @@ async def has_arrived(told: Told) -> bool:
     return told.sent <= told.arrived
 
 
-def tell_second(told: Told, second: int) -> None:
+def print_second(told: Observations, second: int) -> None:
     took = told.between(second - 1, second)
     most = max(len(told.between(each - 1, each)) for each in range(1, second + 1)) or 1
     bar = "█" * round(BAR_WIDTH * len(took) / most)
@@ -190,7 +190,7 @@ def tell_second(told: Told, second: int) -> None:
     told.shown = len(told.events)
 
 
-def tell_end(told: Told) -> None:
+def print_summary(told: Observations) -> None:
     missing = len(told.sent - told.arrived)
     console.print(
         f"\n{len(told.calls):,} calls, {len(told.errors)} of them failed. The longest time in which none ended was "
@@ -200,7 +200,7 @@ def tell_end(told: Told) -> None:
     )
 
 
-def draw(told: Told, seconds: int, path: Path) -> None:
+def draw(told: Observations, seconds: int, path: Path) -> None:
     """Draws the throughput over time and marks the cluster events."""
     from matplotlib import pyplot
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from itertools import count
 
 from bench.http import post
-from bench.systems.mufakat import Mufakat, led_by_the_first
+from bench.systems.mufakat import Mufakat, leader_first
 from bench.users import Address
 from mufakat_server.common.runtime import run
 
@@ -73,7 +73,7 @@ async def put_large(nodes: list[Address], size: int, clients: int, seconds: floa
 
 
 async def measure(nodes: tuple[Address, ...], size: int, clients: int, seconds: float) -> int:
-    leader = led_by_the_first(nodes, "lock")[0]
+    leader = leader_first(nodes, "lock")[0]
     await ask(leader, acquire, WARM_UP_SECONDS)
     alone, _ = await ask(leader, acquire, seconds)
     ports = ",".join(str(port) for _, port in nodes)

@@ -5,7 +5,7 @@ import time
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 
-from bench.processors import listeners, seconds_used
+from bench.cpu_time import listeners, seconds_used
 from bench.results import Point
 from bench.scenarios import Case
 from bench.systems import KEYS, READ, WRITE, System, boto, stream

@@ -15,12 +15,12 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 from bench.comparisons import PEERS, Peer, Row
-from bench.host import StolenTime
 from bench.measure import measure
 from bench.program import run_program
 from bench.results import FOLDER, Point, begin_run
 from bench.scenarios import Case
-from bench.systems.mufakat import GROUPS, Mufakat, led_by_the_first
+from bench.steal_time import StolenTime
+from bench.systems.mufakat import GROUPS, Mufakat, leader_first
 from bench.systems.programs import Missing
 from bench.users import Address, Refused
 from mufakat_server.common.runtime import run
@@ -94,7 +94,7 @@ class Comparison:
         )  # fmt: skip
         sides = [
             # The leader may have changed since the last row.
-            (OURS, led_by_the_first(ours, GROUPS[row.ours]), case),
+            (OURS, leader_first(ours, GROUPS[row.ours]), case),
             (peer.system, theirs, replace(case, work=row.theirs, way=peer.way)),
         ][: 2 if theirs else 1]
         pairs: list[tuple[Point, ...]] = []

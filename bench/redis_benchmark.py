@@ -18,9 +18,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from bench.host import StolenTime
 from bench.nodes import Nodes
 from bench.program import run_program
+from bench.steal_time import StolenTime
 from bench.systems.mufakat import free_addresses
 from bench.systems.programs import from_debian
 from bench.systems.redis import Redis

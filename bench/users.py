@@ -44,7 +44,7 @@ class Refused(Exception):
     """The system rejected a request or returned a wrong response."""
 
 
-class Spoken(Protocol):
+class WireProtocol(Protocol):
     """The protocol-specific part of `bench.systems.System` that the load generator needs."""
 
     @property
@@ -189,7 +189,7 @@ def do(work: Work, address: Address, answer_length: AnswerLength) -> Place:
 
 
 async def run_load(
-    addresses: Sequence[Address], system: Spoken, work_at: Callable[[Place], Work], load: Load
+    addresses: Sequence[Address], system: WireProtocol, work_at: Callable[[Place], Work], load: Load
 ) -> Seen:
     """Runs the load with users spread evenly over the addresses. Raises the same errors as `connected`."""
     async with connected(addresses, system, load.users) as users:
@@ -197,7 +197,7 @@ async def run_load(
 
 
 @asynccontextmanager
-async def connected(addresses: Sequence[Address], system: Spoken, count: int) -> AsyncIterator[Sequence[User]]:
+async def connected(addresses: Sequence[Address], system: WireProtocol, count: int) -> AsyncIterator[Sequence[User]]:
     """Yields `count` users with one connection each. Raises OSError, or `Refused` if a handshake is rejected."""
     users: list[User] = []
     try:

@@ -116,10 +116,10 @@ class Listener(web.Server):
         self.count_refused = count_refused
         self._find = find
         #: Those whose socket is open.
-        self._open: dict[Connection, asyncio.Transport] = {}
+        self._open: dict[HttpConnection, asyncio.Transport] = {}
         self._by_address: dict[str, int] = {}
         #: Those beyond the bounds, oldest first.
-        self._spare: dict[Connection, None] = {}
+        self._spare: dict[HttpConnection, None] = {}
         self._look_seconds = min(LOOK_SECONDS, limits.body_timeout_s / 4)
         #: When the listener last looked at all, by the loop's clock, and for how long it had watched them by then.
         self._looked = self._loop.time()
@@ -130,10 +130,10 @@ class Listener(web.Server):
     def connection_count(self) -> int:
         return len(self._open)
 
-    def __call__(self) -> "Connection":
-        return Connection(self, loop=self._loop, find=self._find, **self._kwargs)
+    def __call__(self) -> "HttpConnection":
+        return HttpConnection(self, loop=self._loop, find=self._find, **self._kwargs)
 
-    def unencrypted(self) -> "Connection":
+    def unencrypted(self) -> "HttpConnection":
         """For a client that speaks no TLS at a port that does: it hears just that, or how the node is."""
         connection = self()
         connection.answer_only(self.limits.plain_paths, _NO_TLS)
@@ -141,7 +141,7 @@ class Listener(web.Server):
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
         """Count a connection, or make sure that it is closed again."""
-        assert isinstance(handler, Connection)
+        assert isinstance(handler, HttpConnection)
         super().connection_made(handler, transport)
         limits, address = self.limits, handler.address
         from_there = self._by_address.get(address, 0)
@@ -164,7 +164,7 @@ class Listener(web.Server):
             handler.answer_only(limits.spare_paths, _NO_ROOM)
 
     def connection_lost(self, handler: RequestHandler, exc: BaseException | None = None) -> None:
-        assert isinstance(handler, Connection)
+        assert isinstance(handler, HttpConnection)
         super().connection_lost(handler, exc)
         del self._open[handler]
         self._spare.pop(handler, None)
@@ -175,7 +175,7 @@ class Listener(web.Server):
     def handle(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
         """Every request on the ordinary way passes here before anything reads it."""
         connection, headers = request.protocol, request.headers
-        assert isinstance(connection, Connection)
+        assert isinstance(connection, HttpConnection)
         if connection._close:
             # Of those that are about to begin when the node stops, `shutdown` knows nothing.
             connection.stop_reading()
@@ -213,7 +213,7 @@ class Listener(web.Server):
         self._looked = now
         self._look_on(iter(tuple(self._open)))
 
-    def _look_on(self, rest: Iterator["Connection"]) -> None:
+    def _look_on(self, rest: Iterator["HttpConnection"]) -> None:
         some = tuple(islice(rest, CONNECTIONS_PER_TURN))
         for connection in some:
             connection.look(self._watched_s)
@@ -223,7 +223,7 @@ class Listener(web.Server):
             self._timer = self._loop.call_later(self._look_seconds, self._look_at_all)
 
 
-class Connection(DirectHandler):
+class HttpConnection(DirectHandler):
     """One client's connection."""
 
     __slots__ = ("_listener", "_progress", "_transport", "address")

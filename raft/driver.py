@@ -37,7 +37,7 @@ RESTORED_TOPIC = "raft.restored"
 TURN_WORK_MAX = 1_000
 
 
-class Replica(ABC):
+class Driver(ABC):
     """The core of one node with its machine, its clients' proposals and reads.
 
     Args:

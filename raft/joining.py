@@ -44,7 +44,7 @@ from mufakat_server.raft.core.types import NOBODY, Configuration, HardState, Ind
 from mufakat_server.raft.group_identity import ANY_LIFE, described_life, given_life, is_life, may_be_the_same
 from mufakat_server.raft.membership import ADD, BIND
 from mufakat_server.raft.peer_messages import MemberChange
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage import Recovered
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ TOO_OLD = "too old"
 logger = get_logger("raft.admission")
 
 
-class AdmissionRequest(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class JoinRequest(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """`node` with the data directory `incarnation` asks whether it may take part."""
 
     node: NodeId
@@ -81,7 +81,7 @@ class AdmissionRequest(Struct, frozen=True, array_like=True, forbid_unknown_fiel
     joins: bool = False
 
 
-class AdmissionReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     verdict: str
     #: The answerer's term. The one who is admitted begins in it, having voted for `leader`.
     term: Term = 0
@@ -96,7 +96,7 @@ class AdmissionReply(Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 #: Asks the node with an id at an address; None where no answer came.
-Ask = Callable[[NodeId, str, AdmissionRequest], Awaitable[AdmissionReply | None]]
+Ask = Callable[[NodeId, str, JoinRequest], Awaitable[JoinReply | None]]
 
 
 def is_empty(recovered: Recovered) -> bool:
@@ -106,12 +106,12 @@ def is_empty(recovered: Recovered) -> bool:
 
 async def answer(
     node: "RaftNode",
-    request: AdmissionRequest,
+    request: JoinRequest,
     life: str = ANY_LIFE,
     *,
     known: int = FIRST_VERSION,
     given: str = "",
-) -> AdmissionReply:
+) -> JoinReply:
     """What this node says to an asker whose data is of `life`. Only a leader admits.
 
     Args:
@@ -120,40 +120,40 @@ async def answer(
     """
     core = node.core
     if not node.admitted or _knows_no_group(core):
-        return AdmissionReply(EMPTY, core.state.term)
+        return JoinReply(EMPTY, core.state.term)
     if not may_be_the_same(node.life, life):
-        return AdmissionReply(OTHER_LIFE, core.state.term, reason=_other_life(node, request, life))
+        return JoinReply(OTHER_LIFE, core.state.term, reason=_other_life(node, request, life))
     if core.state.role is not Role.LEADER:
         leader = core.state.leader
-        return AdmissionReply(WAIT, core.state.term, leader, core.configuration.address_of(leader))
+        return JoinReply(WAIT, core.state.term, leader, core.configuration.address_of(leader))
     configuration = core.configuration
     is_member = request.node in configuration.members
     if not is_member and not request.joins:
-        return AdmissionReply(REFUSED, reason=_no_member(request))
+        return JoinReply(REFUSED, reason=_no_member(request))
     bound = configuration.incarnation_of(request.node)
     if bound and bound != request.incarnation:
-        return AdmissionReply(REFUSED, reason=_other_disk(request))
+        return JoinReply(REFUSED, reason=_other_disk(request))
     try:
         node.versions.check(request.node, known)
     except ConfigurationBusy:
         # That is known once the change below can be made, which looks again.
         pass
     except ConfigurationRefused as refusal:
-        return AdmissionReply(REFUSED, reason=str(refusal))
+        return JoinReply(REFUSED, reason=str(refusal))
     give_up = asyncio.get_running_loop().time() + BIND_SECONDS_MAX
     if not is_member:
         change = MemberChange(ADD, request.node, request.address)
         added = await node.membership.change_here(change, give_up, known=known)
         # It asks again, and is bound then.
-        return AdmissionReply(REFUSED if added.outcome == "refused" else WAIT, core.state.term, reason=added.reason)
+        return JoinReply(REFUSED if added.outcome == "refused" else WAIT, core.state.term, reason=added.reason)
     change = MemberChange(BIND, request.node, request.address, request.incarnation)
     reply = await node.membership.change_here(change, give_up, life=given, known=known)
     if reply.outcome not in ("done", "same") or core.state.role is not Role.LEADER:
-        return AdmissionReply(WAIT, core.state.term, core.state.leader, reason=reply.reason)
+        return JoinReply(WAIT, core.state.term, core.state.leader, reason=reply.reason)
     committed = core.configurations.at(core.log.commit_index)
     if committed.incarnation_of(request.node) != request.incarnation:
-        return AdmissionReply(WAIT, core.state.term, core.state.leader)
-    return AdmissionReply(
+        return JoinReply(WAIT, core.state.term, core.state.leader)
+    return JoinReply(
         ADMITTED, core.state.term, node.id, commit_index=core.log.commit_index, begins=node.versions.begins
     )
 
@@ -164,11 +164,11 @@ def _knows_no_group(core: RaftCore) -> bool:
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 
-def _no_member(request: AdmissionRequest) -> str:
+def _no_member(request: JoinRequest) -> str:
     return f"no member of the group; `mufakat member add {request.node} {request.address}` makes it one"
 
 
-def _other_disk(request: AdmissionRequest) -> str:
+def _other_disk(request: JoinRequest) -> str:
     return (
         "its data directory is not the one that the group knows; what it promised is lost with the one before. "
         f"`mufakat member remove {request.node}`, then `mufakat member add {request.node} {request.address}` "
@@ -176,7 +176,7 @@ def _other_disk(request: AdmissionRequest) -> str:
     )
 
 
-def _other_life(node: "RaftNode", request: AdmissionRequest, life: str) -> str:
+def _other_life(node: "RaftNode", request: JoinRequest, life: str) -> str:
     return (
         f"its data is of another life of the group ({described_life(life)}) than that of {node.id} "
         f"({described_life(node.life)}), and the two must never mix. If the group shall go on as it is on {node.id}, "
@@ -185,11 +185,11 @@ def _other_life(node: "RaftNode", request: AdmissionRequest, life: str) -> str:
     )
 
 
-def _reasons(replies: Mapping[NodeId, AdmissionReply], *verdicts: str) -> list[str]:
+def _reasons(replies: Mapping[NodeId, JoinReply], *verdicts: str) -> list[str]:
     return [reply.reason for reply in replies.values() if reply.verdict in verdicts]
 
 
-class Admission:
+class Joining:
     """Sees to it that one replica takes part when it may, and that the group knows its data directory.
 
     Args:
@@ -200,7 +200,7 @@ class Admission:
         ask: how another node is asked.
         knows_lives: whether a peer runs now, in a version that knows what a group's life is.
         keep_life: notes the life beside the log, durably; raises OSError. Called in a thread.
-        begin_earliest: prepares this empty replica for a log that began with version 0; raises OSError.
+        begin_version0: prepares this empty replica for a log that began with version 0; raises OSError.
         wall_us, random: what the life is made of that this node gives its group.
     """
 
@@ -216,7 +216,7 @@ class Admission:
         joins_itself: bool = False,
         knows_lives: Callable[[NodeId], bool] = lambda peer: True,
         keep_life: Callable[[str], None] = lambda life: None,
-        begin_earliest: Callable[[], Awaitable[None]] | None = None,
+        begin_version0: Callable[[], Awaitable[None]] | None = None,
         wall_us: Callable[[], int] = wall_us,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
@@ -224,10 +224,10 @@ class Admission:
         self._knows_lives = knows_lives
         self._keep_life = keep_life
         self._kept_life = ""
-        self._begin_earliest = begin_earliest
+        self._begin_version0 = begin_version0
         self._wall_us = wall_us
         self._random = random
-        self._request = AdmissionRequest(node.id, incarnation, address)
+        self._request = JoinRequest(node.id, incarnation, address)
         self._first_request = replace(self._request, joins=joins_itself)
         self._founders = founders
         self._may_found = not joins and node.id in founders
@@ -264,24 +264,24 @@ class Admission:
         if not node.admitted:
             await asyncio.sleep(ASK_SECONDS)
 
-    async def _join(self, reply: AdmissionReply) -> None:
-        if reply.begins == EARLIEST_VERSION:
-            assert self._begin_earliest is not None, "only a service's log can have begun with it"
+    async def _join(self, reply: JoinReply) -> None:
+        if reply.begins == VERSION_0:
+            assert self._begin_version0 is not None, "only a service's log can have begun with it"
             try:
-                await self._begin_earliest()
+                await self._begin_version0()
             except OSError as error:
                 self._hinder(f"the disk does not take in how the group's log began: {error}")
                 return
         self._admit(reply.term, reply.leader, "the leader took this node in")
 
-    def _founds(self, replies: Mapping[NodeId, AdmissionReply]) -> bool:
+    def _founds(self, replies: Mapping[NodeId, JoinReply]) -> bool:
         """Whether a majority of the first voters is as empty as this one, and nobody answers who is not."""
         if not self._may_found or any(reply.verdict != EMPTY for reply in replies.values()):
             return False
         empty = 1 + sum(1 for founder in self._founders if founder != self._node.id and founder in replies)
         return empty >= quorum_size(len(self._founders))
 
-    def _why_waiting(self, replies: Mapping[NodeId, AdmissionReply]) -> str:
+    def _why_waiting(self, replies: Mapping[NodeId, JoinReply]) -> str:
         if any(reply.verdict == TOO_OLD for reply in replies.values()):
             return (
                 "this node has no data, and the node that could take it in runs a release that is too old for that; "
@@ -358,7 +358,7 @@ class Admission:
 
     # Both
 
-    async def _ask_all(self, request: AdmissionRequest) -> dict[NodeId, AdmissionReply]:
+    async def _ask_all(self, request: JoinRequest) -> dict[NodeId, JoinReply]:
         """Everybody's answer, by id; where several told of a leader elsewhere, its answer too."""
         node = self._node
         addresses = {**dict(node.core.configuration.addresses), **self._founders}

@@ -11,7 +11,7 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import Transport
 
 
-class Inquiries:
+class LeaderQueries:
     """The questions of one node's service to the service of the leader."""
 
     def __init__(self, node: NodeView, transport: Transport) -> None:

@@ -30,19 +30,19 @@ from mufakat_server.raft.core.messages import (
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Index, NodeId, Role, Term
 from mufakat_server.raft.disk import DiskQueue
-from mufakat_server.raft.driver import Replica
+from mufakat_server.raft.driver import Driver
 from mufakat_server.raft.election_history import ElectionRecords
 from mufakat_server.raft.errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
 from mufakat_server.raft.flow_control import SMALL_BYTES_MAX, LargeCommands
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE
-from mufakat_server.raft.leader_queries import Inquiries
+from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.loading import Loading, recovered_core
 from mufakat_server.raft.membership import Membership, hand_over
 from mufakat_server.raft.peer_messages import PeerMessage, Transport
 from mufakat_server.raft.proposals import Proposal
 from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.startup_read import StartupRead
-from mufakat_server.raft.state_log import Remarks
+from mufakat_server.raft.state_log import StateLog
 from mufakat_server.raft.state_machine import StateMachine
 from mufakat_server.raft.status import NodeStatus, why_no_leader
 from mufakat_server.raft.storage import Recovered, Storage
@@ -60,7 +60,7 @@ _BARRIER = Persist(hard_state=None, entries=())
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 
-class RaftNode(Replica):
+class RaftNode(Driver):
     """One replica. `start` it inside a running loop; `stop` hands leadership over first.
 
     Args:
@@ -107,7 +107,7 @@ class RaftNode(Replica):
         self.snapshotter = Snapshotter(self, storage, transport)
         self.maybe_take_snapshot = self.snapshotter.maybe_take
         self.membership = Membership(self, transport)
-        self.inquiries, self.versions = Inquiries(self, transport), Versions(self)
+        self.leader_queries, self.versions = LeaderQueries(self, transport), Versions(self)
         self.loading = Loading(self, recovered)
         self._startup_read = StartupRead(self)
         self.admitted = admitted
@@ -143,7 +143,7 @@ class RaftNode(Replica):
         self._is_parting = False
         #: The disk has no room, and writes wait for some.
         self.is_disk_full = False
-        self.elections, self._remarks = ElectionRecords(self.core), Remarks(self)
+        self.elections, self._state_log = ElectionRecords(self.core), StateLog(self)
         self._large_commands = LargeCommands(config.proposals_bytes_max)
 
     # For clients of the group
@@ -153,7 +153,7 @@ class RaftNode(Replica):
         command: bytes,
         *,
         parting: bool = False,
-        unheard: Callable[[Any], None] | None = None,
+        on_undelivered: Callable[[Any], None] | None = None,
         shares: bool = False,
         has_turn: bool = False,
     ) -> Coroutine[Any, Any, Any]:
@@ -162,7 +162,7 @@ class RaftNode(Replica):
 
         Args:
             parting: it withdraws something for a client that has gone. A node that is stopping still takes it.
-            unheard: gets the answer if the awaiting task was cancelled and the command was carried out all the same.
+            on_undelivered: gets the answer if the awaiting task was cancelled and the command was carried out all the same.
             shares: it may stand in one entry with others (`raft.proposals`).
             has_turn: it is not to wait for large commands before it.
 
@@ -172,7 +172,7 @@ class RaftNode(Replica):
         """
         size = len(command)
         if size > SMALL_BYTES_MAX and not has_turn:
-            go_on = partial(self.propose, command, parting=parting, unheard=unheard, has_turn=True)
+            go_on = partial(self.propose, command, parting=parting, on_undelivered=on_undelivered, has_turn=True)
             return self._large_commands.in_turn(size, go_on)
         now_ms, config, future = self.now_ms(), self.config, self._loop.create_future()
         waiting_bytes = self.proposals.memory_bytes
@@ -187,20 +187,20 @@ class RaftNode(Replica):
             future.set_exception(Overloaded("this node has too many requests under way"))
         else:
             place_by_ms, settle_by_ms = now_ms + config.leader_wait_ms, now_ms + config.request_timeout_ms
-            self.proposals.add(Proposal(command, future, place_by_ms, settle_by_ms, unheard, shares))
+            self.proposals.add(Proposal(command, future, place_by_ms, settle_by_ms, on_undelivered, shares))
             if not self._scheduled:  # Else most of a busy turn's commands would call it for nothing.
                 self.wake()
-        return self._outcome(future, now_ms, unheard)
+        return self._outcome(future, now_ms, on_undelivered)
 
     async def _outcome(
-        self, future: asyncio.Future[Any], since_ms: int, unheard: Callable[[Any], None] | None
+        self, future: asyncio.Future[Any], since_ms: int, on_undelivered: Callable[[Any], None] | None
     ) -> Any:
         try:
             result = await future
         except asyncio.CancelledError:
-            if unheard is not None and not future.cancelled() and future.exception() is None:
+            if on_undelivered is not None and not future.cancelled() and future.exception() is None:
                 # The answer was there, and the task was cancelled before it came to hear it.
-                unheard(future.result())
+                on_undelivered(future.result())
             raise
         self._observe_propose_seconds((self.now_ms() - since_ms) / 1000)
         return result
@@ -432,8 +432,8 @@ class RaftNode(Replica):
                 self._startup_read.advance(now_ms)
             self._set_alarm(now_ms)
             self.elections.observe(now_ms)
-            if now_ms >= self._remarks.due_ms:
-                self._remarks.observe(now_ms)
+            if now_ms >= self._state_log.due_ms:
+                self._state_log.observe(now_ms)
             if self.core.configurations.latest is not self._configuration:
                 self._configuration = self.core.configuration
                 self.on_configuration(self._configuration)

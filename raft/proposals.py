@@ -59,7 +59,7 @@ class Proposal(Struct, eq=False):
     #: Until when its outcome may stay open; after that it is unknown.
     settle_by_ms: int
     #: Told the result where whoever awaited it has gone. None: that matters to nobody, or it is settled.
-    unheard: Callable[[Any], None] | None = None
+    on_undelivered: Callable[[Any], None] | None = None
     #: Whether it may share an entry with others (`Proposals.join`).
     shares: bool = False
     #: Where its entry stands, counted from the first of those that were proposed with it.
@@ -73,14 +73,14 @@ class Proposal(Struct, eq=False):
             result = result[self.part]
         if not self.future.done():
             self.future.set_result(result)
-        elif self.unheard is not None:
-            self.unheard(result)
-        self.unheard = None
+        elif self.on_undelivered is not None:
+            self.on_undelivered(result)
+        self.on_undelivered = None
 
     def fail(self, error: Exception) -> None:
         if not self.future.done():
             self.future.set_exception(error)
-        self.unheard = None
+        self.on_undelivered = None
 
 
 class PlacedProposals:
@@ -118,7 +118,7 @@ class PlacedProposals:
         waiting = self.by_deadline
         while waiting:
             _, _, index, proposal = waiting[0]
-            is_over = proposal.unheard is None and proposal.future.done()
+            is_over = proposal.on_undelivered is None and proposal.future.done()
             if not is_over and proposal.settle_by_ms > now_ms:
                 break
             heappop(waiting)

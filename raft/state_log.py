@@ -34,7 +34,7 @@ class _Node(NodeView, Protocol):
     def is_member(self) -> bool: ...
 
 
-class Remarks:
+class StateLog:
     """Lines about one replica."""
 
     def __init__(self, node: _Node) -> None:

@@ -17,7 +17,7 @@ from mufakat_server.raft.core.types import Index
 #: nobody ever raised.
 FIRST_VERSION = 1
 #: That of a group which `fc3f489` began and nobody has raised yet. Its nodes know no other.
-EARLIEST_VERSION = 0
+VERSION_0 = 0
 
 
 class ApplyContext(Struct):

@@ -4,7 +4,7 @@
     serve(settings, outside)   that, served until it is told to stop or meets a fatal error
     run_node(settings)         that in a process of its own, until SIGTERM or SIGINT; what `mufakat serve` runs
 
-What a node takes from outside (clocks, chance, files, threads) comes to all parts from one `Outside`; a simulation
+What a node takes from outside (clocks, chance, files, threads) comes to all parts from one `Environment`; a simulation
 calls `serve` with its own, on a loop of its own. A stopping node first hands leadership over and answers whoever
 waits, then closes its listeners.
 """
@@ -30,7 +30,7 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
-from mufakat_server.raft.joining import Admission, is_empty
+from mufakat_server.raft.joining import Joining, is_empty
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import DataDirectoryGone, StorageError, UnknownFormat, open_storage
 from mufakat_server.raft.storage.cluster import check_cluster, keep_cluster
@@ -39,22 +39,22 @@ from mufakat_server.raft.storage.recovery import garbage_at_rest
 from mufakat_server.raft.transport.duplicate_id import look_for_namesake
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
-from mufakat_server.raft.transport.peers import AdmissionClient, HttpTransport, Peers
+from mufakat_server.raft.transport.peers import HttpTransport, JoinClient, Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
 from mufakat_server.services.api.replicas import GroupNodes
 from mufakat_server.services.http.listeners import client_runner, listen, peer_runner, share_descriptors
-from mufakat_server.services.http.routes import HOST
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.http.routes import CONTEXT
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup
 from mufakat_server.services.node.data_watch import tell_recovered, watch_data
 from mufakat_server.services.node.encryption import encryption, watch_certificates
-from mufakat_server.services.node.environment import SYSTEM, Outside
+from mufakat_server.services.node.environment import SYSTEM, Environment
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for, describe
 from mufakat_server.services.node.leaderless import let_waiters_go
 from mufakat_server.services.node.slow_entries import time_entries
 from mufakat_server.services.node.start_gate import StartGate
-from mufakat_server.services.node.versions import attach_versions, begin_earliest, keep_raised, watch_versions
+from mufakat_server.services.node.versions import attach_versions, begin_version0, keep_raised, watch_versions
 from mufakat_server.services.operations import scrape
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.history import keep_history
@@ -91,7 +91,7 @@ Beside = Mapping[str, Callable[[OnFatal], Coroutine[Any, Any, None]]]
 logger = get_logger("services.app")
 
 
-def create_app(settings: Settings | None = None, outside: Outside = SYSTEM) -> web.Application:
+def create_app(settings: Settings | None = None, environment: Environment = SYSTEM) -> web.Application:
     """The application of one node for its clients. `adev runserver` calls it without settings: they then come
     from the environment.
 
@@ -99,17 +99,17 @@ def create_app(settings: Settings | None = None, outside: Outside = SYSTEM) -> w
         SettingsError: a variable is wrong, or a file that one names.
     """
     settings = settings or load_settings(os.environ)
-    boot = outside.random.randbytes(8).hex()
-    here = Host(
+    boot = environment.random.randbytes(8).hex()
+    context = NodeContext(
         settings=settings,
         metrics=Metrics(),
         boot=boot,
         nodes={},
-        outside=outside,
+        environment=environment,
         encryption=encryption(settings),
     )
-    shares = share_descriptors(settings, outside.open_files_max())
-    app = application(here, OPERATIONS, relays_max=shares.relays)
+    shares = share_descriptors(settings, environment.open_files_max())
+    app = application(context, OPERATIONS, relays_max=shares.relays)
     app[SHARES] = shares
     app.cleanup_ctx.append(_groups)
     app.cleanup_ctx.append(_redis_port)
@@ -189,11 +189,11 @@ def _configure_logs(settings: Settings, *, file: str) -> None:
 
 async def serve(
     settings: Settings,
-    outside: Outside,
+    environment: Environment,
     stop: asyncio.Event,
     *,
     beside: Beside = MappingProxyType({}),
-    on_made: Callable[[Host], None] = lambda here: None,
+    on_made: Callable[[NodeContext], None] = lambda context: None,
     on_serving: Callable[[], None] = lambda: None,
 ) -> BaseException | None:
     """All that a node does, from its start until everything of it is closed: serve until `stop`. Returns the error
@@ -208,8 +208,8 @@ async def serve(
     Raises:
         StorageError, SettingsError, OSError: it cannot be started.
     """
-    app = create_app(settings, outside)
-    on_made(app[HOST])
+    app = create_app(settings, environment)
+    on_made(app[CONTEXT])
     runner = client_runner(
         app, app[SHARES], spare_paths=SPARE_PATHS, plain_paths=PLAIN_PATHS, shutdown_timeout=SHUTDOWN_TIMEOUT_S
     )
@@ -223,7 +223,7 @@ async def serve(
             settings.listen_host,
             settings.client_port,
             backlog=app[SHARES].backlog,
-            tls=app[HOST].encryption.clients,
+            tls=app[CONTEXT].encryption.clients,
             is_plain_served=settings.tls_optional,
         )
         on_serving()
@@ -250,19 +250,19 @@ async def _until(stop: asyncio.Event, failed: asyncio.Future[BaseException]) -> 
 
 async def _groups(app: web.Application) -> AsyncIterator[None]:
     """Bring up this node's groups and its peer listener; take them down in the order that loses nothing."""
-    here = app[HOST]
-    settings = here.settings
+    context = app[CONTEXT]
+    settings = context.settings
     tasks = app[TASKS] = Tasks()
-    nodes = GroupNodes(here.damaged)
+    nodes = GroupNodes(context.damaged)
     incarnations: dict[str, str] = {}
-    here.cluster = await _cluster(here)
-    peers = _peers(here, nodes, incarnations, tasks.fail)
+    context.cluster = await _cluster(context)
+    peers = _peers(context, nodes, incarnations, tasks.fail)
     for group in settings.groups:
         try:
-            nodes[group], incarnations[group] = await _open_node(here, group, peers, tasks.fail)
+            nodes[group], incarnations[group] = await _open_node(context, group, peers, tasks.fail)
         except DAMAGE_ERRORS as error:
             directory = Path(settings.data_dir) / group
-            damage = here.damaged[group] = DamagedGroup.of(group, here.node_id, directory, error)
+            damage = context.damaged[group] = DamagedGroup.of(group, context.node_id, directory, error)
             logger.critical(
                 "data is damaged: this node takes no part in the group",
                 group=group,
@@ -270,47 +270,47 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
                 advice=damage.advice,
             )
     # After the groups' directories are locked: a second process on them must not write here.
-    await here.cluster.maybe_keep()
-    here.nodes = nodes
-    scrape.watch_host(here)
-    scrape.watch_nodes(here.metrics, nodes)
-    scrape.watch_idempotency(here.metrics, nodes)
-    watch_limits(here.metrics, nodes)
-    watch_versions(here.metrics, nodes)
-    scrape.watch_requests(here.metrics, OPERATIONS)
+    await context.cluster.maybe_keep()
+    context.nodes = nodes
+    scrape.watch_host(context)
+    scrape.watch_nodes(context.metrics, nodes)
+    scrape.watch_idempotency(context.metrics, nodes)
+    watch_limits(context.metrics, nodes)
+    watch_versions(context.metrics, nodes)
+    scrape.watch_requests(context.metrics, OPERATIONS)
     listener = await _listen_to_peers(app, nodes, peers)
     for group, node in nodes.items():
         attach_versions(node, partial(peers.known_by, group))
-        SERVICES[group].attach(here, node)
-        here.starting[group] = StartGate(node, on_open=partial(here.starting.pop, group))
+        SERVICES[group].attach(context, node)
+        context.starting[group] = StartGate(node, on_open=partial(context.starting.pop, group))
     peers.start()
-    admission_client = AdmissionClient(peers.identity, peers.tls)
+    admission_client = JoinClient(peers.identity, peers.tls)
     for group, node in nodes.items():
         node.start()
-        admission = _admission(here, node, incarnations[group], admission_client, peers)
+        admission = _admission(context, node, incarnations[group], admission_client, peers)
         tasks.start(f"admission to {group}", admission.run())
         tasks.start(f"version of {group}", keep_raised(node))
         tasks.start(f"leader of {group}", let_waiters_go(node))
         if (chore := SERVICES[group].chore) is not None:
-            tasks.start(f"chore of {group}", here.starting[group].run_when_open(partial(chore, here, node)))
+            tasks.start(f"chore of {group}", context.starting[group].run_when_open(partial(chore, context, node)))
     if settings.peers:
-        tell = partial(setattr, here, "namesake")
+        tell = partial(setattr, context, "namesake")
         tasks.start("look for a namesake", look_for_namesake(peers.identity, peers.tls, tell))
-    elif is_alone(here):
+    elif is_alone(context):
         logger.warning(
             "this node is a cluster of one: if its disk is lost, all is lost",
             advice="if there are other nodes, name all of them in MUFAKAT_CLUSTER",
         )
-    tasks.start("keep the cluster's id", here.cluster.keep_learned())
-    tasks.start("measure loop lag", measure_loop_lag(here.metrics.event_loop_lag_seconds.observe))
-    tasks.start("watch the disk", watch_data(here))
-    tasks.start("keep the history", keep_history(here, OPERATIONS))
-    watch_certificates(here.metrics, here.encryption, here.outside.wall_us() / 1_000_000)
-    for name, tls in here.encryption.in_use():
+    tasks.start("keep the cluster's id", context.cluster.keep_learned())
+    tasks.start("measure loop lag", measure_loop_lag(context.metrics.event_loop_lag_seconds.observe))
+    tasks.start("watch the disk", watch_data(context))
+    tasks.start("keep the history", keep_history(context, OPERATIONS))
+    watch_certificates(context.metrics, context.encryption, context.environment.wall_us() / 1_000_000)
+    for name, tls in context.encryption.in_use():
         tasks.start(f"renew the certificate for {name}", tls.keep_renewed())
     yield
     await tasks.stop()
-    await here.background.stop()
+    await context.background.stop()
     await _stop_nodes(app)
     await peers.close()
     await admission_client.close()
@@ -319,12 +319,12 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
 
 async def _redis_port(app: web.Application) -> AsyncIterator[None]:
     """Serve Redis's clients while the groups are up."""
-    async with serve_redis(app[HOST], app[SHARES]):
+    async with serve_redis(app[CONTEXT], app[SHARES]):
         yield
 
 
 async def _stop_nodes(app: web.Application) -> None:
-    await asyncio.gather(*(node.stop() for node in app[HOST].nodes.values()))
+    await asyncio.gather(*(node.stop() for node in app[CONTEXT].nodes.values()))
 
 
 async def _leave_streams(app: web.Application) -> None:
@@ -332,22 +332,22 @@ async def _leave_streams(app: web.Application) -> None:
     await app[STREAMS].leave()
 
 
-async def _cluster(here: Host) -> ClusterId:
+async def _cluster(context: NodeContext) -> ClusterId:
     """Which cluster the settings or the data directory say that this node is of.
 
     Raises:
         WrongCluster: they differ.
         OSError: the disk does not do as asked.
     """
-    directory, files = Path(here.settings.data_dir), here.outside.files
-    id, kept = await asyncio.to_thread(check_cluster, directory, here.settings.cluster_id, files=files)
+    directory, files = Path(context.settings.data_dir), context.environment.files
+    id, kept = await asyncio.to_thread(check_cluster, directory, context.settings.cluster_id, files=files)
     return ClusterId(id, is_kept=bool(kept), keep=partial(keep_cluster, directory, files=files))
 
 
 def _peers(
-    here: Host, nodes: Mapping[str, RaftNode], incarnations: Mapping[str, str], on_fatal: OnFatal
+    context: NodeContext, nodes: Mapping[str, RaftNode], incarnations: Mapping[str, str], on_fatal: OnFatal
 ) -> Peers:
-    settings = here.settings
+    settings = context.settings
     peers = Peers(
         Identity(
             settings.node_id,
@@ -355,26 +355,26 @@ def _peers(
             settings.cluster_secret,
             incarnations,
             lives=lambda: {group: node.life for group, node in nodes.items()},
-            cluster=here.cluster,
+            cluster=context.cluster,
             known=KNOWN,
-            boot=here.boot,
+            boot=context.boot,
         ),
         nodes,
         {node_id: settings.address_of(node_id) for node_id in settings.cluster},
         on_failure=on_fatal,
         silence_ms=max(SILENCE_MS, settings.election_timeout_max_ms),
-        observers=scrape.link_observers(here.metrics),
-        tls=None if here.encryption.peers is None else PeerTls(here.encryption.peers, settings.tls_optional),
+        observers=scrape.link_observers(context.metrics),
+        tls=None if context.encryption.peers is None else PeerTls(context.encryption.peers, settings.tls_optional),
     )
-    scrape.watch_links(here.metrics, peers.links)
+    scrape.watch_links(context.metrics, peers.links)
     return peers
 
 
 def _admission(
-    here: Host, node: RaftNode, incarnation: str, client: AdmissionClient, peers: Peers
-) -> Admission:
-    settings, outside = here.settings, here.outside
-    return Admission(
+    context: NodeContext, node: RaftNode, incarnation: str, client: JoinClient, peers: Peers
+) -> Joining:
+    settings, environment = context.settings, context.environment
+    return Joining(
         node,
         incarnation=incarnation,
         address=settings.address_of(settings.node_id),
@@ -383,14 +383,14 @@ def _admission(
         joins_itself=settings.join_as is not None,
         ask=partial(client.ask, node.group),
         knows_lives=peers.knows_lives,
-        keep_life=partial(keep_life, Path(settings.data_dir) / node.group, files=outside.files),
-        begin_earliest=partial(begin_earliest, node, Path(settings.data_dir) / node.group, outside.files),
-        wall_us=outside.wall_us,
-        random=outside.random,
+        keep_life=partial(keep_life, Path(settings.data_dir) / node.group, files=environment.files),
+        begin_version0=partial(begin_version0, node, Path(settings.data_dir) / node.group, environment.files),
+        wall_us=environment.wall_us,
+        random=environment.random,
     )
 
 
-async def _open_node(here: Host, group: str, peers: Peers, on_fatal: OnFatal) -> tuple[RaftNode, str]:
+async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> tuple[RaftNode, str]:
     """Read one group's log and make its node; with it, the incarnation of its data directory. The node loads its
     machine by itself, once it has started.
 
@@ -399,8 +399,8 @@ async def _open_node(here: Host, group: str, peers: Peers, on_fatal: OnFatal) ->
         UnknownFormat: a newer release wrote it.
     """
     loop = asyncio.get_running_loop()
-    settings, metrics, outside = here.settings, here.metrics, here.outside
-    files, random = outside.files, outside.random
+    settings, metrics, environment = context.settings, context.metrics, context.environment
+    files, random = environment.files, environment.random
     directory = Path(settings.data_dir) / group
     storage, recovered = await loop.run_in_executor(
         None,
@@ -426,7 +426,7 @@ async def _open_node(here: Host, group: str, peers: Peers, on_fatal: OnFatal) ->
         on_fatal=lambda error: node.fail(error),
         on_full=lambda full: node.disk_full(full),
         on_batch=metrics.raft_fsync_seconds.labels(group).observe,
-        threads=outside.threads,
+        threads=environment.threads,
     )
     node = RaftNode(
         _node_config(settings, group),
@@ -435,7 +435,7 @@ async def _open_node(here: Host, group: str, peers: Peers, on_fatal: OnFatal) ->
         disk=disk,
         recovered=recovered,
         transport=HttpTransport(group, peers.links),
-        clock_ms=outside.clock_ms,
+        clock_ms=environment.clock_ms,
         on_fatal=on_fatal,
         observe_propose_seconds=metrics.raft_propose_seconds.labels(group).observe,
         admitted=not is_empty(recovered),
@@ -443,7 +443,7 @@ async def _open_node(here: Host, group: str, peers: Peers, on_fatal: OnFatal) ->
         life=life,
         random=random,
     )
-    time_entries(node, outside.stopwatch_s, metrics.raft_apply_seconds.labels(group).observe)
+    time_entries(node, environment.stopwatch_s, metrics.raft_apply_seconds.labels(group).observe)
     return node, incarnation
 
 
@@ -476,7 +476,7 @@ async def _listen_to_peers(
     app: web.Application, nodes: Mapping[str, RaftNode], peers: Peers
 ) -> ListenerRunner:
     """Serve the other nodes; without a secret there can be none."""
-    settings = app[HOST].settings
+    settings = app[CONTEXT].settings
     shares = app[SHARES]
     listener = PeerListener(nodes, peers, settings.cluster_secret)
     runner = peer_runner(app, listener.application(), shares, shutdown_timeout=0.1)
@@ -487,7 +487,7 @@ async def _listen_to_peers(
             settings.peer_listen_host,
             settings.peer_port,
             backlog=shares.backlog,
-            tls=app[HOST].encryption.peers,
+            tls=app[CONTEXT].encryption.peers,
             is_plain_served=settings.tls_optional,
         )
     return runner

@@ -18,7 +18,7 @@ from typing import Any
 
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
-from mufakat_server.services.version0.detection import note_beginnings
+from mufakat_server.services.version0.detection import mark_version0_logs
 from mufakat_server.services.version0.pid_files import recorded_process
 
 try:
@@ -128,7 +128,7 @@ def reserve(directory: Path) -> ProcessFile:
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     path = directory / PROCESS_NAME
     if not path.exists():
-        note_beginnings(directory)
+        mark_version0_logs(directory)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     until = time.monotonic() + TAKE_SECONDS_MAX
     try:

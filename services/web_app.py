@@ -14,49 +14,49 @@ from mufakat_server.services.api.table import Table
 from mufakat_server.services.http import pages
 from mufakat_server.services.http.guard import Guard
 from mufakat_server.services.http.openapi import document as openapi
-from mufakat_server.services.http.routes import DIRECT_WAY, HOST, DirectWay, routes_of
+from mufakat_server.services.http.routes import CONTEXT, FAST_PATH, FastPath, routes_of
 from mufakat_server.services.http.stream.route import PATH as STREAM_PATH
 from mufakat_server.services.http.stream.route import Streams
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.sqs import route as sqs
 
 #: All streams of the node that an application serves.
 STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
 
 
-def application(here: Host, table: Table, *, relays_max: int = RELAYS_MAX) -> web.Application:
-    """What `here` carries of the operations of `table`. So many streams may pass through it to other nodes."""
-    settings = here.settings
+def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_MAX) -> web.Application:
+    """What `context` carries of the operations of `table`. So many streams may pass through it to other nodes."""
+    settings = context.settings
     guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), asking=sqs.ROUTES)
     middleware = request_middleware(
-        here.metrics,
+        context.metrics,
         guard=guard,
         translate=from_raft,
-        unknown_path=unknown_path(here, table),
+        unknown_path=unknown_path(context, table),
     )
     app = web.Application(middlewares=[middleware], client_max_size=settings.body_bytes_max)
-    app.router.add_routes(routes_of(table.carried(settings.groups), here))
+    app.router.add_routes(routes_of(table.carried(settings.groups), context))
     app.router.add_routes([*pages.routes(settings), openapi.route(table)])
-    app.router.register_resource(sqs.SqsResource(here, guard))
-    streams = app[STREAMS] = Streams(here, table, relays_max)
+    app.router.register_resource(sqs.SqsResource(context, guard))
+    streams = app[STREAMS] = Streams(context, table, relays_max)
     app.router.add_get(STREAM_PATH, streams.serve, allow_head=False)
-    app[DIRECT_WAY] = DirectWay(here, table, guard)
-    app[HOST] = here
+    app[FAST_PATH] = FastPath(context, table, guard)
+    app[CONTEXT] = context
     return app
 
 
-def unknown_path(here: Host, table: Table) -> Callable[[web.Request], ApiError]:
+def unknown_path(context: NodeContext, table: Table) -> Callable[[web.Request], ApiError]:
     """What a request is answered whose path no route of this node takes."""
-    groups = here.settings.groups
+    groups = context.settings.groups
 
     def refuse(request: web.Request) -> ApiError:
         operation = table.at(request.path)
         if operation is not None:
-            return elsewhere(here, operation, f"{shown_path(request)} is an operation")
+            return elsewhere(context, operation, f"{shown_path(request)} is an operation")
         path, nearest = table.nearest(request.path[:HINT_PATH_LENGTH_MAX], groups)
         beginning = f"There is no route {shown_path(request)}; the nearest is `{nearest.at.method} {path}`"
         if not nearest.group or nearest.group in groups:
             return refused("no_such_route", f"{beginning}.")
-        return elsewhere(here, nearest, f"{beginning}, an operation")
+        return elsewhere(context, nearest, f"{beginning}, an operation")
 
     return refuse

@@ -41,7 +41,7 @@ async def eventually(predicate: Callable[[], Any], within_s: float = WITHIN_SECO
         await asyncio.sleep(POLL_SECONDS)
 
 
-def lead_names_to(*ports: int) -> None:
+def patch_dns(*ports: int) -> None:
     """Patches DNS resolution in the running event loop. Each lookup returns 127.0.0.1 with the next of `ports`, for
     any name and port. The last port is then repeated."""
     left = list(ports)
@@ -96,13 +96,13 @@ async def serving(
         yield client
 
 
-def programs_of(page: str, language: str) -> list[str]:
+def code_blocks(page: str, language: str) -> list[str]:
     """Returns the code blocks in `language` from a page in docs/."""
     text = (Path(__file__).parents[1] / "docs" / page).read_text("utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
-def steps_of(call: Callable[[], Any]) -> int:
+def count_instructions(call: Callable[[], Any]) -> int:
     """Returns the number of Python bytecode instructions that `call` executes."""
     counted = 0
 

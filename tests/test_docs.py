@@ -1,6 +1,6 @@
 """Tests that the docs match the code for operations, error reasons, metrics and limits.
 
-tests/cluster/test_files_agree.py does the same for settings and commands.
+tests/cluster/test_config_consistency.py does the same for settings and commands.
 """
 
 import re

@@ -41,8 +41,8 @@ def costs(group: str, there: int) -> list[float]:
     with mufakat_world(seed=1, groups=(group,)) as world:
         world.sleep(SETTLED_SECONDS)
         leader = world.leader(group)
-        assert leader is not None and leader.here is not None and leader.process is not None
-        replica = leader.here.nodes[group]
+        assert leader is not None and leader.context is not None and leader.process is not None
+        replica = leader.context.nodes[group]
 
         async def fill() -> None:
             names = (f"there-{number}" for number in range(there))

@@ -1,6 +1,6 @@
 """Tests the examples in the user guides that need no cluster: curl calls, SQL statements and error messages.
 
-tests/cluster/test_pages.py runs the shell examples, and tests/simulation/test_powershell_pages.py runs the PowerShell
+tests/cluster/test_doc_examples.py runs the shell examples, and tests/simulation/test_powershell_docs.py runs the PowerShell
 examples.
 """
 
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.helpers import programs_of
+from tests.helpers import code_blocks
 
 ROOT = Path(__file__).parent.parent
 
@@ -30,7 +30,7 @@ class Call(NamedTuple):
 
 
 def by_curl(page: str) -> Iterator[Call]:
-    for command in re.findall(r"curl -s [^;\n]+", "".join(programs_of(page, "sh"))):
+    for command in re.findall(r"curl -s [^;\n]+", "".join(code_blocks(page, "sh"))):
         words = shlex.split(command)
         (address,) = (word for word in words if word.startswith("http://"))
         body = json.loads(words[words.index("-d") + 1]) if "-d" in words else {}
@@ -40,7 +40,7 @@ def by_curl(page: str) -> Iterator[Call]:
 
 def test_the_indonesian_quickstart_has_the_same_examples():
     for language in ("sh", "json"):
-        assert programs_of("quickstart.md", language) == programs_of("quickstart-id.md", language)
+        assert code_blocks("quickstart.md", language) == code_blocks("quickstart-id.md", language)
 
 
 def test_every_curl_call_of_the_readme_is_also_in_the_quickstart():
@@ -55,7 +55,7 @@ def test_each_page_uses_its_own_queue_names():
     """Readers try several pages on the same cluster, and must not find messages from an earlier page."""
     used = []
     for page in ("../README.md", "queues.md", "python.md", "recipes.md"):
-        programs = "".join(programs_of(page, "sh") + programs_of(page, "python"))
+        programs = "".join(code_blocks(page, "sh") + code_blocks(page, "python"))
         used += {*re.findall(r"""(?:queue/push '{"queue": "|\.queue\("|queue send )(\w+)""", programs)}
 
     assert len(used) > 10
@@ -64,7 +64,7 @@ def test_each_page_uses_its_own_queue_names():
 
 def test_the_fencing_example_rejects_a_former_holder():
     """Runs the SQL from docs/locks.md on SQLite, with the tokens from the table on that page."""
-    schema, update = programs_of("locks.md", "sql")
+    schema, update = code_blocks("locks.md", "sql")
     page = (ROOT / "docs" / "locks.md").read_text("utf-8")
     rows = re.findall(r"^\| \w+ \| `(\w+)` \| (\d+) \| (\d) \|", page, re.MULTILINE)
     database = sqlite3.connect(":memory:")
@@ -77,7 +77,7 @@ def test_the_fencing_example_rejects_a_former_holder():
 
 def test_the_deduplication_example_applies_a_message_once():
     """Runs the SQL from docs/queues.md on SQLite."""
-    schema, transaction = programs_of("queues.md", "sql")
+    schema, transaction = code_blocks("queues.md", "sql")
     database = sqlite3.connect(":memory:", isolation_level=None)
     database.executescript(schema)
 

@@ -28,7 +28,7 @@ from mufakat_server.services.offline.restore import load_backup
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from server_wheel import OURS, PACKAGE
 from tests.cluster.tools import free_port_offset, wait_raised
-from tests.redis_clients.counting import check_django_redis, check_limits, make_limiter
+from tests.redis_clients.counter_checks import check_django_redis, check_limits, make_limiter
 from tests.sqs_clients.work import client_of
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]

@@ -25,7 +25,7 @@ from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.replicated.machine import ReplicatedMachine
 
 KEYS = 10_000
-ROOM = KEYS // 10
+CAPACITY = KEYS // 10
 REQUESTS = 300_000
 #: Initial requests that fill the cache and are not counted.
 WARM_UP = 30_000
@@ -69,7 +69,7 @@ def ours(keys: list[str], policy: str) -> float:
     for number in range(KEYS):
         node.machine.inner.apply(ApplyContext(2 * number + 1, 0), Put(f"key-{number}", b"1", "node2"))
         node.machine.inner.apply(ApplyContext(2 * number + 2, 0), Fill(f"key-{number}", "node1"))
-    held = make_held_lines(Settings(cache_policy=policy, cache_lines_max=ROOM))
+    held = make_held_lines(Settings(cache_policy=policy, cache_lines_max=CAPACITY))
     coherence = Coherence(node, Metrics(), held=held)
     hits = 0
     for number, key in enumerate(keys):
@@ -92,7 +92,7 @@ def ideal(keys: list[str]) -> float:
             room.move_to_end(key)
         else:
             room[key] = None
-            if len(room) > ROOM:
+            if len(room) > CAPACITY:
                 room.popitem(last=False)
     return hits / (len(keys) - WARM_UP)
 
@@ -100,7 +100,7 @@ def ideal(keys: list[str]) -> float:
 def main() -> int:
     keys = trace()
     wanted = ideal(keys)
-    print(f"Zipf(1.0), {KEYS} keys, capacity {ROOM}, {len(keys)} reads")
+    print(f"Zipf(1.0), {KEYS} keys, capacity {CAPACITY}, {len(keys)} reads")
     print(f"ideal LRU    {wanted:.4f} of the reads are hits; target: at least {RATIO_MIN} of this ratio")
     enough = True
     for policy in CACHE_POLICIES:

@@ -14,8 +14,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from bench.host import StolenTime
-from bench.processors import listeners, seconds_used
+from bench.cpu_time import listeners, seconds_used
+from bench.steal_time import StolenTime
 from bench.systems.mufakat import GROUPS, Mufakat
 from bench.users import Address
 

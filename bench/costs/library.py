@@ -22,12 +22,12 @@ from time import perf_counter, process_time
 import mufakat
 from bench.costs.parts import measure_parts
 from bench.systems import KEYS, LOCK_ACQUIRE, QUEUE_PUT, READ, WRITE, stream
-from bench.systems.mufakat import GROUPS, led_by_the_first
+from bench.systems.mufakat import GROUPS, leader_first
 from bench.users import Address, Load
 
 ROUNDS = 5
 #: Concurrent calls per node.
-UNDER_WAY = 128
+CONCURRENT_CALLS = 128
 VALUE = "v" * 100
 IDLE_CLIENTS = 200
 IDLE_SECONDS = 60
@@ -79,16 +79,16 @@ async def by_library(
         clients = [await stack.enter_async_context(mufakat.connect(f"{host}:{port}")) for host, port in nodes]
         await asyncio.gather(*map(call, clients))
         began = perf_counter()
-        await asyncio.gather(*(ask_again(client, began + seconds) for client in clients for _ in range(UNDER_WAY)))
+        await asyncio.gather(*(ask_again(client, began + seconds) for client in clients for _ in range(CONCURRENT_CALLS)))
         return done / (perf_counter() - began)
 
 
 async def calls(nodes: tuple[Address, ...], seconds: float) -> None:
     for work, call in CALLS.items():
-        led = led_by_the_first(nodes, GROUPS[work])
+        led = leader_first(nodes, GROUPS[work])
         ratios, rates = [], []
         for number in range(-1, ROUNDS):
-            by_hand = await stream.run_load(led, work, Load(UNDER_WAY * len(led), seconds))
+            by_hand = await stream.run_load(led, work, Load(CONCURRENT_CALLS * len(led), seconds))
             rate = await by_library(led, call, seconds)
             if number >= 0:
                 ratios.append(rate / by_hand.per_second)

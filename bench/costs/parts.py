@@ -3,7 +3,7 @@
 import argparse
 from collections.abc import Awaitable, Callable
 
-from bench.host import StolenTime
+from bench.steal_time import StolenTime
 from bench.systems.mufakat import Mufakat
 from bench.users import Address
 from mufakat_server.common.runtime import run

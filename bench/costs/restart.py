@@ -20,9 +20,9 @@ from tempfile import TemporaryDirectory
 
 from bench import http
 from bench.checkout import HERE, code_path, programs
-from bench.host import StolenTime
+from bench.cpu_time import seconds_used
 from bench.nodes import Nodes
-from bench.processors import seconds_used
+from bench.steal_time import StolenTime
 from bench.systems import stream
 from bench.systems.mufakat import Ask, check, free_addresses
 from bench.users import Address, Load, Refused, Work, do, do_work

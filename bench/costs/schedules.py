@@ -16,10 +16,10 @@ from typing import Any
 
 from aiohttp import ClientError, ClientSession, ClientTimeout
 
-from bench.host import StolenTime
 from bench.nodes import Nodes
 from bench.program import run_program
-from bench.systems.mufakat import free_addresses, led_by_the_first
+from bench.steal_time import StolenTime
+from bench.systems.mufakat import free_addresses, leader_first
 from bench.users import Address
 from mufakat_server.common.runtime import run
 from mufakat_server.raft.core.types import Configuration, SnapshotMeta
@@ -106,7 +106,7 @@ async def put_in(client: Client, waits: list[float]) -> None:
 
 
 async def measure(nodes: Nodes, schedules: int, due_s: float, *, kills: bool) -> int:
-    addresses = led_by_the_first(nodes.addresses, "queue")
+    addresses = leader_first(nodes.addresses, "queue")
     first_s = last_s = 0.0
     waits: list[float] = []
     async with ClientSession(timeout=ClientTimeout(5)) as session:

@@ -13,7 +13,7 @@ import mufakat_server.services.redis.commands  # noqa: F401  # Registers the com
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.scripts.lua import Interpreter
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 
 ROUNDS = 3
 NAME_BYTES_MAX = 256
@@ -75,7 +75,7 @@ def measure_scripts() -> list[tuple[str, float]]:
 
 
 def _seconds(interpreter: Interpreter, text: bytes) -> float:
-    draft = Draft(
+    draft = StagedChanges(
         lambda name: None,
         now_ms=1,
         wall_ms=1,

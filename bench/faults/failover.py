@@ -26,7 +26,7 @@ from pathlib import Path
 from bench.http import post
 from mufakat_server.common.runtime import run
 from mufakat_server.services.launcher.backend import Backend
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.home import Cluster, Home, Record, new_cluster
 from mufakat_server.services.launcher.local import LocalBackend
 from mufakat_server.services.launcher.processes import is_port_free
@@ -159,7 +159,7 @@ class Bench:
         await asyncio.to_thread(wait_ready, self.backend, self.nodes)
         found: dict = {}
         while not found:
-            found = (await asyncio.to_thread(roster, self.backend)).leaders("lock")
+            found = (await asyncio.to_thread(cluster_view_of, self.backend)).leaders("lock")
         node = self.backend.topology.node(max(found, key=lambda id: found[id].term))
         pid = self.backend.processes()[node.id].pid
         assert pid is not None

@@ -17,8 +17,8 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.faults.networks import NoNamespaces
-from bench.faults.slow_networks import SlowNetworks
+from bench.faults.delayed_namespaces import SlowNetworks
+from bench.faults.namespaces import NoNamespaces
 from bench.nodes import Nodes
 from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import Mufakat

@@ -8,9 +8,9 @@ from matplotlib.figure import Figure
 
 from bench.report import style
 from bench.report.comparison import side_by_side
+from bench.report.labels import SHORT, rate
 from bench.report.measured import Measured
 from bench.report.model import OURS, costs, limit
-from bench.report.words import SHORT, rate
 from bench.results import Point
 from bench.systems import LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
 
@@ -169,7 +169,7 @@ def cost(measured: Measured) -> Figure | None:
         axes.plot(*zip(*line, strict=True), color=color, linewidth=1.5)
     axes.set(title="Processor time of all nodes, in µs", xlabel="users", xscale="log")
     axes.xaxis.set_major_formatter(style.short_number)
-    style.grow_by_steps(axes)
+    style.use_log_y_axis(axes)
     style.name_ends(axes, lines)
     return figure
 

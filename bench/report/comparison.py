@@ -4,9 +4,9 @@ import statistics
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from bench.report.labels import LONG
 from bench.report.measured import Measured, having, median
 from bench.report.model import OURS
-from bench.report.words import LONG
 from bench.results import Point
 
 

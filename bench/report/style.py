@@ -108,7 +108,7 @@ def draw_lines(axes: Axes, title: str, lines: Mapping[str, Line], *, log: str = 
         axes.set_xscale("log")
         places = _apart(places)
     if "y" in log:
-        grow_by_steps(axes)
+        use_log_y_axis(axes)
     else:
         axes.set_ylim(0, max(y for points in lines.values() for _, y in points) * 1.08)
     axes.set_xticks(places)
@@ -127,7 +127,7 @@ def _apart(places: Sequence[float]) -> list[float]:
     return kept
 
 
-def grow_by_steps(axes: Axes) -> None:
+def use_log_y_axis(axes: Axes) -> None:
     """Makes the y axis logarithmic, with ticks at 1, 2, 5, 10 and so on."""
     axes.set_yscale("log")
     axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))

@@ -4,11 +4,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from textwrap import fill
 
 from bench.report.comparison import Pairing, pairings
+from bench.report.labels import LONG, SHORT, joined, milliseconds, rate
 from bench.report.measured import Measured, median
 from bench.report.model import OURS, Limit, limit
-from bench.report.words import LONG, SHORT, joined, milliseconds, rate
 from bench.results import Machine, Point
-from bench.systems.floor import Floor
+from bench.systems.baseline import Floor
 
 #: CPU counts for which the throughput is predicted.
 PROCESSORS = (4, 8)

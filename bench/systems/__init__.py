@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Protocol
 
-from bench.users import Address, Place, Spoken, Work
+from bench.users import Address, Place, WireProtocol, Work
 
 #: Number of keys that reads and writes use.
 KEYS = 100
@@ -30,7 +30,7 @@ QUEUE_BATCH = "queue batch"
 Works = Mapping[str, Callable[[int], Callable[[Place], Work]]]
 
 
-class System(Spoken, Protocol):
+class System(WireProtocol, Protocol):
     """A system under test that runs on this host."""
 
     @property

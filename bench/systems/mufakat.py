@@ -155,7 +155,7 @@ def free_addresses(nodes: int) -> tuple[Address, ...]:
     raise OSError("No free ports were found.")
 
 
-def led_by_the_first(addresses: Sequence[Address], group: str) -> tuple[Address, ...]:
+def leader_first(addresses: Sequence[Address], group: str) -> tuple[Address, ...]:
     """Returns the addresses rotated so that the leader of `group` is first."""
     host, port = addresses[0]
     with urlopen(f"http://{host}:{port}/health") as answer:

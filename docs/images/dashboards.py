@@ -12,7 +12,7 @@ from docker.monitoring.server import HOST, prometheus, write_settings, write_tar
 from mufakat_server.services.launcher.lifecycle import Request, up
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
 from tests.cluster.tools import Cluster, cluster_in, free_port, free_port_offset
-from tests.monitoring.work import at_work
+from tests.monitoring.traffic import background_traffic
 
 FOLDER = Path(__file__).parent
 #: Drawn period, the fraction of it before the lock leader is killed, and the fraction that the node is down.
@@ -32,7 +32,7 @@ def main() -> None:
         write_settings(folder, interval=INTERVAL)
         nodes = site.backend.topology.nodes
         write_targets(folder, "example", {node.id: f"{HOST}:{node.client_port}" for node in nodes})
-        with prometheus(folder, free_port()) as (server, _), at_work(site.ports()):
+        with prometheus(folder, free_port()) as (server, _), background_traffic(site.ports()):
             time.sleep(BEFORE_SECONDS + SECONDS * UNTIL_KILLED)
             killed = site.leader("lock")
             kill_nodes(surroundings, (killed,))

@@ -37,7 +37,7 @@ STYLE = """<style>
 COLUMN, ROW, TOP, BOX = 190, 36, 44, 26
 
 
-class Tell(NamedTuple):
+class Arrow(NamedTuple):
     """A message arrow between two participants, given by their column indexes."""
 
     sender: int
@@ -55,7 +55,7 @@ class Do(NamedTuple):
 class Sequence(NamedTuple):
     title: str
     who: tuple[str, ...]
-    steps: tuple[Tell | Do, ...]
+    steps: tuple[Arrow | Do, ...]
 
 
 SEQUENCES = {
@@ -63,30 +63,30 @@ SEQUENCES = {
         "One write",
         ("your program", "node1", "node2, the leader", "node3"),
         (
-            Tell(0, 1, "lock.acquire"),
-            Tell(1, 2, "please put it into the log"),
-            Tell(2, 1, "entry 17"),
-            Tell(2, 3, "entry 17"),
+            Arrow(0, 1, "lock.acquire"),
+            Arrow(1, 2, "please put it into the log"),
+            Arrow(2, 1, "entry 17"),
+            Arrow(2, 3, "entry 17"),
             Do((1, 2, 3), "write to disk"),
-            Tell(1, 2, "17 is on my disk"),
+            Arrow(1, 2, "17 is on my disk"),
             Do((2,), "a majority has 17"),
-            Tell(2, 1, "17 is committed"),
+            Arrow(2, 1, "17 is committed"),
             Do((1,), "carries out 17"),
-            Tell(1, 0, "ok, token 17"),
+            Arrow(1, 0, "ok, token 17"),
         ),
     ),
     "read": Sequence(
         "One read",
         ("your program", "node1", "node2, the leader", "node3"),
         (
-            Tell(0, 1, "lock.status"),
-            Tell(1, 2, "how far is the log?"),
-            Tell(2, 3, "do you still follow me?"),
-            Tell(3, 2, "yes"),
+            Arrow(0, 1, "lock.status"),
+            Arrow(1, 2, "how far is the log?"),
+            Arrow(2, 3, "do you still follow me?"),
+            Arrow(3, 2, "yes"),
             Do((2,), "a majority follows"),
-            Tell(2, 1, "up to 17"),
+            Arrow(2, 1, "up to 17"),
             Do((1,), "has carried out 17"),
-            Tell(1, 0, "who holds the lock"),
+            Arrow(1, 0, "who holds the lock"),
         ),
     ),
     "election": Sequence(
@@ -94,16 +94,16 @@ SEQUENCES = {
         ("your program", "node1", "node2, the leader", "node3"),
         (
             Do((2,), "dies"),
-            Tell(0, 1, "lock.acquire"),
+            Arrow(0, 1, "lock.acquire"),
             Do((1,), "waits for a leader"),
-            Tell(3, 1, "would you vote for me?"),
-            Tell(1, 3, "yes, I hear no leader"),
-            Tell(3, 1, "vote for me in term 5"),
+            Arrow(3, 1, "would you vote for me?"),
+            Arrow(1, 3, "yes, I hear no leader"),
+            Arrow(3, 1, "vote for me in term 5"),
             Do((1,), "writes the vote to disk"),
-            Tell(1, 3, "you have my vote"),
+            Arrow(1, 3, "you have my vote"),
             Do((3,), "leads"),
-            Tell(1, 3, "please put it into the log"),
-            Tell(1, 0, "ok, as after any write"),
+            Arrow(1, 3, "please put it into the log"),
+            Arrow(1, 0, "ok, as after any write"),
         ),
     ),
 }

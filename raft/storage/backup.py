@@ -55,7 +55,7 @@ class BackupHead:
     #: The cluster of the node; empty if it knew none, and if the file says nothing of it.
     cluster: str = ""
     #: Whether `fc3f489` wrote the file, which says nothing of it.
-    is_earliest: bool = False
+    is_version0: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,9 +131,9 @@ def _decode_head(body: bytes, path: Path) -> BackupHead:
             end = position + 1 + body[position]
             texts.append(body[position + 1 : end].decode())
             position = end
-        is_earliest = len(texts) == _TEXTS_MIN
-        group, node, version, cluster = (*texts, "") if is_earliest else texts
-        return BackupHead(_TAKEN.unpack_from(body)[0], group, node, version, cluster, is_earliest)
+        is_version0 = len(texts) == _TEXTS_MIN
+        group, node, version, cluster = (*texts, "") if is_version0 else texts
+        return BackupHead(_TAKEN.unpack_from(body)[0], group, node, version, cluster, is_version0)
     except (struct.error, IndexError, UnicodeDecodeError) as error:
         raise CorruptSnapshot(str(path), FILE_HEADER_BYTES, f"the head of the backup: {error}") from None
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage.errors import CorruptStorage
 from mufakat_server.raft.storage.files import REAL_FILES, Files
 
@@ -26,7 +26,7 @@ LIFE_NAME = "LIFE"
 VERSION_NAME = "VERSION"
 _INCARNATION = re.compile(rb"[0-9a-f]{32}")
 _LIFE = re.compile(rb"[!-~]{1,60}")
-_VERSION = re.compile(rb"%d|%d" % (EARLIEST_VERSION, FIRST_VERSION))
+_VERSION = re.compile(rb"%d|%d" % (VERSION_0, FIRST_VERSION))
 
 #: How many bytes are read; a longer file is not ours.
 _READ_BYTES = 64

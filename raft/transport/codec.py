@@ -31,7 +31,7 @@ from mufakat_server.raft.core.messages import (
     TimeoutNow,
 )
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
-from mufakat_server.raft.joining import ADMITTED, EMPTY, TOO_OLD, AdmissionReply, AdmissionRequest
+from mufakat_server.raft.joining import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
 from mufakat_server.raft.peer_messages import (
     Forward,
     ForwardReply,
@@ -77,8 +77,8 @@ _ENTRY_FIELDS = attrgetter("term", "time_ms", "kind", "data")
 #: Before the messages of a frame: that so many follow, as msgpack says it.
 _FRAME_HEAD, _LIST_OF = Layout(">BH"), 0xDC
 FRAME_HEAD_BYTES = _FRAME_HEAD.size
-#: Fields of an `AdmissionReply` of `fc3f489`, which says neither how far its log is committed nor how that began.
-_EARLIEST_REPLY_FIELDS = 5
+#: Fields of an `JoinReply` of `fc3f489`, which says neither how far its log is committed nor how that began.
+_VERSION_0_REPLY_FIELDS = 5
 
 _Message: Any = (
     RequestVote | RequestVoteReply | _AppendEntries | AppendEntriesReply | Applied | _InstallSnapshot
@@ -214,27 +214,27 @@ def decode_frame(data: bytes | bytearray) -> list[tuple[str, PeerMessage]]:
 encode_change = encode_change_reply = pack_known
 decode_change: Callable[[bytes], MemberChange] = unpacker(MemberChange)
 decode_change_reply: Callable[[bytes], MemberChangeReply] = unpacker(MemberChangeReply)
-decode_admission_request: Callable[[bytes], AdmissionRequest] = unpacker(AdmissionRequest)
-_read_admission_reply: Callable[[bytes], AdmissionReply] = unpacker(AdmissionReply)
+decode_admission_request: Callable[[bytes], JoinRequest] = unpacker(JoinRequest)
+_read_admission_reply: Callable[[bytes], JoinReply] = unpacker(JoinReply)
 
 
-def encode_admission_request(request: AdmissionRequest) -> bytes:
+def encode_admission_request(request: JoinRequest) -> bytes:
     """Without its last field where that says nothing: earlier releases do not know it."""
     values = astuple(request)
     return pack_known(values if request.joins else values[:-1])
 
 
-def encode_admission_reply(reply: AdmissionReply, *, to_earliest: bool = False) -> bytes:
-    """The same of a reply. `to_earliest`: `fc3f489` asks. It must be able to read that somebody here has data, or it
+def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
+    """The same of a reply. `to_version0`: `fc3f489` asks. It must be able to read that somebody here has data, or it
     begins another group."""
     values = astuple(reply)
-    if to_earliest and reply.verdict != EMPTY:
-        return pack_known(values[:_EARLIEST_REPLY_FIELDS])
+    if to_version0 and reply.verdict != EMPTY:
+        return pack_known(values[:_VERSION_0_REPLY_FIELDS])
     return pack_known(values[:-1] if reply.begins == FIRST_VERSION else values)
 
 
-def decode_admission_reply(data: bytes) -> AdmissionReply:
+def decode_admission_reply(data: bytes) -> JoinReply:
     """Raises WireError."""
     reply = _read_admission_reply(data)
-    is_earliest = len(unpack(data)) == _EARLIEST_REPLY_FIELDS
-    return replace(reply, verdict=TOO_OLD) if is_earliest and reply.verdict in (ADMITTED, EMPTY) else reply
+    is_version0 = len(unpack(data)) == _VERSION_0_REPLY_FIELDS
+    return replace(reply, verdict=TOO_OLD) if is_version0 and reply.verdict in (ADMITTED, EMPTY) else reply

@@ -15,7 +15,7 @@ from mufakat_server.common.config import PEER_PORT_OFFSET
 from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.wire import WireError
 from mufakat_server.raft.core.types import Configuration, NodeId
-from mufakat_server.raft.joining import OTHER_CLUSTER, AdmissionReply, AdmissionRequest
+from mufakat_server.raft.joining import OTHER_CLUSTER, JoinReply, JoinRequest
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.observers import UNOBSERVED, Observers
 from mufakat_server.raft.peer_messages import (
@@ -213,7 +213,7 @@ class HttpTransport:
         return link
 
 
-class AdmissionClient:
+class JoinClient:
     """Asks other nodes for admission, also those that this node has no link to. Close it in the end."""
 
     def __init__(self, identity: Identity, tls: PeerTls | None = None) -> None:
@@ -225,7 +225,7 @@ class AdmissionClient:
             connector=aiohttp.TCPConnector(ttl_dns_cache=0),
         )
 
-    async def ask(self, group: str, id: NodeId, address: str, request: AdmissionRequest) -> AdmissionReply | None:
+    async def ask(self, group: str, id: NodeId, address: str, request: JoinRequest) -> JoinReply | None:
         """The answer of the node with this id and client address; None where there is none that could be read."""
         try:
             way = Way(id, peer_url(address), self._tls)
@@ -235,13 +235,13 @@ class AdmissionClient:
         reply = await self._ask(group, way, address, data)
         return await self._ask(group, way, address, data) if reply is None and way.maybe_change() else reply
 
-    async def _ask(self, group: str, way: Way, address: str, data: bytes) -> AdmissionReply | None:
+    async def _ask(self, group: str, way: Way, address: str, data: bytes) -> JoinReply | None:
         url, said = f"{way.url}/raft/{group}/admission", said_now(self._identity.lives(), self._identity.cluster.id)
         try:
             async with self._session.post(url, data=data, headers=said, **way.options) as response:
                 body = await response.read()
                 if self._identity.cluster.is_other(response.headers.get(CLUSTER_HEADER, "")):
-                    return AdmissionReply(OTHER_CLUSTER, reason=self._other_cluster(address, response))
+                    return JoinReply(OTHER_CLUSTER, reason=self._other_cluster(address, response))
                 return decode_admission_reply(body) if response.status == 200 else None
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError, WireError):
             return None

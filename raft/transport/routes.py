@@ -5,7 +5,7 @@
     POST /raft/{group}/install_snapshot  a piece of a snapshot in; out: where to go on, or the reply
     POST /raft/{group}/members           a MemberChange for the leader in, what became of it out
     POST /raft/{group}/inquiry           a service's question to the leader in, its answer out (raft.leader_queries)
-    POST /raft/{group}/admission         an AdmissionRequest in, its reply out; also for those who are no members
+    POST /raft/{group}/admission         an JoinRequest in, its reply out; also for those who are no members
     GET  /raft/namesake                  200 where the asker is this node itself, else 409 (raft.transport.duplicate_id)
     GET  /raft/stream                    WebSocket: frames of messages in, and what the sender's lives are as text;
                                          nothing out
@@ -27,7 +27,7 @@ from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.web import error_response
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX, WireError
-from mufakat_server.raft import joining as admission
+from mufakat_server.raft import joining
 from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -39,8 +39,8 @@ from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.disk import DiskClosed
 from mufakat_server.raft.group_identity import described_life, may_be_the_same
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
-from mufakat_server.raft.transport import duplicate_id as namesake
+from mufakat_server.raft.state_machine import VERSION_0
+from mufakat_server.raft.transport import duplicate_id
 from mufakat_server.raft.transport.codec import (
     decode,
     decode_admission_request,
@@ -107,7 +107,7 @@ class PeerListener:
     def application(self) -> web.Application:
         app = web.Application(client_max_size=MESSAGE_BYTES_MAX, middlewares=[_refuse_in_json])
         app.router.add_get("/raft/stream", self.stream)
-        app.router.add_get(namesake.PATH, self.meet)
+        app.router.add_get(duplicate_id.PATH, self.meet)
         app.router.add_post("/raft/{group}/install_snapshot", self.install_snapshot)
         app.router.add_post("/raft/{group}/members", self.change_members)
         app.router.add_post("/raft/{group}/inquiry", self.inquire)
@@ -158,7 +158,7 @@ class PeerListener:
 
     async def inquire(self, request: web.Request) -> web.Response:
         node = self._heard_by(request)
-        return self._answer(node.inquiries.answer_here(await request.read()))
+        return self._answer(node.leader_queries.answer_here(await request.read()))
 
     async def admit(self, request: web.Request) -> web.Response:
         peer, stated = self._known_peer(request)
@@ -172,14 +172,14 @@ class PeerListener:
             raise web.HTTPBadRequest(text="not the sender's own")
         life = stated.of(node.group)[1]
         # `fc3f489` says nothing of lives. It is taken in nowhere, and told to start a newer release.
-        is_earliest = LIVES_HEADER not in request.headers
-        known = EARLIEST_VERSION if is_earliest else stated.known
-        reply = await admission.answer(node, asked, life, known=known)
-        return self._answer(encode_admission_reply(reply, to_earliest=is_earliest))
+        is_version0 = LIVES_HEADER not in request.headers
+        known = VERSION_0 if is_version0 else stated.known
+        reply = await joining.answer(node, asked, life, known=known)
+        return self._answer(encode_admission_reply(reply, to_version0=is_version0))
 
     async def meet(self, request: web.Request) -> web.Response:
         self._known_peer(request)
-        return namesake.answer_namesake(request, self._peers.identity)
+        return duplicate_id.answer_namesake(request, self._peers.identity)
 
     async def stream(self, request: web.Request) -> web.StreamResponse:
         peer, stated = self._known_peer(request)

@@ -44,7 +44,7 @@ Done = TypeVar("Done")
 Failed = TypeVar("Failed")
 
 
-def told(result: dict[str, Any], done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
+def to_answer(result: dict[str, Any], done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
     """The machine's answer as one of these.
 
     Raises:

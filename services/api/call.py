@@ -24,7 +24,7 @@ from mufakat_server.services.replicated.machine import machine_of
 
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
-    from mufakat_server.services.node.context import Host
+    from mufakat_server.services.node.context import NodeContext
 
 #: Events that a caller may let come at one time.
 CREDIT_MAX = 1_000_000
@@ -35,19 +35,19 @@ _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 class Call(ABC):
     """See the module."""
 
-    __slots__ = ("group", "host", "take_back", "unheard")
+    __slots__ = ("context", "group", "on_undelivered", "undo")
 
     #: Whether the caller stays connected when this call has ended.
     stays_connected: ClassVar[bool] = False
 
-    def __init__(self, host: "Host", group: str) -> None:
-        self.host = host
+    def __init__(self, context: "NodeContext", group: str) -> None:
+        self.context = context
         #: The group of the operation that is asked; empty where every node has it.
         self.group = group
         #: To be called where the answer does not reach its caller; None where that matters to nobody.
-        self.take_back: Callable[[], None] | None = None
+        self.undo: Callable[[], None] | None = None
         #: Told the answer to a command without an idempotency key that comes when this call has been cancelled.
-        self.unheard: Callable[[dict[str, Any]], None] | None = None
+        self.on_undelivered: Callable[[dict[str, Any]], None] | None = None
 
     @property
     @abstractmethod
@@ -121,7 +121,7 @@ class Call(ABC):
         Raises:
             ApiError: 503, its data here is damaged.
         """
-        return self.host.nodes[group or self.group]
+        return self.context.nodes[group or self.group]
 
     def replicate(
         self, command: Command, *, step: int = 0, group: str = ""
@@ -144,7 +144,7 @@ class Call(ABC):
         Raises: as `replicate`.
         """
         if self.given_key is None:
-            return propose(node, command, unheard=self.unheard)
+            return propose(node, command, on_undelivered=self.on_undelivered)
         key = self.idempotency_key
         if step:
             # No key of a client is like it: those hold nothing that does not print.

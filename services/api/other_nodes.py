@@ -8,7 +8,7 @@ from mufakat_server.common.config import Settings
 from mufakat_server.common.parsers import join_address
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.api.operation import Operation
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 
 if TYPE_CHECKING:
     from mufakat_server.raft.status import NodeStatus
@@ -20,9 +20,9 @@ def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
     return {**dict.fromkeys(settings.groups, members), **settings.site}
 
 
-def members_of(here: Host, statuses: Iterable["NodeStatus"]) -> dict[str, str | None]:
+def members_of(context: NodeContext, statuses: Iterable["NodeStatus"]) -> dict[str, str | None]:
     """Id to address of every member of this node's groups; before a group knows any, of the settings' nodes."""
-    settings = here.settings
+    settings = context.settings
     addresses = {node_id: settings.address_of(node_id) for node_id in settings.cluster}
     members: set[str] = set()
     for each in statuses:
@@ -31,10 +31,10 @@ def members_of(here: Host, statuses: Iterable["NodeStatus"]) -> dict[str, str | 
     return {node_id: addresses.get(node_id) for node_id in sorted(members or settings.cluster)}
 
 
-def nodes_of(here: Host) -> Mapping[str, str]:
+def nodes_of(context: NodeContext) -> Mapping[str, str]:
     """Where this node reaches each node of the site that it knows, by id; itself is among them."""
-    settings = here.settings
-    members = members_of(here, [node.status() for node in here.nodes.values()])
+    settings = context.settings
+    members = members_of(context, [node.status() for node in context.nodes.values()])
     return {
         settings.node_id: settings.address_of(settings.node_id),
         **{node_id: address for node_id, address in members.items() if address is not None},
@@ -42,10 +42,10 @@ def nodes_of(here: Host) -> Mapping[str, str]:
     }
 
 
-def elsewhere(here: Host, operation: Operation, beginning: str) -> ApiError:
+def elsewhere(context: NodeContext, operation: Operation, beginning: str) -> ApiError:
     """The refusal of an operation of another group, with where it is carried out as far as this node knows."""
-    carried = ", ".join(f"`{group}`" for group in here.settings.groups)
-    addresses = here.settings.site.get(operation.group, ())
+    carried = ", ".join(f"`{group}`" for group in context.settings.groups)
+    addresses = context.settings.site.get(operation.group, ())
     where = f"ask {', '.join(addresses)}" if addresses else f"ask a node of `{operation.group}`"
     facts = {"addresses": list(addresses)} if addresses else {}
     return refused(
@@ -53,6 +53,6 @@ def elsewhere(here: Host, operation: Operation, beginning: str) -> ApiError:
         f"{beginning} of the group `{operation.group}`, and this node carries {carried}; {where}.",
         operation=operation.name,
         group=operation.group,
-        groups=list(here.settings.groups),
+        groups=list(context.settings.groups),
         **facts,
     )

@@ -19,7 +19,7 @@ from mufakat_server.services.cache.replicated.commands import (
 )
 from mufakat_server.services.cache.replicated.machine import INTEGER_MAX, INTEGER_MIN
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 
 #: Rows that one `/cache/lines` answers.
 LINES_LIMIT_MAX = 1000
@@ -129,30 +129,30 @@ class WatchQuery(Struct, forbid_unknown_fields=True):
     since: Annotated[str | None, Meta(description="from behind a version or an event's id on")] = None
 
 
-def item_of(here: Host, body: ItemBody) -> tuple[str, bytes, int | None, int | None, tuple[str, ...]]:
+def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | None, int | None, tuple[str, ...]]:
     """The checked `(key, value, ttl_ms, if_version, tags)` of one write."""
-    key = key_of(here, body.key, is_new=True)
+    key = key_of(context, body.key, is_new=True)
     val, value = bytes(body.val), bytes(body.value)
     if bool(val) == bool(value):
         raise bad_request("Give the value, as either `val` or `value`.")
     value = val or value
-    value_bytes_max = here.settings.value_bytes_max
+    value_bytes_max = context.settings.value_bytes_max
     if len(value) > value_bytes_max:
         detail = f"The value has {len(value)} bytes; at most {value_bytes_max} are allowed."
         raise ApiError(413, "too_large", detail)
-    return key, value, ttl_ms_of(body.ttl), body.if_version, tags_of(here, body.tags) if body.tags else ()
+    return key, value, ttl_ms_of(body.ttl), body.if_version, tags_of(context, body.tags) if body.tags else ()
 
 
-def commit_of(here: Host, body: CommitBody) -> Commit:
+def commit_of(context: NodeContext, body: CommitBody) -> Commit:
     """The checked command."""
-    versions = {key_of(here, key, "if_versions"): version for key, version in body.if_versions.items()}
+    versions = {key_of(context, key, "if_versions"): version for key, version in body.if_versions.items()}
     changes: list[Change] = []
     for item in body.items:
-        key, value, ttl_ms, if_version, tags = item_of(here, item)
+        key, value, ttl_ms, if_version, tags = item_of(context, item)
         if if_version is not None and versions.setdefault(key, if_version) != if_version:
             raise bad_request("The fields `if_versions` and `if_version` name two versions of a key; give one.")
         changes.append((key, value, ttl_ms, tags, False))
-    changes += [(key_of(here, key, "delete"), None, None, (), False) for key in body.delete]
+    changes += [(key_of(context, key, "delete"), None, None, (), False) for key in body.delete]
     changed = {key for key, *_ in changes}
     if len(changed) < len(changes):
         raise bad_request("The fields `items` and `delete` name a key twice; name each key once.")
@@ -161,17 +161,17 @@ def commit_of(here: Host, body: CommitBody) -> Commit:
         raise bad_request("Nothing is asked for; give `items`, `delete` or `if_versions`.")
     if count > KEYS_MAX:
         raise bad_request(f"The request names {count} keys; at most {KEYS_MAX} are allowed.")
-    return Commit(tuple(versions.items()), tuple(changes), here.node_id)
+    return Commit(tuple(versions.items()), tuple(changes), context.node_id)
 
 
-def key_of(here: Host, key: str, field: str = "key", *, is_new: bool = False) -> str:
+def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:
     """A checked name; `is_new` as in `check_name`."""
-    return check_name(key, field, here.settings.name_bytes_max, is_new=is_new)
+    return check_name(key, field, context.settings.name_bytes_max, is_new=is_new)
 
 
-def tags_of(here: Host, tags: list[str]) -> tuple[str, ...]:
+def tags_of(context: NodeContext, tags: list[str]) -> tuple[str, ...]:
     """Each once, in the order in which they came."""
-    return tuple(dict.fromkeys(key_of(here, tag, "tags", is_new=True) for tag in tags))
+    return tuple(dict.fromkeys(key_of(context, tag, "tags", is_new=True) for tag in tags))
 
 
 def ttl_ms_of(ttl: float | None) -> int | None:

@@ -33,8 +33,8 @@ from mufakat_server.services.cache.replicated.commands import Delete, Incr, Inva
 from mufakat_server.services.cache.replicated.line import Invalidated as InvalidatedLines
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
 from mufakat_server.services.cache.watching import EVENTS, watch_changes
-from mufakat_server.services.cache.writing import GroupCommit, write
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.cache.writing import WriteBatcher, write
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.machine import machine_of
 
 _KEY = {"key": "user:42"}
@@ -45,22 +45,22 @@ Done = TypeVar("Done")
 cache = Operations(GROUP)
 
 
-def attach(here: Host, node: RaftNode) -> None:
+def attach(context: NodeContext, node: RaftNode) -> None:
     """Let this node keep its grants and, while it leads, the account of invalidations, from its first entry on."""
-    coherence = here.parts[Coherence] = Coherence(node, here.metrics, held=make_held_lines(here.settings))
+    coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_held_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
-    here.parts[GroupCommit] = GroupCommit(here)
-    account = Invalidations(node, here.metrics.cache_invalidation_wait_seconds.labels())
+    context.parts[WriteBatcher] = WriteBatcher(context)
+    account = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
     node.withheld = account
-    node.inquiries.answer = account.answer
-    _attach_parts(here, node, coherence)
+    node.leader_queries.answer = account.answer
+    _attach_parts(context, node, coherence)
 
 
-def _attach_parts(here: Host, node: RaftNode, coherence: Coherence) -> None:
+def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) -> None:
     """Whoever waits or watches at this node, and what is counted of it."""
-    metrics = here.metrics
-    fills = here.parts[FillLines] = FillLines(node, f"{here.node_id}:{here.boot}", here.background)
-    changes = here.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
+    metrics = context.metrics
+    fills = context.parts[FillLines] = FillLines(node, f"{context.node_id}:{context.boot}", context.background)
+    changes = context.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
     node.count_waiting = lambda: fills.waiting + len(changes)
     metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), fills.owed)])
     metrics.cache_fill_leases.watch(lambda: [((), coherence.machine.statistics().fill_leases)])
@@ -69,7 +69,7 @@ def _attach_parts(here: Host, node: RaftNode, coherence: Coherence) -> None:
     metrics.cache_tags.watch(lambda: [((), coherence.machine.statistics().tags)])
     metrics.cache_watching.watch(lambda: [((), len(changes))])
     hits, misses = metrics.cache_hit_total.labels(), metrics.cache_miss_total.labels()
-    here.history.watch(("cache.hits_per_s", "cache.misses_per_s"), Rates(lambda: (hits.value, misses.value)))
+    context.history.watch(("cache.hits_per_s", "cache.misses_per_s"), Rates(lambda: (hits.value, misses.value)))
 
     def on_invalidated(invalidated: InvalidatedLines) -> None:
         metrics.cache_invalidated_total.add(invalidated.lines)
@@ -88,9 +88,9 @@ def _attach_parts(here: Host, node: RaftNode, coherence: Coherence) -> None:
 )
 async def put(call: Call, body: bodies.PutBody) -> answers.Written | NotKept:
     """Write a value; with `if_version` only over that version."""
-    here = call.host
-    key, value, ttl_ms, if_version, tags = bodies.item_of(here, body)
-    return await _write(call, Put(key, value, here.node_id, ttl_ms, if_version, tags, body.lease), answers.Written)
+    context = call.context
+    key, value, ttl_ms, if_version, tags = bodies.item_of(context, body)
+    return await _write(call, Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease), answers.Written)
 
 
 @cache.answers(
@@ -104,7 +104,7 @@ async def get_value(call: Call, body: bodies.ReadBody) -> answers.Hit | answers.
     """
     held = find(call, body)
     if held is not None:
-        return Raw(answers.encoded_hit(call.host.parts[Coherence], held, "get_answer", answers.get_answer_of))
+        return Raw(answers.encoded_hit(call.context.parts[Coherence], held, "get_answer", answers.get_answer_of))
     return answers.get_answer_of(await read_one(call, body))
 
 
@@ -113,7 +113,7 @@ async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotF
     """Read a value, by `GET`."""
     held = find(call, body)
     if held is not None:
-        return Raw(answers.encoded_hit(call.host.parts[Coherence], held, "read_answer", answers.read_answer_of))
+        return Raw(answers.encoded_hit(call.context.parts[Coherence], held, "read_answer", answers.read_answer_of))
     return answers.read_answer_of(await read_one(call, body))
 
 
@@ -122,7 +122,7 @@ async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotF
 )
 async def delete(call: Call, body: bodies.DeleteBody) -> answers.Deleted | NotKept:
     """Remove a value; with `if_version` only that version."""
-    key = bodies.key_of(call.host, body.key)
+    key = bodies.key_of(call.context, body.key)
     return await _write(call, Delete(key, body.if_version, body.lease), answers.Deleted)
 
 
@@ -134,9 +134,9 @@ async def delete(call: Call, body: bodies.DeleteBody) -> answers.Deleted | NotKe
 )
 async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
     """Add to a number; an absent one is 0."""
-    here = call.host
-    key = bodies.key_of(here, body.key, is_new=True)
-    return await _write(call, Incr(key, body.by, here.node_id, bodies.ttl_ms_of(body.ttl)), answers.Counted)
+    context = call.context
+    key = bodies.key_of(context, body.key, is_new=True)
+    return await _write(call, Incr(key, body.by, context.node_id, bodies.ttl_ms_of(body.ttl)), answers.Counted)
 
 
 @cache.answers(
@@ -162,12 +162,12 @@ async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKep
 
     They are one log entry.
     """
-    here = call.host
+    context = call.context
     # Without tags an item is as it always was: a node of the version before can read it.
-    items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(here, each) for each in body.items))
+    items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(context, each) for each in body.items))
     if len({key for key, *_ in items}) < len(items):
         raise bad_request("The field `items` names a key twice; name each key once.")
-    return await _write(call, PutMany(items, here.node_id), answers.Written)
+    return await _write(call, PutMany(items, context.node_id), answers.Written)
 
 
 @cache.answers(
@@ -181,7 +181,7 @@ async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | Not
 
     It is one log entry.
     """
-    asked = bodies.commit_of(call.host, body)
+    asked = bodies.commit_of(call.context, body)
     result = await write(call, asked)
     if "found" in result:
         result = {**result, "deleted": sum(result["found"][len(body.items) :])}
@@ -194,9 +194,9 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
 
     It is one log entry.
     """
-    asked = Invalidate(bodies.key_of(call.host, body.tag, "tag"))
+    asked = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
     node = call.node()
-    call.host.parts[GroupCommit].close()
+    call.context.parts[WriteBatcher].close()
     # As long as not every node knows better, values that were gone already count, too.
     exact = machine_of(node).version >= Invalidate.FIELDS_SINCE["exact"]
     return done_of(await call.replicate_at(node, replace(asked, exact=exact), asked), answers.Invalidated)
@@ -212,7 +212,7 @@ async def _write(call: Call, command: Any, done: type[Done]) -> Done | NotKept:
 @cache.answers("cache.line", get("/cache/line"), refuses=READ, example=_KEY)
 async def line(call: Call, body: bodies.KeyBody) -> answers.LineShown | answers.NoLine:
     """Show one line as the directory knows it."""
-    row = await row_of(call, bodies.key_of(call.host, body.key))
+    row = await row_of(call, bodies.key_of(call.context, body.key))
     return answers.NoLine() if row is None else msgspec.convert(row, answers.LineShown, from_attributes=True)
 
 

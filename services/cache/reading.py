@@ -27,7 +27,7 @@ from mufakat_server.services.cache.local.filling import FillLines
 from mufakat_server.services.cache.local.held import HeldLine
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 
 #: Bytes of values that one `/cache/mget` answers.
 MGET_BYTES_MAX = 16 * 1024 * 1024
@@ -49,20 +49,20 @@ def find(call: Call, asked: ReadBody) -> HeldLine | None:
     Raises:
         ApiError: 400, 403, the read is not in order.
     """
-    here = call.host
+    context = call.context
     _check_guard(call, asked)
-    held: HeldLine | None = here.parts[Coherence].hit(asked.key)
+    held: HeldLine | None = context.parts[Coherence].hit(asked.key)
     if held is not None:
-        here.metrics.served.cache_reads += 1
-        here.metrics.cache_hit_total.add()
+        context.metrics.served.cache_reads += 1
+        context.metrics.cache_hit_total.add()
     return held
 
 
 async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     """What a read finds where this node may not serve the line at once (`find`), with `val` as raw JSON."""
-    here = call.host
-    key = key_of(here, asked.key)
-    coherence = here.parts[Coherence]
+    context = call.context
+    key = key_of(context, asked.key)
+    coherence = context.parts[Coherence]
     if asked.is_guarded:
         result = await _guarded(call, asked, key)
     elif asked.stale_ok:
@@ -70,11 +70,11 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     elif await _absent(call, coherence, [key]):
         result = dict(_ABSENT)
     else:
-        result = _filled(coherence, key, await _replicate_read(call, Fill(key, here.node_id)))
-    _count_reads(here, [result])
+        result = _filled(coherence, key, await _replicate_read(call, Fill(key, context.node_id)))
+    _count_reads(context, [result])
     if "lease" in result:
         # If the client has gone, it does not get the lease, and another must.
-        call.take_back = partial(here.parts[FillLines].take_back, key, result["lease"])
+        call.undo = partial(context.parts[FillLines].undo, key, result["lease"])
     return result
 
 
@@ -85,9 +85,9 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
     Raises:
         ApiError: 413, the values are too long together.
     """
-    here = call.host
-    keys = [key_of(here, key, "keys") for key in asked.keys]
-    coherence = here.parts[Coherence]
+    context = call.context
+    keys = [key_of(context, key, "keys") for key in asked.keys]
+    coherence = context.parts[Coherence]
     held = {key: coherence.may_serve(key) for key in keys}
     found = {key: None if line is None else hit_of(coherence, line) for key, line in held.items()}
     unknown = [key for key, result in found.items() if result is None]
@@ -97,7 +97,7 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
     if sum(memoryview(result["val"]).nbytes for result in results.values() if result["hit"]) > MGET_BYTES_MAX:
         detail = f"The values have over {MGET_BYTES_MAX} bytes together; ask for fewer keys."
         raise ApiError(413, "too_large", detail)
-    _count_reads(here, list(results.values()))
+    _count_reads(context, list(results.values()))
     return [item_of(key, results[key]) for key in keys]
 
 
@@ -115,7 +115,7 @@ Row = Line | Passed
 
 async def read_rows(call: Call, keys: Collection[str]) -> dict[str, Row | None]:
     """The rows of these keys, each as by a read of its own; None if the key does not exist."""
-    coherence = call.host.parts[Coherence]
+    coherence = call.context.parts[Coherence]
     rows: dict[str, Row | None] = {key: coherence.may_serve(key) for key in keys}
     results = await _ask_log(call, coherence, [key for key, row in rows.items() if row is None])
     for key, result in results.items():
@@ -124,7 +124,7 @@ async def read_rows(call: Call, keys: Collection[str]) -> dict[str, Row | None]:
             coherence.grant(key, version)
             line = coherence.machine.line(key)
             rows[key] = line if line is not None and line.version == version else Passed(value, version)
-    _count_reads(call.host, [*results.values(), *repeat(_HELD, len(rows) - len(results))])
+    _count_reads(call.context, [*results.values(), *repeat(_HELD, len(rows) - len(results))])
     return rows
 
 
@@ -134,7 +134,7 @@ async def _ask_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[st
     results = {key: dict(_ABSENT) for key in await _absent(call, coherence, keys)}
     missing = [key for key in keys if key not in results]
     for first in range(0, len(missing), KEYS_MAX):
-        command = FillMany(tuple(missing[first : first + KEYS_MAX]), call.host.node_id)
+        command = FillMany(tuple(missing[first : first + KEYS_MAX]), call.context.node_id)
         results |= (await _replicate_read(call, command))["items"]
     return results
 
@@ -145,7 +145,7 @@ async def existing_keys(call: Call, keys: list[str]) -> list[str]:
     Another node may not have applied a removal yet, and its estimate of the cluster time may be earlier.
     """
     node = call.node()
-    coherence: Coherence = call.host.parts[Coherence]
+    coherence: Coherence = call.context.parts[Coherence]
     lines, now_ms = [coherence.machine.line(key) for key in keys], node.cluster_time_ms()
     existing = [line.key for line in lines if line is not None and line.is_live(now_ms)]
     if node.machine.version < Barrier.SINCE or (existing == keys and not coherence.has_recent_removals()):
@@ -184,12 +184,12 @@ def _check_guard(call: Call, asked: ReadBody) -> None:
 
 async def _guarded(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
     """The answer to a read that takes the lease to fill an absent key, or waits for whoever has it."""
-    here = call.host
-    lines = here.parts[FillLines]
+    context = call.context
+    lines = context.parts[FillLines]
     claim = call.idempotency_key or ""
     result = await lines.read(key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim)
     if result["hit"]:
-        return _filled(here.parts[Coherence], key, result)
+        return _filled(context.parts[Coherence], key, result)
     left_s = max(0, result["lease_expires_ms"] - call.node().cluster_time_ms()) / 1000
     if "lease" in result:
         replayed = {"replayed": True} if "replayed" in result else {}
@@ -222,10 +222,10 @@ def _filled(coherence: Coherence, key: str, result: dict[str, Any]) -> dict[str,
     return {**result, "val": Raw(result["val"])}
 
 
-def _count_reads(here: Host, results: list[dict[str, Any]]) -> None:
+def _count_reads(context: NodeContext, results: list[dict[str, Any]]) -> None:
     """A hit is a read that found its key, wherever; what a fill found is counted beside that."""
     hits = sum(1 for result in results if result["hit"])
-    here.metrics.served.cache_reads += len(results)
-    here.metrics.cache_hit_total.add(hits)
-    here.metrics.cache_miss_total.add(len(results) - hits)
-    here.metrics.cache_filled_total.add(sum(1 for result in results if result.get("source") == "fill"))
+    context.metrics.served.cache_reads += len(results)
+    context.metrics.cache_hit_total.add(hits)
+    context.metrics.cache_miss_total.add(len(results) - hits)
+    context.metrics.cache_filled_total.add(sum(1 for result in results if result.get("source") == "fill"))

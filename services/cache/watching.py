@@ -55,12 +55,12 @@ async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Ev
         ApiError: 400; 429, too many watch at this node; 503, the node stops or has no leader, and everything was told
             before.
     """
-    here = call.host
+    context = call.context
     if (asked.key is None) == (asked.prefix is None):
         raise bad_request("Give what to watch, as either `key` or `prefix`.")
-    key = None if asked.key is None else key_of(here, asked.key)
+    key = None if asked.key is None else key_of(context, asked.key)
     since = position_of(asked.since)
-    changes = here.parts[Changes]
+    changes = context.parts[Changes]
     # To look through the history takes a millisecond, and many may connect anew at once.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=asked.prefix or "", since=since)
@@ -73,7 +73,7 @@ async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Ev
                 yield []
             changes.begin(watcher)
         at = position_text(watcher.after)
-        yield [Event("ready", Ready(position=at, node=here.node_id), at)]
+        yield [Event("ready", Ready(position=at, node=context.node_id), at)]
         while True:
             await changes.turns.wait(min(watcher.size, EVENTS_PER_WRITE_MAX))
             told = watcher.take(EVENTS_PER_WRITE_MAX)
@@ -110,7 +110,7 @@ async def _check_position(call: Call, watcher: Watcher) -> None:
     no leader can tell, nothing comes that could be missed."""
     while watcher.ended is None:
         if await _is_current(call):
-            call.host.parts[Changes].check_position(watcher)
+            call.context.parts[Changes].check_position(watcher)
             return
 
 

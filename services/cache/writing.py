@@ -1,6 +1,6 @@
 """How the cache is written, and what this node may serve after it.
 
-    a value, whatever was there   shares an entry of the log with the others of the same turn (`GroupCommit`)
+    a value, whatever was there   shares an entry of the log with the others of the same turn (`WriteBatcher`)
     all else                      is an entry of its own
 
 An entry costs three nodes much the same for one value as for twenty: its record on each disk, its place in messages,
@@ -18,7 +18,7 @@ from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Put, PutItem, PutMany
 from mufakat_server.services.cache.replicated.directory import M
 from mufakat_server.services.cache.replicated.machine import keys_of
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
 #: Values that share an entry; a larger one has its own.
@@ -32,23 +32,23 @@ async def write(call: Call, command: Any) -> dict[str, Any]:
     """
     # Where the data of the group is damaged here, this says so, and there is nothing of what follows.
     call.node()
-    group_commit: GroupCommit = call.host.parts[GroupCommit]
+    write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
     is_plain = type(command) is Put and command.if_version is None and command.lease is None
     if is_plain and call.given_key is None and not call.is_behind_others():
         item = (command.key, command.value, command.ttl_ms, None)
-        return await asyncio.shield(group_commit.write((*item, command.tags) if command.tags else item))
-    group_commit.close()
-    return _settled(call.host, command, await call.replicate(command))
+        return await asyncio.shield(write_batcher.write((*item, command.tags) if command.tags else item))
+    write_batcher.close()
+    return _settled(call.context, command, await call.replicate(command))
 
 
-class GroupCommit:
+class WriteBatcher:
     """Writes values that came in the same turn of the loop as one entry.
 
     An entry holds each key once, so each writer gets the version of its own value.
     """
 
-    def __init__(self, here: Host) -> None:
-        self._here = here
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
         #: What takes in further values until the loop has heard everybody whose request had come.
         self._open: _Entry | None = None
 
@@ -73,23 +73,23 @@ class GroupCommit:
         if self._open is not entry:
             return
         self._open = None
-        items, node_id = tuple(entry.items.values()), self._here.node_id
+        items, node_id = tuple(entry.items.values()), self._context.node_id
         command: Put | PutMany = PutMany(items, node_id)
         if len(items) == 1:
             key, value, ttl_ms, _, *rest = items[0]
             command = Put(key, value, node_id, ttl_ms, tags=rest[0] if rest else ())
         try:
-            answer = propose(self._here.nodes[GROUP], command)
+            answer = propose(self._context.nodes[GROUP], command)
         except Exception as error:
             entry.answer.set_exception(error)
         else:
-            self._here.background.start("write values", self._settle(entry, command, answer))
+            self._context.background.start("write values", self._settle(entry, command, answer))
 
     async def _settle(
         self, entry: "_Entry", command: Put | PutMany, answer: Coroutine[Any, Any, dict[str, Any]]
     ) -> None:
         try:
-            entry.answer.set_result(_settled(self._here, command, await answer))
+            entry.answer.set_result(_settled(self._context, command, await answer))
         except asyncio.CancelledError:
             entry.answer.set_exception(OutcomeUnknown("this node stopped meanwhile"))
             raise
@@ -117,16 +117,16 @@ class _Entry:
         )
 
 
-def _settled(here: Host, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
+def _settled(context: NodeContext, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
     """To be called with the machine's answer as soon as it is there; returns it."""
     if answer["ok"]:
         # A commit also names keys that it only compares.
         keys = [key for key, *_ in command.changes] if isinstance(command, Commit) else keys_of(command)
-        here.metrics.served.cache_writes += len(keys)
+        context.metrics.served.cache_writes += len(keys)
         if answer.get("state") == M:
-            coherence = here.parts[Coherence]
+            coherence = context.parts[Coherence]
             for key in keys:
                 coherence.grant(key, answer["version"])
     elif answer["reason"] == "lease_lost":
-        here.metrics.cache_leases_lost_total.add()
+        context.metrics.cache_leases_lost_total.add()
     return answer

@@ -6,7 +6,7 @@ from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.errors import NoCluster
 from mufakat_server.services.launcher.home import DOWN
 from mufakat_server.services.launcher.lifecycle import Surroundings
-from mufakat_server.services.launcher.probe import Told
+from mufakat_server.services.launcher.probe import NodeReport
 
 
 def find_here() -> Here | None:
@@ -19,7 +19,7 @@ def find_here() -> Here | None:
     backend = surroundings.backend(cluster)
     calls = Calls(backend)
     told = calls.told_by_all(backend.topology.nodes)
-    addresses = [calls.address(node) for node in backend.topology.nodes if isinstance(told[node.id], Told)]
+    addresses = [calls.address(node) for node in backend.topology.nodes if isinstance(told[node.id], NodeReport)]
     if not addresses:
         home = surroundings.home.root
         raise NoCluster(f"The cluster in {home} is up, but none of its nodes answers. `mufakat status` says why.")

@@ -19,7 +19,7 @@ from mufakat_server.raft.storage.errors import StorageError
 from mufakat_server.services.cli import members as cli_members
 from mufakat_server.services.cli import settings as cli_settings
 from mufakat_server.services.cli import storage as cli_storage
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, in_words
 from mufakat_server.services.launcher.home import DOWN
 from mufakat_server.services.launcher.lifecycle import Request, Surroundings, check_processes_possible, down, up
@@ -119,7 +119,7 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
 def up_command(topology: str | None, mode: str | None, port_offset: int | None) -> None:
     """Start a cluster and wait until it is ready."""
     backend = up(Surroundings.of_this_shell(), Request(topology, mode, port_offset))
-    echo(f"{status_text(backend, roster(backend))}\n\n{next_steps(backend)}")
+    echo(f"{status_text(backend, cluster_view_of(backend))}\n\n{next_steps(backend)}")
 
 
 @main.command("down")
@@ -169,7 +169,7 @@ def status_command(as_json: bool, watch: bool) -> None:
         if as_json and (cluster is None or cluster.state == DOWN):
             click.echo(status_json(None, None))
         backend = surroundings.require_backend()
-        found = roster(backend)
+        found = cluster_view_of(backend)
         return status_json(backend, found) if as_json else status_text(backend, found)
 
     repeat(look, click.echo if as_json else echo, watch=watch)

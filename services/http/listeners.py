@@ -15,7 +15,7 @@ from mufakat_server.common.logs import get_logger
 from mufakat_server.common.parsers import join_address
 from mufakat_server.common.tls import Tls
 from mufakat_server.common.tls_site import PortListener, TlsPort, TlsSite
-from mufakat_server.services.http.routes import DIRECT_WAY, HOST
+from mufakat_server.services.http.routes import CONTEXT, FAST_PATH
 from mufakat_server.services.node.exit_reasons import CannotListen
 
 logger = get_logger("services.http.listeners")
@@ -56,7 +56,7 @@ def client_runner(
     """Serves clients, as the settings of `app` say. A handler whose client goes is cancelled: it may wait long.
     `spare_paths` may be asked for on a connection beyond those that there may be, and `plain_paths` without TLS where
     that is spoken."""
-    settings = app[HOST].settings
+    settings = app[CONTEXT].settings
     limits = Limits(
         connections_max=shares.clients,
         connections_per_address_max=settings.connections_per_address_max,
@@ -68,7 +68,7 @@ def client_runner(
         body_timeout_s=settings.body_timeout_ms / 1000,
         bytes_per_second_min=settings.body_bytes_per_second_min,
     )
-    return _runner(app, app, "clients", limits, handler_cancellation=True, find=app[DIRECT_WAY], **options)
+    return _runner(app, app, "clients", limits, handler_cancellation=True, find=app[FAST_PATH], **options)
 
 
 def peer_runner(
@@ -149,7 +149,7 @@ def _probe_silence(opened: OpenPort) -> None:
 def _runner(
     app: web.Application, served: web.Application, name: str, limits: Limits, **options: Any
 ) -> ListenerRunner:
-    metrics = app[HOST].metrics
+    metrics = app[CONTEXT].metrics
 
     def count_refused(reason: str) -> None:
         metrics.http_refused_total.labels(name, reason).add()

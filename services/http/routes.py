@@ -1,11 +1,11 @@
 """Serves the operations over HTTP, with one route for each row of the operation table.
 
 A returned value becomes a 200 response, and an exception becomes an error response. A client that disconnects cancels
-its operation. If the response cannot be sent, the undo hook of the call runs (`Call.take_back`).
+its operation. If the response cannot be sent, the undo hook of the call runs (`Call.undo`).
 
 A request takes one of two paths, and both send the same bytes:
 
-- The fast path (`DirectWay`) skips aiohttp's router and middleware. It takes short, complete, authorized requests for
+- The fast path (`FastPath`) skips aiohttp's router and middleware. It takes short, complete, authorized requests for
   operations that return JSON.
 - All other requests go through the middleware to the handlers of `routes_of`.
 """
@@ -47,17 +47,17 @@ from mufakat_server.services.api.operation import GET, File, Kind, Operation, Te
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.http.events import LAST_EVENT_ID, stream_events
 from mufakat_server.services.http.guard import Guard, check_own_page, role_of
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
 #: A client that takes no bytes of its file for so long is given up: what the file is made of costs memory.
 FILE_STALL_SECONDS_MAX = 30.0
 
 #: The node that an application serves.
-HOST: web.AppKey[Host] = web.AppKey("host", Host)
+CONTEXT: web.AppKey[NodeContext] = web.AppKey("host", NodeContext)
 
 #: The fast path of an application, for its listener.
-DIRECT_WAY: "web.AppKey[DirectWay]" = web.AppKey("fast path")
+FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
 
 _IDEMPOTENCY_KEY = istr("Idempotency-Key")
 _STATUS = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
@@ -74,9 +74,9 @@ class HttpCall(Call):
     __slots__ = ("_connection", "_headers", "_method")
 
     def __init__(
-        self, host: Host, group: str, method: str, headers: CIMultiDictProxy[str], connection: RequestHandler
+        self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str], connection: RequestHandler
     ) -> None:
-        super().__init__(host, group)
+        super().__init__(context, group)
         self._method = method
         self._headers = headers
         self._connection = connection
@@ -87,7 +87,7 @@ class HttpCall(Call):
 
     @property
     def role(self) -> str | None:
-        return role_of(self._headers, self.host.settings)
+        return role_of(self._headers, self.context.settings)
 
     @property
     def asked_from(self) -> str | None:
@@ -101,11 +101,11 @@ class HttpCall(Call):
     def replicate_at(
         self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        self.host.sharing.on_command(HTTP)
+        self.context.sharing.on_command(HTTP)
         return super().replicate_at(node, command, asked, step=step)
 
     def has_gone(self) -> bool:
-        return has_hung_up(self._connection, self.host.outside.is_hung_up)
+        return has_hung_up(self._connection, self.context.environment.is_hung_up)
 
     @property
     def is_connected(self) -> bool:
@@ -118,9 +118,9 @@ class HttpCall(Call):
             check_own_page(self._headers)
 
 
-def routes_of(operations: Iterable[Operation], here: Host) -> list[web.RouteDef]:
-    """The routes of these operations at `here`."""
-    handlers = [(each, _handler(each, here)) for each in operations]
+def routes_of(operations: Iterable[Operation], context: NodeContext) -> list[web.RouteDef]:
+    """The routes of these operations at `context`."""
+    handlers = [(each, _handler(each, context)) for each in operations]
     return [_route(each, path, handler) for each, handler in handlers for path in each.paths]
 
 
@@ -130,25 +130,25 @@ def _route(operation: Operation, path: str, handler: Handler) -> web.RouteDef:
     return web.post(path, handler)
 
 
-def _handler(operation: Operation, here: Host) -> Handler:
+def _handler(operation: Operation, context: NodeContext) -> Handler:
     answer = {Kind.ANSWER: _answer, Kind.EVENTS: _tell_events, Kind.FILE: _send_file}[operation.kind]
 
     async def handle(request: web.Request) -> web.StreamResponse:
-        body = await _read(request, operation, here)
-        call = HttpCall(here, operation.group, request.method, request.headers, request.protocol)
+        body = await _read(request, operation, context)
+        call = HttpCall(context, operation.group, request.method, request.headers, request.protocol)
         return await answer(request, operation, call, body)
 
     return handle
 
 
-async def _read(request: web.Request, operation: Operation, here: Host) -> Any:
+async def _read(request: web.Request, operation: Operation, context: NodeContext) -> Any:
     """What a request asks, as the struct of its operation."""
     kind = operation.body
     if not kind.__struct_fields__:
         return kind()
     if operation.at.method == GET:
         return read_query(request, kind)
-    return await read_body(request, kind, here.body_turns)
+    return await read_body(request, kind, context.body_turns)
 
 
 async def _answer(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
@@ -156,24 +156,24 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     if type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
     response = encoded_response(content)
-    if call.take_back is not None:
+    if call.undo is not None:
         await tell(call, partial(write, request, response))
     # Last, with no await before its time is taken: the two are read together.
-    count_declined(operation, call.host, answer)
+    count_declined(operation, call.context, answer)
     return response
 
 
 async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
     """The operation's one answer, and how it is sent. If that fails, its caller does not hear of it: what it says is
     to be taken back is taken back."""
-    if call.host.starting:
-        await call.host.wait_started(operation.group)
+    if call.context.starting:
+        await call.context.wait_started(operation.group)
     try:
         answer = await operation.carry_out(call, body)
         return answer, answer.body if type(answer) is Text else encode(answer)
     except BaseException:
-        if call.take_back is not None:
-            call.take_back()
+        if call.undo is not None:
+            call.undo()
         raise
 
 
@@ -189,8 +189,8 @@ async def tell(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
         # Whoever writes the response for us meets the same, and knows that it is no error.
         pass
     finally:
-        if not is_told and call.take_back is not None:
-            call.take_back()
+        if not is_told and call.undo is not None:
+            call.undo()
 
 
 async def write(request: web.Request, response: web.Response) -> None:
@@ -199,17 +199,17 @@ async def write(request: web.Request, response: web.Response) -> None:
     await response.write_eof()
 
 
-def count_declined(operation: Operation, here: Host, answer: Any) -> None:
+def count_declined(operation: Operation, context: NodeContext, answer: Any) -> None:
     """Count an answer that says "not done", which has the status of one that says "done"."""
     if not getattr(answer, "ok", True):
-        here.metrics.declined[operation.name] += 1
+        context.metrics.declined[operation.name] += 1
 
 
 async def _tell_events(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
     since = request.headers.get(LAST_EVENT_ID)
     if since:
         body.since = since
-    await call.host.wait_started(operation.group)
+    await call.context.wait_started(operation.group)
     async with aclosing(operation.carry_out(call, body)) as events:
         return await stream_events(request, events)
 
@@ -232,15 +232,15 @@ async def _send_file(request: web.Request, operation: Operation, call: HttpCall,
         return response
 
 
-class DirectWay:
+class FastPath:
     """Finds who answers a request directly: `common.http_fast_path.Find`."""
 
-    def __init__(self, here: Host, table: Table, guard: Guard) -> None:
+    def __init__(self, context: NodeContext, table: Table, guard: Guard) -> None:
         self._guard = guard
-        self._body_bytes_max = here.settings.body_bytes_max
+        self._body_bytes_max = context.settings.body_bytes_max
         self._operations = {
-            (each.at.method, path): _Operation(each, here, path)
-            for each in table.carried(here.settings.groups)
+            (each.at.method, path): _Operation(each, context, path)
+            for each in table.carried(context.settings.groups)
             if each.kind is Kind.ANSWER and Text not in each.answers
             for path in each.paths
         }
@@ -261,10 +261,10 @@ class DirectWay:
 class _Operation:
     """An operation as one of its paths asks for it."""
 
-    def __init__(self, operation: Operation, here: Host, path: str) -> None:
+    def __init__(self, operation: Operation, context: NodeContext, path: str) -> None:
         self.right = operation.right
         self._operation = operation
-        self._here = here
+        self._context = context
         self._path = path
         kind = operation.body
         #: What is read where nothing can be asked for.
@@ -275,18 +275,18 @@ class _Operation:
     async def answer(self, connection: DirectHandler, message: RawRequestMessage, body: bytes) -> None:
         """See `common.http_fast_path.Answer`."""
         started, status, answer = perf_counter(), CLIENT_CLOSED_REQUEST, b""
-        operation, here = self._operation, self._here
+        operation, context = self._operation, self._context
         try:
             if len(body) > SHORT_BODY_BYTES_MAX:
-                await self._here.body_turns.wait(len(body))
+                await self._context.body_turns.wait(len(body))
             asked = self._read(message, body)
-            call = HttpCall(here, operation.group, message.method, message.headers, connection)
+            call = HttpCall(context, operation.group, message.method, message.headers, connection)
             done, content = await carry_out(operation, call, asked)
             answer = _written(200, content)
-            if call.take_back is not None:
+            if call.undo is not None:
                 await tell(call, partial(connection.send, answer))
                 answer = b""
-            count_declined(operation, here, done)
+            count_declined(operation, context, done)
             status = 200
         except Exception as error:
             refusal = error if isinstance(error, ApiError) else from_raft(error)
@@ -307,7 +307,7 @@ class _Operation:
     def _count(self, status: int, seconds: float) -> None:
         observe = self._observe.get(status)
         if observe is None:
-            family, method = self._here.metrics.http_request_seconds, self._operation.at.method
+            family, method = self._context.metrics.http_request_seconds, self._operation.at.method
             observe = self._observe[status] = family.labels(self._path, method, str(status)).observe
         observe(seconds)
 

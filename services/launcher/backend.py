@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
 
-from mufakat_server.services.launcher.errors import InTheWay
+from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_view import LogView, by_time
 from mufakat_server.services.launcher.probe import ask_health, of_cluster
@@ -147,7 +147,7 @@ def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
     if taken:
         some = "Port" if len(taken) == 1 else "Ports"
         named = ", ".join(f"{port} ({node.id})" for port, node in taken.items())
-        raise InTheWay(
+        raise Conflict(
             f"{some} {named} on {host}: taken by {_who_listens(host, [*taken])}. End it, or move the whole cluster "
             "to other ports with `--port-offset 1000`."
         )

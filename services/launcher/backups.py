@@ -20,7 +20,7 @@ from mufakat_server.services.launcher.access import Access, access_to
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.backup_files import check_target, write_backup
 from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.cluster_view import Roster, Seat
+from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
 from mufakat_server.services.launcher.data_folders import checked_id, one_group_folder, reading_under
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, reason
 from mufakat_server.services.launcher.lifecycle import Surroundings
@@ -79,7 +79,7 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
     electing."""
     calls = Calls(backend)
 
-    def ready_ones(now: Roster) -> list[Seat]:
+    def ready_ones(now: ClusterView) -> list[ClusterMember]:
         members = ((seat, seat.answer) for seat in now.members(group))
         return [seat for seat, told in members if told and (here := told.groups.get(group)) and here.ready]
 

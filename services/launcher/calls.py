@@ -11,8 +11,8 @@ from typing import Any
 from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.access import SILENT, UNTRUSTED, Access, access, call
 from mufakat_server.services.launcher.backend import Backend
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay
-from mufakat_server.services.launcher.probe import Told, ask_health, ask_status, of_cluster
+from mufakat_server.services.launcher.errors import ClusterError, Conflict
+from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_status, of_cluster
 from mufakat_server.services.launcher.topology import Node
 
 #: Statuses after which another node may have a better answer.
@@ -30,8 +30,8 @@ class Calls:
         """The address at which the node serves its clients, seen from here."""
         return node.host or self._backend.host, node.client_port
 
-    def told(self, node: Node) -> Told | str:
-        """What the node says about itself; else why it says nothing. Raises InTheWay if a node of another cluster
+    def told(self, node: Node) -> NodeReport | str:
+        """What the node says about itself; else why it says nothing. Raises Conflict if a node of another cluster
         answers there."""
         if self.access.token:
             # A listener gets no token of ours before it has said that it is of this cluster.
@@ -44,19 +44,19 @@ class Calls:
             return answer
         self._check(node, answer.id, answer.cluster)
         if not self._backend.is_own(node, answer.data_dir):
-            raise InTheWay(
+            raise Conflict(
                 f"{join_address(*self.address(node))} is a copy of {node.id} that runs on {answer.data_dir}, and not "
                 "the node of this home. End it, or move one of the two with `--port-offset`."
             )
         return answer
 
-    def told_by_all(self, nodes: Sequence[Node]) -> dict[str, Told | str]:
+    def told_by_all(self, nodes: Sequence[Node]) -> dict[str, NodeReport | str]:
         """What each node says, by its id; for a node of another cluster, a sentence. All are asked at once."""
 
-        def ask(node: Node) -> Told | str:
+        def ask(node: Node) -> NodeReport | str:
             try:
                 return self.told(node)
-            except InTheWay as error:
+            except Conflict as error:
                 return str(error)
 
         with ThreadPoolExecutor(max_workers=len(nodes) or 1) as pool:
@@ -73,7 +73,7 @@ class Calls:
         ours = self._backend.cluster.id
         is_ours = cluster == ours or (cluster is None and not self._backend.says_cluster(node))
         if not is_ours or id != node.id:
-            raise InTheWay(
+            raise Conflict(
                 f"{join_address(*self.address(node))} is {id or 'a node'} of {of_cluster(cluster)}, and not "
                 f"{node.id} of this one ({ours or 'without an id'}). End it, or move this cluster: `mufakat down`, "
                 "then `mufakat up --port-offset 1000`."

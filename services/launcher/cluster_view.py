@@ -12,24 +12,24 @@ from mufakat_server.common.parsers import parse_address
 from mufakat_server.services.launcher.access import LOOPBACK_HOSTS
 from mufakat_server.services.launcher.backend import Backend, NodeProcess
 from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.probe import GroupTold, Told
+from mufakat_server.services.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.process_file import look_any_release
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
+class ClusterMember:
     """One node, with all that we could learn about it."""
 
     node: Node
     process: NodeProcess
     #: What it says about itself; else why it says nothing.
-    told: Told | str
+    told: NodeReport | str
     #: What the others name it, by group: "voter" or "learner"; "none" if they do not name it, "" if nobody says.
     memberships: dict[str, str]
 
     @property
-    def answer(self) -> Told | None:
+    def answer(self) -> NodeReport | None:
         return None if isinstance(self.told, str) else self.told
 
     @property
@@ -46,34 +46,34 @@ class Seat:
 
 
 @dataclass(frozen=True, slots=True)
-class Roster:
+class ClusterView:
     """The nodes of a cluster at one moment, those of its topology first."""
 
-    seats: tuple[Seat, ...]
+    seats: tuple[ClusterMember, ...]
 
-    def members(self, group: str) -> list[Seat]:
+    def members(self, group: str) -> list[ClusterMember]:
         """The members of a group; if nobody says who they are, the nodes that carry it."""
         return [seat for seat in self.seats if seat.memberships.get(group, "none") != "none"]
 
-    def voters(self, group: str) -> list[Seat]:
+    def voters(self, group: str) -> list[ClusterMember]:
         return [seat for seat in self.seats if seat.memberships.get(group) in ("voter", "")]
 
-    def seat(self, node_id: str) -> Seat | None:
+    def seat(self, node_id: str) -> ClusterMember | None:
         return next((seat for seat in self.seats if seat.node.id == node_id), None)
 
-    def leaders(self, group: str) -> dict[str, GroupTold]:
+    def leaders(self, group: str) -> dict[str, GroupReport]:
         """The members that say they lead `group`, by id: none during an election, and for a moment two after it."""
         told = {seat.node.id: seat.answer.groups.get(group) for seat in self.members(group) if seat.answer}
         return {node_id: known for node_id, known in told.items() if known and known.role == "leader"}
 
 
-def roster(backend: Backend, group: str = "") -> Roster:
+def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
     """Ask the nodes that run who they are and who belongs to their groups: all nodes, or those that carry `group`."""
     calls = Calls(backend)
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
     asked = tuple(node for node in nodes if processes[node.id].is_running)
-    told: dict[str, Told | str] = {node.id: "does not run" for node in nodes}
+    told: dict[str, NodeReport | str] = {node.id: "does not run" for node in nodes}
     told.update(calls.told_by_all(asked))
     views = _views(told)
     beyond = _beyond(views, told, {node.id for node in backend.topology.nodes})
@@ -81,18 +81,18 @@ def roster(backend: Backend, group: str = "") -> Roster:
     beyond = tuple(_located(node, told[node.id]) for node in beyond)
     groups = backend.topology.groups()
     processes.update((node.id, backend.process_of(node)) for node in beyond)
-    return Roster(
+    return ClusterView(
         tuple(
-            Seat(node, processes[node.id], told[node.id], _memberships(node, groups, views))
+            ClusterMember(node, processes[node.id], told[node.id], _memberships(node, groups, views))
             for node in (*nodes, *beyond)
         )
     )
 
 
-def _views(told: dict[str, Told | str]) -> dict[str, GroupTold]:
+def _views(told: dict[str, NodeReport | str]) -> dict[str, GroupReport]:
     """For each group, what the best informed node says: a leader of the latest term, else the node that is furthest
     ahead."""
-    best: dict[str, GroupTold] = {}
+    best: dict[str, GroupReport] = {}
     for answer in told.values():
         for group, known in () if isinstance(answer, str) else answer.groups.items():
             if known.voters and (group not in best or _rank(known) > _rank(best[group])):
@@ -100,11 +100,11 @@ def _views(told: dict[str, Told | str]) -> dict[str, GroupTold]:
     return best
 
 
-def _rank(known: GroupTold) -> tuple[bool, int, int]:
+def _rank(known: GroupReport) -> tuple[bool, int, int]:
     return known.role == "leader", known.term, known.commit_index
 
 
-def _beyond(views: dict[str, GroupTold], told: dict[str, Told | str], known: set[str]) -> tuple[Node, ...]:
+def _beyond(views: dict[str, GroupReport], told: dict[str, NodeReport | str], known: set[str]) -> tuple[Node, ...]:
     """The members that are not managed here."""
     addresses: dict[str, str] = {}
     for answer in told.values():
@@ -125,7 +125,7 @@ def _beyond(views: dict[str, GroupTold], told: dict[str, Told | str], known: set
     return tuple(nodes)
 
 
-def _located(node: Node, told: Told | str) -> Node:
+def _located(node: Node, told: NodeReport | str) -> Node:
     """The node with its data directory, if it runs on this machine and its process is found there."""
     if isinstance(told, str) or node.host not in LOOPBACK_HOSTS or not told.data_dir:
         return node
@@ -138,7 +138,7 @@ def _located(node: Node, told: Told | str) -> Node:
     return replace(node, data_dir=told.data_dir, groups=tuple(told.groups) or node.groups)
 
 
-def _memberships(node: Node, groups: tuple[str, ...], views: dict[str, GroupTold]) -> dict[str, str]:
+def _memberships(node: Node, groups: tuple[str, ...], views: dict[str, GroupReport]) -> dict[str, str]:
     found = {}
     for group in groups:
         if group not in node.groups:

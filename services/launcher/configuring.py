@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 
-from mufakat_server.services.launcher.errors import InTheWay
+from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Cluster, new_cluster
 from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import echo, table
@@ -46,7 +46,7 @@ def set_settings(surroundings: Surroundings, assignments: Sequence[str]) -> None
         given = assigned(assignments, surroundings.environ)
         id, secret = given.pop(ID_VARIABLE, None), given.pop(SECRET_VARIABLE, None)
         if runs and (id, secret) != (None, None):
-            raise InTheWay("Nodes with two ids or secrets do not talk to each other: `mufakat down` first.")
+            raise Conflict("Nodes with two ids or secrets do not talk to each other: `mufakat down` first.")
         # Check everything before writing anything.
         after = changed(cluster, given)
         if id is not None:

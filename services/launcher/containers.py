@@ -28,7 +28,7 @@ from mufakat_server.services.launcher.engine import (
     revision,
     run_logged,
 )
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.redis_ports import redis_port
 from mufakat_server.services.launcher.settings import ID_VARIABLE, SECRET_VARIABLE
@@ -144,7 +144,7 @@ class DockerBackend(Backend):
         Raises ImageNotBuilt if that fails."""
         existing = self._containers()
         if existing:
-            raise InTheWay(
+            raise Conflict(
                 f"Containers of the compose project {self._project!r} exist already "
                 f"({', '.join(sorted(existing))}) and were not started by this command. Remove them "
                 f"with `{' '.join(self._engine.compose)} -p {self._project} down` in docker/ first."
@@ -164,7 +164,7 @@ class DockerBackend(Backend):
         """Check that a new cluster does not begin on what another one has stored: its nodes would refuse that. What
         says no cluster is of the release fc3f489, which kept no `cluster.json` while a cluster was down."""
         if self._home.cluster() is None and (volumes := self._volumes()) and self._say_cluster(volumes):
-            raise InTheWay(
+            raise Conflict(
                 f"Volumes of another cluster are here, and {self._home.root} describes none. Set MUFAKAT_HOME to the "
                 f"folder of that cluster; or delete what it stored: `docker volume rm {' '.join(volumes)}`."
             )

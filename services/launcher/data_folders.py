@@ -11,7 +11,7 @@ from pathlib import Path
 from mufakat_server.common.parsers import GROUPS, parse_node_id
 from mufakat_server.raft.storage import DataDirectoryInUse, StorageError
 from mufakat_server.raft.storage.dump import Found, data_directories
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError, unreadable
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError, unreadable
 
 
 def quoted(paths: Iterable[Path]) -> str:
@@ -25,7 +25,7 @@ def reading_under(root: Path) -> Iterator[None]:
     try:
         yield
     except DataDirectoryInUse as error:
-        raise InTheWay(f"A node runs on it: {error}. Stop it first.") from error
+        raise Conflict(f"A node runs on it: {error}. Stop it first.") from error
     except StorageError as error:
         raise ClusterError(f"{error}.") from error
     except OSError as error:

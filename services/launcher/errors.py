@@ -4,7 +4,7 @@ The errors are those of the commands for data, which `mufakat_cli.errors` draws,
 
     ClusterError            exit 1: it was tried and failed
         UsageError          exit 2: the arguments mean nothing (an unknown node, for example)
-        InTheWay            exit 3: something is in the way (a port in use, another cluster, a cluster half up)
+        Conflict            exit 3: something is in the way (a port in use, another cluster, a cluster half up)
         NoCluster           exit 4: no cluster is up
 
 Every message is one or two sentences that say what is wrong and what to do. Any function of this package may raise
@@ -14,11 +14,11 @@ these errors, which end the command. A docstring names an error only if callers 
 import errno
 from pathlib import Path
 
-from mufakat_cli.errors import Ended as ClusterError
-from mufakat_cli.errors import InTheWay, NoCluster
-from mufakat_cli.errors import Wrong as UsageError
+from mufakat_cli.errors import BadUsage as UsageError
+from mufakat_cli.errors import CommandFailed as ClusterError
+from mufakat_cli.errors import Conflict, NoCluster
 
-__all__ = ["ClusterError", "InTheWay", "NoCluster", "UsageError", "in_words", "reason", "unreadable"]
+__all__ = ["ClusterError", "Conflict", "NoCluster", "UsageError", "in_words", "reason", "unreadable"]
 
 #: What to do about the system's errors that commands can get, by number.
 _ADVICE = {

@@ -27,7 +27,7 @@ import msgspec
 
 from mufakat_server.common.config import CLUSTER_SECRET_LENGTH_MIN
 from mufakat_server.raft.storage.cluster import kept_cluster
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, NoCluster, UsageError
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node, Topology
 from mufakat_server.services.process_file import look_any_release
 
@@ -287,7 +287,7 @@ class Home:
         if not given or given == kept:
             return kept or self.keep_secret(secrets.token_urlsafe(32))
         if kept:
-            raise InTheWay(
+            raise Conflict(
                 f"MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret that this cluster uses (in "
                 f"{self._secret_path}). Unset it; or, while the cluster is down, change the cluster's with "
                 "`mufakat config set MUFAKAT_CLUSTER_SECRET`."
@@ -315,7 +315,7 @@ class Home:
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                raise InTheWay(
+                raise Conflict(
                     f"Another mufakat command is starting or stopping nodes in {self.root}. Try again "
                     "when it has finished."
                 ) from None

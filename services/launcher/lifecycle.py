@@ -8,10 +8,10 @@ from pathlib import Path
 
 from mufakat_server.services import process_file
 from mufakat_server.services.launcher.backend import Backend
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.containers import DockerBackend
 from mufakat_server.services.launcher.engine import Engine, ImageNotBuilt, detect_engine
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay
+from mufakat_server.services.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.launcher.home import DOWN, STARTING, UP, Cluster, Home, Record, new_cluster
 from mufakat_server.services.launcher.journal import remove_journal, restores_into, unfinished_restore
 from mufakat_server.services.launcher.local import SERVE_COMMAND, LocalBackend
@@ -210,7 +210,7 @@ def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) ->
     assert record is not None
     wanted = request.record(record, request.mode or record.mode)
     if wanted != record:
-        raise InTheWay(
+        raise Conflict(
             f"A cluster is up already: {record}; you asked for {wanted}. Take it "
             "down first with `mufakat down` (`make down`)."
         )
@@ -232,11 +232,11 @@ def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) ->
         if len(missing) == len(processes):
             backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
         _start(surroundings.home, backend)
-    elif set(missing) <= (removed := {seat.node.id for seat in roster(backend).seats if seat.is_removed}):
+    elif set(missing) <= (removed := {seat.node.id for seat in cluster_view_of(backend).seats if seat.is_removed}):
         echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no member any more.")
     else:
         states = ", ".join(f"{node_id} ({processes[node_id].state})" for node_id in missing)
-        raise InTheWay(
+        raise Conflict(
             f"The cluster is half up ({record}): {states}. `mufakat start "
             f"{' '.join(missing)}` starts what is missing, `mufakat down` ends the rest."
         )

@@ -16,7 +16,7 @@ from mufakat_server.common.config import VARIABLE_PREFIX
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, in_words
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, in_words
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_tail import LogTail
 from mufakat_server.services.launcher.printing import echo
@@ -118,7 +118,7 @@ class LocalBackend(Backend):
             # From here on somebody holds the data directory: we, then the process, even if we are killed in between.
             lock = _reserved(self.data_dir(node))
         except DataDirectoryInUse as error:
-            raise InTheWay(
+            raise Conflict(
                 f"{node.id} runs already: {self.data_dir(node)} is held by its process or by a command at work on it."
             ) from error
         except OSError as error:

@@ -13,8 +13,8 @@ from mufakat_server.common.parsers import join_address, parse_node_id
 from mufakat_server.services.launcher.access import LOOPBACK_HOSTS, Access, access_to, address_of
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.calls import Calls, first_answer
-from mufakat_server.services.launcher.cluster_view import Seat, roster
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError
+from mufakat_server.services.launcher.cluster_view import ClusterMember, cluster_view_of
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import echo, table
 from mufakat_server.services.launcher.probe import ask_health, of_cluster
@@ -112,14 +112,14 @@ def scale(surroundings: Surroundings, group: str, count: int) -> None:
     # Where all nodes carry the same groups, a new one joins all of them.
     is_alone = len({node.groups for node in backend.topology.nodes}) > 1
     whom, groups = Whom(group=group if is_alone else None), [group] if is_alone else backend.topology.groups()
-    for seat in roster(backend, group).seats:
+    for seat in cluster_view_of(backend, group).seats:
         # What an interrupted command left behind runs and is no member, or is one of some groups only.
         if seat.node.id not in backend.topology.added or _stop_added(surroundings, seat.node.id):
             continue
         if len({seat.memberships.get(each, "none") != "none" for each in groups}) > 1:
             remove_member(surroundings, whom, seat.node.id)
     backend = surroundings.require_backend()
-    while len(members := [seat.node.id for seat in roster(backend, group).members(group)]) != count:
+    while len(members := [seat.node.id for seat in cluster_view_of(backend, group).members(group)]) != count:
         if len(members) < count:
             member = _free_id(backend, group)
             add_member(surroundings, whom, member, "")
@@ -173,7 +173,7 @@ def _stop_added(surroundings: Surroundings, member: str) -> bool:
         node = _managed(backend, member)
         if node is None or node.data_dir or member not in backend.topology.added:
             return False
-        seat = roster(backend).seat(member)
+        seat = cluster_view_of(backend).seat(member)
         if seat is not None and seat.memberships and not seat.is_removed:
             return False
         backend.dismiss(node)
@@ -225,7 +225,7 @@ def _new_node(backend: Backend, group: str | None, member: str) -> Node:
         ports = _ports(backend, node)
         if not taken.intersection(ports) and all(is_port_free(backend.host, each) for each in ports):
             return node
-    raise InTheWay(f"There is no free port for {member} above those of {', '.join(carried)}.")
+    raise Conflict(f"There is no free port for {member} above those of {', '.join(carried)}.")
 
 
 def _ports(backend: Backend, node: Node) -> tuple[int, ...]:
@@ -241,7 +241,7 @@ def _look_after(surroundings: Surroundings, member: str) -> None:
         if _managed(backend, member) is not None:
             return
         for _ in looks(LEARN_SECONDS_MAX):
-            seat = roster(backend).seat(member)
+            seat = cluster_view_of(backend).seat(member)
             if seat is None or seat.node.host not in LOOPBACK_HOSTS:
                 return
             if seat.node.data_dir:
@@ -269,7 +269,7 @@ def _audiences(surroundings: Surroundings, whom: Whom, member: str = "") -> Iter
         yield Audience((address,), whom.group, access)
         return
     backend = surroundings.require_backend()
-    calls, now = Calls(backend), roster(backend)
+    calls, now = Calls(backend), cluster_view_of(backend)
     if whom.group is not None:
         backend.topology.members(whom.group)
         yield _audience(calls, [seat for seat in now.seats if whom.group in seat.node.groups], whom.group, member)
@@ -281,7 +281,7 @@ def _audiences(surroundings: Surroundings, whom: Whom, member: str = "") -> Iter
         yield _audience(calls, [seat for seat in now.seats if seat.node.groups == groups], None, member)
 
 
-def _audience(calls: Calls, seats: list[Seat], group: str | None, member: str) -> Audience:
+def _audience(calls: Calls, seats: list[ClusterMember], group: str | None, member: str) -> Audience:
     strangers = [seat.told for seat in seats if isinstance(seat.told, str) and seat.process.is_running]
     asked = [seat for seat in seats if seat.answer is not None]
     if not asked and strangers:

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from mufakat_server.services.launcher.backend import Backend, NodeProcess
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.home import DOWN, UP, Cluster, Home
 from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import echo
-from mufakat_server.services.launcher.probe import GroupTold
+from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import let_end, look_while_electing, looks, wait_live
 
@@ -93,7 +93,7 @@ def _found(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
     wanted = dict.fromkeys(node_ids)
     topology = backend.topology
     if set(wanted) - {node.id for node in topology.nodes}:
-        topology = topology.with_added(tuple(seat.node for seat in roster(backend).seats))
+        topology = topology.with_added(tuple(seat.node for seat in cluster_view_of(backend).seats))
     return [topology.node(node_id) for node_id in wanted]
 
 
@@ -126,10 +126,10 @@ def kill_leader(surroundings: Surroundings, group: str) -> None:
     echo(_way_back(backend, seat.node))
 
 
-def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, GroupTold]:
+def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, GroupReport]:
     """The node that leads the group in a later term, once there is one, and what it says."""
     for _ in looks(NEW_LEADER_SECONDS_MAX, pause_seconds=LEADER_POLL_SECONDS):
-        leading = max(roster(backend, group).leaders(group).items(), key=_term, default=None)
+        leading = max(cluster_view_of(backend, group).leaders(group).items(), key=_term, default=None)
         if leading and leading[1].term > old_term:
             return leading
     raise ClusterError(
@@ -138,5 +138,5 @@ def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, Gro
     )
 
 
-def _term(item: tuple[str, GroupTold]) -> int:
+def _term(item: tuple[str, GroupReport]) -> int:
     return item[1].term

@@ -12,7 +12,7 @@ from mufakat_server.services.launcher.access import PUBLIC, SILENT, UNTRUSTED, A
 PROBE_TIMEOUT_SECONDS = 2.0
 
 
-class GroupTold(Struct, frozen=True):
+class GroupReport(Struct, frozen=True):
     """The state of one group, as one node sees it."""
 
     #: "leader", "follower" or "candidate".
@@ -39,7 +39,7 @@ class Disk(Struct, frozen=True):
     free_bytes: int
 
 
-class Told(Struct, frozen=True):
+class NodeReport(Struct, frozen=True):
     """What `/status` says, and which node said it. Nodes of earlier releases leave out what has a default."""
 
     id: str
@@ -53,7 +53,7 @@ class Told(Struct, frozen=True):
     disk: Disk | None = None
     #: host:port at which it serves Redis's clients; None if it does not.
     redis: str | None = None
-    groups: dict[str, GroupTold] = {}
+    groups: dict[str, GroupReport] = {}
     #: Why it is not ready, by group; empty if it is ready.
     not_ready: dict[str, str] = {}
     #: What is damaged, by group.
@@ -63,7 +63,7 @@ class Told(Struct, frozen=True):
 
 
 # Many threads read such answers at one time, and msgspec crashes where several are the first to convert to a type.
-Decoder(Told)
+Decoder(NodeReport)
 
 
 def ask_health(host: str, port: int) -> tuple[str, str | None] | str:
@@ -82,7 +82,7 @@ def of_cluster(id: str | None) -> str:
     return f"the cluster {id}" if id else "a cluster without an id"
 
 
-def ask_status(host: str, port: int, access: Access = PUBLIC) -> Told | str:
+def ask_status(host: str, port: int, access: Access = PUBLIC) -> NodeReport | str:
     """What the node there says about itself; else why it says nothing, in words."""
     status, answer = call((host, port), "/status", access=access, timeout_seconds=PROBE_TIMEOUT_SECONDS)
     if status == SILENT:
@@ -94,6 +94,6 @@ def ask_status(host: str, port: int, access: Access = PUBLIC) -> Told | str:
     if status != 200 or "groups" not in answer:
         return f"answers {status} to /status: another program, or another version of mufakat"
     try:
-        return convert(answer, Told)
+        return convert(answer, NodeReport)
     except ValidationError:
         return "answers what cannot be read to /status: another version of mufakat"

@@ -8,7 +8,7 @@ group is sound without this node: that majority has all that was ever acknowledg
 
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.cluster_view import Roster, Seat
+from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import echo
@@ -54,15 +54,15 @@ def repair_node(surroundings: Surroundings, node_id: str) -> None:
     echo(f"{node_id} has its data back from the others and votes again ({seconds:.1f} s).")
 
 
-def _sound_member(backend: Backend, damaged: Node, group: str) -> Seat:
+def _sound_member(backend: Backend, damaged: Node, group: str) -> ClusterMember:
     """A member of a majority of the group's voters that is sound without the damaged node. It waits if they run and
     may be electing."""
 
-    def sound_ones(now: Roster) -> list[Seat]:
+    def sound_ones(now: ClusterView) -> list[ClusterMember]:
         others = [seat for seat in now.voters(group) if seat.node.id != damaged.id]
         return [seat for seat in others if seat.answer and (told := seat.answer.groups.get(group)) and told.ready]
 
-    def majority(now: Roster) -> int:
+    def majority(now: ClusterView) -> int:
         return len(now.voters(group)) // 2 + 1
 
     sound, now = look_while_electing(sound_ones, backend, group, majority)
@@ -78,7 +78,7 @@ def _sound_member(backend: Backend, damaged: Node, group: str) -> Seat:
     return sound[0]
 
 
-def _admit_anew(calls: Calls, backend: Backend, node: Node, group: str, helper: Seat) -> None:
+def _admit_anew(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
     """Make the group forget the node's former disk and expect a new one."""
     assert helper.answer is not None
     reached_at = helper.answer.addresses.get(node.id)

@@ -19,7 +19,7 @@ from mufakat_server.raft.storage.reading import LOCK_NAME
 from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, publish, real
 from mufakat_server.services.launcher.backup_files import describe_backup
 from mufakat_server.services.launcher.data_folders import reading_under
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError, reason
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError, reason
 from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.journal import (
     Restoring,
@@ -115,7 +115,7 @@ def abandon_restore(home: Home) -> None:
                     published[id] = folder
             started = [id for id, folder in published.items() if was_started(folder)]
             if started:
-                raise InTheWay(
+                raise Conflict(
                     f"It cannot be given up: {', '.join(started)} has started on what was restored, and may have "
                     f"acknowledged writes since. {under_way}"
                 )
@@ -133,7 +133,7 @@ def abandon_restore(home: Home) -> None:
 
 def _check_down(home: Home) -> None:
     if home.record() is not None:
-        raise InTheWay("A cluster is up. Take it down first: `mufakat down`.")
+        raise Conflict("A cluster is up. Take it down first: `mufakat down`.")
 
 
 def _restore_under_way(home: Home, file: Path, topology: str) -> tuple[str, Restoring | None]:
@@ -144,7 +144,7 @@ def _restore_under_way(home: Home, file: Path, topology: str) -> tuple[str, Rest
     if under_way and not under_way.is_of(
         group=backup.head.group, topology=topology, checksum=backup.checksum
     ):
-        raise InTheWay(f"Another restore has to be finished first. {under_way}")
+        raise Conflict(f"Another restore has to be finished first. {under_way}")
     return backup.head.group, under_way
 
 
@@ -156,7 +156,7 @@ def _load_again(file: Path, under_way: Restoring | None, published: Sequence[Pat
         has_begun = any(map(was_started, published))
     if not has_begun and wall_us() - made_us(under_way.life) > LIFE_AGE_US_MAX:
         # The numbers depend on the life: since then another restore may have used those that it would begin with.
-        raise InTheWay(
+        raise Conflict(
             f"A restore of the group {under_way.group} was interrupted, and that is more than a day ago: it has to "
             "begin anew. `mufakat restore --abandon` gives it up; then restore."
         )
@@ -223,7 +223,7 @@ def _write(
 
 def _check_empty(filled: Sequence[Path]) -> None:
     if filled:
-        raise InTheWay(
+        raise Conflict(
             f"A backup is restored into an empty cluster only, and there is data in "
             f"{', '.join(map(str, filled))}. If nobody needs it, move it away or delete it first."
         )

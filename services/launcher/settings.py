@@ -22,7 +22,7 @@ from mufakat_server.common.config import (
     setting_near,
 )
 from mufakat_server.common.parsers import parse_cluster_id
-from mufakat_server.services.launcher.errors import InTheWay, UsageError
+from mufakat_server.services.launcher.errors import Conflict, UsageError
 from mufakat_server.services.launcher.home import Cluster
 from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE
 from mufakat_server.services.launcher.topology import REDIS_PORT
@@ -81,7 +81,7 @@ def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
     ]
     told = environ.get(ID_VARIABLE, "").strip()
     if differing or (told and told != cluster.id and not is_open):
-        raise InTheWay(_refusal(cluster, given, differing, told, path))
+        raise Conflict(_refusal(cluster, given, differing, told, path))
     kept = {variable: text for variable in SHARED if (text := {**given, **cluster.settings}.get(variable))}
     settled = replace(cluster, settings=kept, id=cluster_id(told) if told else cluster.id)
     _check(settled.settings)

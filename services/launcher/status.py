@@ -9,9 +9,9 @@ from mufakat_cli.version import differing
 from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.access import access
 from mufakat_server.services.launcher.backend import Backend
-from mufakat_server.services.launcher.cluster_view import Roster, Seat
+from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
 from mufakat_server.services.launcher.printing import program, table
-from mufakat_server.services.launcher.probe import GroupTold
+from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.version import VERSION
 
 #: Shown in a cell about which nothing is known.
@@ -20,7 +20,7 @@ UNKNOWN = "-"
 HEADINGS = ("NODE", "GROUP", "ADDRESS", "PID", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
 
 
-def state_of(seat: Seat, group: str = "") -> str:
+def state_of(seat: ClusterMember, group: str = "") -> str:
     """"running" (ready for traffic), "unready" (its process runs), "removed" (its process runs, but it is no member
     of any group, or not of `group`), "stopped" (on request), "dead", "away" (it does not run here and does not
     answer), or "unknown" (its data directory cannot be read)."""
@@ -33,7 +33,7 @@ def state_of(seat: Seat, group: str = "") -> str:
     return "unready" if seat.reasons() else "running"
 
 
-def status_json(backend: Backend | None, found: Roster | None) -> str:
+def status_json(backend: Backend | None, found: ClusterView | None) -> str:
     """The same as JSON. `role`, `term` and `leader` are those of the node's first group, null if it does not answer;
     `status` has them for each group."""
     record = backend.cluster.record if backend else None
@@ -48,7 +48,7 @@ def status_json(backend: Backend | None, found: Roster | None) -> str:
     return json.dumps(told, indent=2)
 
 
-def _json_row(backend: Backend, seat: Seat) -> dict[str, Any]:
+def _json_row(backend: Backend, seat: ClusterMember) -> dict[str, Any]:
     answer, groups = seat.answer, seat.node.groups
     return {
         "id": seat.node.id,
@@ -70,24 +70,24 @@ def _json_row(backend: Backend, seat: Seat) -> dict[str, Any]:
     }
 
 
-def _of_group(seat: Seat, group: str) -> GroupTold | None:
+def _of_group(seat: ClusterMember, group: str) -> GroupReport | None:
     return seat.answer.groups.get(group) if seat.answer else None
 
 
-def _told(seat: Seat, group: str, *names: str) -> dict[str, Any]:
+def _told(seat: ClusterMember, group: str, *names: str) -> dict[str, Any]:
     """What the node says about a group; null if it says nothing."""
     known = _of_group(seat, group)
     return {name: getattr(known, name, None) for name in names}
 
 
-def status_text(backend: Backend, found: Roster) -> str:
+def status_text(backend: Backend, found: ClusterView) -> str:
     """A line about the cluster, one row for each group on each node, and why nodes are not ready."""
     rows = [_row(backend, seat, group) for seat in found.seats for group in seat.node.groups]
-    parts = (_headline(backend, found), table(HEADINGS, rows), *_remarks(backend, found))
+    parts = (_headline(backend, found), table(HEADINGS, rows), *_state_log(backend, found))
     return "\n".join(parts)
 
 
-def _headline(backend: Backend, found: Roster) -> str:
+def _headline(backend: Backend, found: ClusterView) -> str:
     record = backend.cluster.record
     versions = {*_versions(found).values()}
     version = f", version {versions.pop()}" if len(versions) == 1 else ""
@@ -100,7 +100,7 @@ def _headline(backend: Backend, found: Roster) -> str:
     )
 
 
-def _remarks(backend: Backend, found: Roster) -> list[str]:
+def _state_log(backend: Backend, found: ClusterView) -> list[str]:
     """Notes that do not fit into a row: why a node is not ready, who removed it, how much room its disk has."""
     remarks = []
     for seat in found.seats:
@@ -128,7 +128,7 @@ def _remarks(backend: Backend, found: Roster) -> list[str]:
     return remarks
 
 
-def program_remarks(backend: Backend, found: Roster) -> list[str]:
+def program_remarks(backend: Backend, found: ClusterView) -> list[str]:
     """Which version of the program each node runs, if they differ; and whether this one is another."""
     versions = _versions(found)
     remarks = [told] if (told := differing(versions)) else []
@@ -137,12 +137,12 @@ def program_remarks(backend: Backend, found: Roster) -> list[str]:
     return remarks
 
 
-def _versions(found: Roster) -> dict[str, str]:
+def _versions(found: ClusterView) -> dict[str, str]:
     """The version of the program that each node runs, of those that say it."""
     return {seat.node.id: seat.answer.version for seat in found.seats if seat.answer and seat.answer.version}
 
 
-def version_remarks(found: Roster) -> list[str]:
+def version_remarks(found: ClusterView) -> list[str]:
     """Of each group in which a node knows more than all members do: who holds the version of its log where it is."""
     remarks = []
     for group in dict.fromkeys(group for seat in found.seats for group in seat.memberships):
@@ -159,7 +159,7 @@ def version_remarks(found: Roster) -> list[str]:
     return remarks
 
 
-def _authentication(backend: Backend, found: Roster) -> str:
+def _authentication(backend: Backend, found: ClusterView) -> str:
     """Whether the nodes ask for tokens, and whether they will from their next start on, if that differs."""
     words = {True: "on", False: "off"}
     answers = [seat.answer.authentication for seat in found.seats if seat.answer]
@@ -173,16 +173,16 @@ def _has_authentication(backend: Backend) -> bool:
     return bool(backend.cluster.settings.get("MUFAKAT_AUTH_TOKENS"))
 
 
-def _pid(seat: Seat) -> int | None:
+def _pid(seat: ClusterMember) -> int | None:
     return seat.process.pid or (seat.answer.pid if seat.answer and seat.process.state == "running" else None)
 
 
-def _address(backend: Backend, seat: Seat) -> str:
+def _address(backend: Backend, seat: ClusterMember) -> str:
     node = seat.node
     return join_address(node.host or backend.host, node.client_port) if node.client_port else UNKNOWN
 
 
-def _row(backend: Backend, seat: Seat, group: str) -> tuple[str, ...]:
+def _row(backend: Backend, seat: ClusterMember, group: str) -> tuple[str, ...]:
     role, *numbers = [UNKNOWN] * 5
     if known := _of_group(seat, group):
         numbers = [str(known.term), known.leader or "none", str(known.lag), in_bytes(known.log_bytes)]

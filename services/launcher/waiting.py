@@ -7,7 +7,7 @@ from typing import TypeVar
 from mufakat_server.services.launcher.access import SILENT, call
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend
 from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.cluster_view import Roster, roster
+from mufakat_server.services.launcher.cluster_view import ClusterView, cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.log_view import Line, LogView
 from mufakat_server.services.launcher.printing import ProgressLine
@@ -77,7 +77,7 @@ def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
 
 def wait_ready(
     backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float = READY_SECONDS_MAX
-) -> tuple[float, Roster]:
+) -> tuple[float, ClusterView]:
     """Wait until each of the nodes is ready in all groups whose member it is; returns how many seconds that took, and
     the state of the nodes then. It does not wait for nodes that were removed from all of their groups."""
     progress = ProgressLine()
@@ -85,7 +85,7 @@ def wait_ready(
     waiting: dict[str, str] = {}
     try:
         for waited in looks(timeout_seconds):
-            found = roster(backend)
+            found = cluster_view_of(backend)
             asked = [seat for seat in found.seats if seat.node.id in ids]
             waiting = {seat.node.id: _words(why) for seat in asked if not seat.is_removed and (why := seat.reasons())}
             if not waiting:
@@ -130,7 +130,7 @@ def wait_votes(backend: Backend, member: str, groups: Sequence[str]) -> float:
     waiting = list(groups)
     try:
         for waited in looks(VOTES_SECONDS_MAX):
-            seat = roster(backend).seat(member)
+            seat = cluster_view_of(backend).seat(member)
             waiting = [group for group in groups if seat is None or seat.memberships.get(group, "voter") != "voter"]
             if not waiting:
                 return waited
@@ -146,15 +146,15 @@ def wait_votes(backend: Backend, member: str, groups: Sequence[str]) -> float:
 
 
 def look_while_electing(
-    look: Callable[[Roster], Found],
+    look: Callable[[ClusterView], Found],
     backend: Backend,
     group: str,
-    needed: Callable[[Roster], int] = lambda _: 1,
-) -> tuple[Found, Roster]:
+    needed: Callable[[ClusterView], int] = lambda _: 1,
+) -> tuple[Found, ClusterView]:
     """What `look` finds in the roster of a group, once it finds `needed` nodes, and the roster. It looks again as
     long as so many nodes run and the group may be electing; after that it may have found fewer."""
     for _ in looks(ELECTION_SECONDS_MAX):
-        now = roster(backend, group)
+        now = cluster_view_of(backend, group)
         found = look(now)
         running = sum(seat.answer is not None or seat.process.is_running for seat in now.seats)
         if len(found) >= needed(now) or running < needed(now):

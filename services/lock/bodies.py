@@ -11,7 +11,7 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Mode, Name, NewName, check_name, check_spelling, is_exclusive, name_of
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease
 from mufakat_server.services.lock.replicated.limits import LOCKS_MAX
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 
 #: Longest ttl and longest wait, in seconds.
 TTL_S_MAX = 30 * 24 * 3600
@@ -123,42 +123,42 @@ class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
     limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="100 edges; up to 1000")] = 100
 
 
-def acquire_of(body: AcquireBody, here: Host) -> Acquire:
+def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
     """Raises: ApiError 400."""
     wait_ms = milliseconds(body.wait)
-    key = key_of(body, here, is_new=True)
+    key = key_of(body, context, is_new=True)
     check_spelling(key, "name" if body.key is None else "key")
     slots = 0 if body.slots is None and body.take == 1 else slots_of(body)
     return Acquire(
         key,
-        owner_of(body, here, is_new=True),
+        owner_of(body, context, is_new=True),
         not slots and is_exclusive(body.mode),
         None if body.ttl is None else milliseconds(body.ttl),
         wait_ms,
-        here.new_waiter_id() if wait_ms else "",
-        here.node_id,
-        here.boot,
-        period_of(body, here),
+        context.new_waiter_id() if wait_ms else "",
+        context.node_id,
+        context.boot,
+        period_of(body, context),
         slots,
         body.take,
     )
 
 
-def acquire_many_of(body: AcquireManyBody, here: Host) -> Acquire | AcquireMany:
+def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | AcquireMany:
     """One lock is asked for as ever. Raises: ApiError 400."""
     wait_ms = milliseconds(body.wait)
-    locks = tuple((key_of(each, here, is_new=True), is_exclusive(each.mode)) for each in body.locks)
+    locks = tuple((key_of(each, context, is_new=True), is_exclusive(each.mode)) for each in body.locks)
     for (key, _), each in zip(locks, body.locks, strict=True):
         check_spelling(key, "name" if each.key is None else "key")
     if len({key for key, _ in locks}) < len(locks):
         raise bad_request("The field `locks` names a key twice; name each key once.")
-    owner = owner_of(body, here, is_new=True)
+    owner = owner_of(body, context, is_new=True)
     ttl_ms = None if body.ttl is None else milliseconds(body.ttl)
-    waiter = here.new_waiter_id() if wait_ms else ""
+    waiter = context.new_waiter_id() if wait_ms else ""
     if len(locks) == 1:
         key, exclusive = locks[0]
-        return Acquire(key, owner, exclusive, ttl_ms, wait_ms, waiter, here.node_id, here.boot)
-    return AcquireMany(locks, owner, ttl_ms, wait_ms, waiter, here.node_id, here.boot)
+        return Acquire(key, owner, exclusive, ttl_ms, wait_ms, waiter, context.node_id, context.boot)
+    return AcquireMany(locks, owner, ttl_ms, wait_ms, waiter, context.node_id, context.boot)
 
 
 def slots_of(body: AcquireBody) -> int:
@@ -170,31 +170,31 @@ def slots_of(body: AcquireBody) -> int:
     return body.slots or 0
 
 
-def period_of(body: AcquireBody, here: Host) -> str:
+def period_of(body: AcquireBody, context: NodeContext) -> str:
     """For what it is asked; "" where for nothing. Raises: ApiError 400."""
     if body.period is None:
         return ""
     check_spelling(body.period, "period")
-    return check_name(body.period, "period", here.settings.name_bytes_max)
+    return check_name(body.period, "period", context.settings.name_bytes_max)
 
 
-def force_release_of(body: ForceReleaseBody, here: Host) -> ForceRelease:
+def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelease:
     """Without an owner, everybody's hold of the key is taken. Raises: ApiError 400."""
-    key = key_of(body, here)
+    key = key_of(body, context)
     if body.owner is None and body.client_id is None:
         return ForceRelease(key)
-    return ForceRelease(key, owner_of(body, here))
+    return ForceRelease(key, owner_of(body, context))
 
 
-def centre_of(body: GraphQuery, here: Host) -> tuple[str, str]:
+def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
     """The lock or the owner that a graph is asked around, the other empty; both are where all is asked for.
 
     Raises: ApiError 400."""
     key = owner = ""
     if body.key is not None or body.name is not None:
-        key = key_of(body, here)
+        key = key_of(body, context)
     if body.client_id is not None or body.owner is not None:
-        owner = owner_of(body, here)
+        owner = owner_of(body, context)
     if key and owner:
         raise bad_request("The parameters `key` and `client_id` exclude each other; ask around one of them.")
     if body.after and (key or owner):
@@ -202,16 +202,16 @@ def centre_of(body: GraphQuery, here: Host) -> tuple[str, str]:
     return key, owner
 
 
-def key_of(body: LockBody | GraphQuery, here: Host, *, is_new: bool = False) -> str:
+def key_of(body: LockBody | GraphQuery, context: NodeContext, *, is_new: bool = False) -> str:
     """The lock's name in either vocabulary. Raises: ApiError 400."""
-    return name_of(body, "key", here.settings.name_bytes_max, is_new=is_new)
+    return name_of(body, "key", context.settings.name_bytes_max, is_new=is_new)
 
 
 def owner_of(
-    body: OwnedBody | AcquireManyBody | ForceReleaseBody | GraphQuery, here: Host, *, is_new: bool = False
+    body: OwnedBody | AcquireManyBody | ForceReleaseBody | GraphQuery, context: NodeContext, *, is_new: bool = False
 ) -> str:
     """The owner's name in either vocabulary. Raises: ApiError 400."""
-    return name_of(body, "client_id", here.settings.name_bytes_max, is_new=is_new)
+    return name_of(body, "client_id", context.settings.name_bytes_max, is_new=is_new)
 
 
 def milliseconds(seconds: float) -> int:

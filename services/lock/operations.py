@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from mufakat_server.common.logs import get_logger
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
-from mufakat_server.services.api.answers import NotKept, check, told
+from mufakat_server.raft.state_machine import VERSION_0
+from mufakat_server.services.api.answers import NotKept, check, to_answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import LATER, READ, WRITE
 from mufakat_server.services.api.operation import Operations, get, post
@@ -36,7 +36,7 @@ from mufakat_server.services.lock.answers import (
 from mufakat_server.services.lock.local.deadlocks import Deadlocks
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.commands import Acquire, Release, Renew
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.machine import machine_of
 
 _LIMIT_DETAILS = {
@@ -56,20 +56,20 @@ logger = get_logger("services.lock")
 lock = Operations(GROUP)
 
 
-def attach(here: Host, node: RaftNode) -> None:
-    """Let the metrics of `here` read the locks that `node` replicates, at each scrape, and its clients wait there."""
-    waits = here.parts[LockWaits] = LockWaits(node, here.waiter_prefix, here.background)
-    here.parts[Deadlocks] = Deadlocks(node)
+def attach(context: NodeContext, node: RaftNode) -> None:
+    """Let the metrics of `context` read the locks that `node` replicates, at each scrape, and its clients wait there."""
+    waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
+    context.parts[Deadlocks] = Deadlocks(node)
     node.count_waiting = lambda: waits.waiting
-    here.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.withdrawing)])
-    here.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
-    here.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
+    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.withdrawing)])
+    context.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
+    context.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
 
     def standing(seconds: float) -> tuple[int, int]:
         found = waits.machine.statistics()
         return found.locks_held, found.waiters
 
-    here.history.watch(("lock.held", "lock.waiting"), standing)
+    context.history.watch(("lock.held", "lock.waiting"), standing)
 
 
 # Commands
@@ -83,17 +83,17 @@ def attach(here: Host, node: RaftNode) -> None:
 )
 async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted | NotKept:
     """Take a lock, or wait for it, first come, first served."""
-    here = call.host
-    command = bodies.acquire_of(body, here)
+    context = call.context
+    command = bodies.acquire_of(body, context)
     if command.wait_ms:
-        result = await here.parts[LockWaits].acquire(call, command)
+        result = await context.parts[LockWaits].acquire(call, command)
     else:
         result = await call.replicate(command)
     if result["ok"]:
-        here.metrics.served.locks_acquired += 1
+        context.metrics.served.locks_acquired += 1
     else:
-        result = _failed(here, result)
-    return told(in_seconds(result, _now_ms(call)), Granted, NotGranted)
+        result = _failed(context, result)
+    return to_answer(in_seconds(result, _now_ms(call)), Granted, NotGranted)
 
 
 @lock.answers(
@@ -104,27 +104,27 @@ async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted 
 )
 async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll | NoneGranted | NotKept:
     """Take several locks in one moment, or none."""
-    here = call.host
-    command = bodies.acquire_many_of(body, here)
+    context = call.context
+    command = bodies.acquire_many_of(body, context)
     if command.wait_ms:
-        result = await here.parts[LockWaits].acquire(call, command)
+        result = await context.parts[LockWaits].acquire(call, command)
     else:
         result = await call.replicate(command)
     if result["ok"]:
-        here.metrics.served.locks_acquired += len(body.locks)
+        context.metrics.served.locks_acquired += len(body.locks)
     else:
-        result = _failed(here, result)
+        result = _failed(context, result)
     if isinstance(command, Acquire):
         check(result)
         result = {"key": command.key, "locks": [{"key": command.key, **result}], **result}
-    return told(in_seconds(result, _now_ms(call)), GrantedAll, NoneGranted)
+    return to_answer(in_seconds(result, _now_ms(call)), GrantedAll, NoneGranted)
 
 
-def _failed(here: Host, result: dict[str, Any]) -> dict[str, Any]:
+def _failed(context: NodeContext, result: dict[str, Any]) -> dict[str, Any]:
     """Count that locks were not granted, and say what to do about it."""
-    here.metrics.served.locks_failed += 1
+    context.metrics.served.locks_failed += 1
     if result["reason"] == "deadlock":
-        here.metrics.lock_deadlocks_total.add()
+        context.metrics.lock_deadlocks_total.add()
     return {**result, "detail": _LIMIT_DETAILS[result["limit"]]} if "limit" in result else result
 
 
@@ -136,19 +136,19 @@ def _failed(here: Host, result: dict[str, Any]) -> dict[str, Any]:
 )
 async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | NotKept:
     """Give a lock back."""
-    key, owner = bodies.key_of(body, call.host), bodies.owner_of(body, call.host)
+    key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
     result = await _of_hold(call, Release(key, owner, body.token, body.done))
     if result["ok"]:
-        call.host.metrics.served.locks_released += 1
-    return told(result, Released, NotHeld)
+        call.context.metrics.served.locks_released += 1
+    return to_answer(result, Released, NotHeld)
 
 
 @lock.answers("lock.renew", post("/lock/renew"), refuses=WRITE, example=_EXAMPLE | {"ttl": 30})
 async def renew(call: Call, body: bodies.RenewBody) -> Granted | NotHeld | NotKept:
     """Let a hold end `ttl` seconds from now."""
-    key, owner = bodies.key_of(body, call.host), bodies.owner_of(body, call.host)
+    key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
     result = await _of_hold(call, Renew(key, owner, bodies.milliseconds(body.ttl), body.token))
-    return told(in_seconds(result, _now_ms(call)), Granted, NotHeld)
+    return to_answer(in_seconds(result, _now_ms(call)), Granted, NotHeld)
 
 
 async def _of_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
@@ -156,7 +156,7 @@ async def _of_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     fits, and only the same owner could take another hold of that lock in between."""
     node = call.node()
     machine = machine_of(node)
-    if command.token is None or machine.version > EARLIEST_VERSION:
+    if command.token is None or machine.version > VERSION_0:
         return await call.replicate(command)
     await node.read_index()
     inner: Any = machine.inner
@@ -172,7 +172,7 @@ async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceRelea
 
     Who asked is put on record.
     """
-    command = bodies.force_release_of(body, call.host)
+    command = bodies.force_release_of(body, call.context)
     result = await call.replicate(command)
     logger.warning(
         "forced release",
@@ -182,8 +182,8 @@ async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceRelea
         released=[held["owner"] for held in result.get("released", [])],
         released_count=result.get("released_count", 0),
     )
-    call.host.metrics.served.locks_released += result.get("released_count", 0)
-    return told(in_seconds(result, _now_ms(call)), ForceReleased, Free)
+    call.context.metrics.served.locks_released += result.get("released_count", 0)
+    return to_answer(in_seconds(result, _now_ms(call)), ForceReleased, Free)
 
 
 # Questions
@@ -198,10 +198,10 @@ async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceRelea
 )
 async def validate(call: Call, body: bodies.ValidateBody) -> Valid | NotValid:
     """Find out whether a token still stands."""
-    key = bodies.key_of(body, call.host)
+    key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
     result: dict[str, Any] = machine.validate(key, body.token)
-    answer = told(in_seconds(result, _now_ms(call)), Valid, NotValid)
+    answer = to_answer(in_seconds(result, _now_ms(call)), Valid, NotValid)
     assert not isinstance(answer, NotKept), "a question is under no key"
     return answer
 
@@ -209,7 +209,7 @@ async def validate(call: Call, body: bodies.ValidateBody) -> Valid | NotValid:
 @lock.answers("lock.status", get("/lock/status"), refuses=READ, example={"key": "A"})
 async def status(call: Call, body: bodies.LockBody) -> Status:
     """Show who holds a lock and who waits for it."""
-    key = bodies.key_of(body, call.host)
+    key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
     return msgspec.convert(in_seconds(machine.status(key), _now_ms(call)), Status)
 
@@ -231,14 +231,14 @@ async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
     All locks with a line, or what is around one lock or one owner, the nearest first. Each node tells the deadlocks
     that it has heard of itself since it started.
     """
-    key, owner = bodies.centre_of(body, call.host)
+    key, owner = bodies.centre_of(body, call.context)
     machine = await call.linearizable()
     if key or owner:
         drawn = machine.around(key, owner, body.limit)
     else:
         drawn = machine.waited_for(body.after, body.limit)
     now_ms = _now_ms(call)
-    deadlocks = call.host.parts[Deadlocks].told(now_ms)
+    deadlocks = call.context.parts[Deadlocks].to_answer(now_ms)
     return msgspec.convert({**in_seconds(drawn, now_ms), "deadlocks": deadlocks}, Graph)
 
 

@@ -1,4 +1,4 @@
-"""What an operation can reach: the groups on this node, its settings, its metrics, and its `Outside`."""
+"""What an operation can reach: the groups on this node, its settings, its metrics, and its `Environment`."""
 
 import os
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ from mufakat_server.common.runtime import Background
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.flow_control import Sharing
 from mufakat_server.services.node.encryption import Encryption
-from mufakat_server.services.node.environment import SYSTEM, Outside
+from mufakat_server.services.node.environment import SYSTEM, Environment
 
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Host:
+class NodeContext:
     """One node as its operations see it."""
 
     settings: Settings
@@ -34,7 +34,7 @@ class Host:
     #: The replicas on this node, by group.
     nodes: Mapping[str, "RaftNode"]
     #: Its clocks, its chance, its files.
-    outside: Outside = SYSTEM
+    environment: Environment = SYSTEM
     #: With what it speaks TLS.
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
     #: The groups that this node takes no part in, because their data is damaged.
@@ -64,7 +64,7 @@ class Host:
 
     def __post_init__(self) -> None:
         self.node_id = self.settings.node_id
-        self.history = History(self.outside.clock_ms())
+        self.history = History(self.environment.clock_ms())
         self.sharing = Sharing(self.settings.proposals_max, self.settings.proposals_bytes_max)
 
     @property

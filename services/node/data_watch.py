@@ -8,7 +8,7 @@ from mufakat_server.common.metrics import Metrics
 from mufakat_server.raft.storage import Recovered
 from mufakat_server.raft.storage.files import Files
 from mufakat_server.raft.storage.snapshots import DAMAGED_SUFFIX
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 
 logger = get_logger("services.node.data_watch")
 
@@ -31,20 +31,20 @@ def tell_recovered(
         logger.warning("cut a torn last write", group=group, bytes=recovered.cut_bytes)
 
 
-async def watch_data(here: Host) -> None:
+async def watch_data(context: NodeContext) -> None:
     """For ever: know the room on the disk, and let no group go on once a directory was deleted. What is acknowledged
     from then on would be gone at the next start."""
 
     def tell(space: DiskSpace | None) -> None:
-        here.disk_space = space
+        context.disk_space = space
 
     def on_missing(error: OSError) -> None:
-        for node in here.nodes.values():
+        for node in context.nodes.values():
             node.fail(error)
 
-    data_dir = Path(here.settings.data_dir)
-    directories = [data_dir, *(data_dir / group for group in here.nodes)]
-    outside = here.outside
+    data_dir = Path(context.settings.data_dir)
+    directories = [data_dir, *(data_dir / group for group in context.nodes)]
+    environment = context.environment
     await watch_disk(
-        directories, tell=tell, on_missing=on_missing, look=outside.look_at_disk, threads=outside.threads
+        directories, tell=tell, on_missing=on_missing, look=environment.look_at_disk, threads=environment.threads
     )

@@ -2,7 +2,7 @@
 threads of the executor.
 
 The rule of the file: what is not the same in each run enters a node here or through its loop. So a simulation runs
-the wiring of `services.app` as it is, on a loop and an `Outside` of its own.
+the wiring of `services.app` as it is, on a loop and an `Environment` of its own.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ from mufakat_server.raft.storage.files import Files, RealFiles
 
 
 @dataclass(frozen=True, slots=True)
-class Outside:
+class Environment:
     """What one node is given; by default that of the process and the machine that it runs on."""
 
     #: The clock of leases and timeouts, milliseconds.
@@ -49,4 +49,4 @@ class Outside:
 
 
 #: Whoever is given no other one has this.
-SYSTEM = Outside()
+SYSTEM = Environment()

@@ -14,12 +14,12 @@ from mufakat_server.common.metrics import Metrics
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.files import Files
 from mufakat_server.raft.storage.incarnation import keep_beginning
 from mufakat_server.services.replicated.envelope import encode_command, join_commands
 from mufakat_server.services.replicated.machine import RAISED_TOPIC, machine_of
-from mufakat_server.services.replicated.versions import AFTER_EARLIEST, RaiseVersion
+from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVersion
 
 #: How often a leader looks whether all members know more by now.
 LOOK_S = 0.5
@@ -44,11 +44,11 @@ def attach_versions(node: RaftNode, said: Callable[[NodeId], int | None]) -> Non
     node.subscribe(RAISED_TOPIC, tell)
 
 
-async def begin_earliest(node: RaftNode, directory: Path, files: Files) -> None:
+async def begin_version0(node: RaftNode, directory: Path, files: Files) -> None:
     """The group that this empty replica joins has a log that began with version 0. Raises OSError."""
-    await asyncio.to_thread(keep_beginning, directory, EARLIEST_VERSION, files=files)
-    machine_of(node).begin_earliest()
-    node.versions.begins = EARLIEST_VERSION
+    await asyncio.to_thread(keep_beginning, directory, VERSION_0, files=files)
+    machine_of(node).begin_version0()
+    node.versions.begins = VERSION_0
 
 
 async def keep_raised(node: RaftNode) -> None:
@@ -62,7 +62,7 @@ def maybe_raise(node: RaftNode) -> bool:
     """One look. Whether there is an entry on its way now that raises the version."""
     _let_agree(node)
     version = node.versions.to_raise()
-    if version is None or (machine_of(node).version == EARLIEST_VERSION and version < AFTER_EARLIEST):
+    if version is None or (machine_of(node).version == VERSION_0 and version < AFTER_VERSION_0):
         return False
     try:
         node.versions.raise_to(version, encode_command(RaiseVersion(version)))
@@ -74,7 +74,7 @@ def maybe_raise(node: RaftNode) -> bool:
 
 def _let_agree(node: RaftNode) -> None:
     """As long as a member may be of `fc3f489`, the log gets no configuration that this cannot read."""
-    node.core.may_agree = machine_of(node).version > EARLIEST_VERSION
+    node.core.may_agree = machine_of(node).version > VERSION_0
 
 
 def watch_versions(metrics: Metrics, nodes: Mapping[str, RaftNode]) -> None:

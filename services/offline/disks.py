@@ -68,7 +68,7 @@ def load_disk(contents: Recovered, group: str) -> Disk:
     applier = Applier(machine, start=base)
     try:
         applier.apply(deque(contents.entries))
-        machine.leave_earliest()
+        machine.leave_version0()
         history = ConfigurationHistory(base.index, base.configuration, contents.entries)
     except UnknownCommand as error:
         raise UnknownFormat(f"{path}: {error}; use the version that wrote it, or a newer one") from error

@@ -29,7 +29,7 @@ from mufakat_server.common.clock import wall_us
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, HardState, Index, SnapshotMeta, Term
 from mufakat_server.raft.group_identity import UNKNOWN_LIFE, is_restored_from, made_us, restored_life
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage import CorruptSnapshot, StorageError, open_storage
 from mufakat_server.raft.storage.backup import Backup, backup_chunks, verify_backup
 from mufakat_server.raft.storage.incarnation import INCARNATION_NAME
@@ -135,9 +135,9 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
     name = backup.head.group
     if name not in SERVICES:
         raise CorruptSnapshot(str(path), 0, f"it is of the group {name!r}, which there is not")
-    begins = EARLIEST_VERSION if backup.head.is_earliest else FIRST_VERSION
+    begins = VERSION_0 if backup.head.is_version0 else FIRST_VERSION
     machine = loaded_machine(name, backup_chunks(path), str(path), begins=begins)
-    machine.leave_earliest()
+    machine.leave_version0()
     machine.inner.skip_numbers(leap.skipped, leap.floor)
     return RestorableGroup(backup, tuple(machine.snapshot()), life, index)
 

@@ -13,23 +13,23 @@ from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.lock import operations as lock_operations
 from mufakat_server.services.lock.local.absent_nodes import clear_lines
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations import elections, history, limits, maintenance, members, scrape, status
 from mufakat_server.services.queue import operations as queue_operations
 from mufakat_server.services.queue.local.leader_tasks import do_chores
 from mufakat_server.services.queue.moves.operations import queue as queue_table
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.replicated.machine import (
-    EarliestMachine,
     ReplicatedMachine,
     ServiceMachine,
+    Version0Machine,
     Version0Rules,
 )
 from mufakat_server.services.replicated.versions import KNOWN
-from mufakat_server.services.version0.cache import EarliestCacheMachine
-from mufakat_server.services.version0.idempotency import EarliestTable, apply_once
-from mufakat_server.services.version0.lock import EarliestLockMachine
-from mufakat_server.services.version0.queue import EarliestQueueMachine
+from mufakat_server.services.version0.cache import Version0CacheMachine
+from mufakat_server.services.version0.idempotency import Version0Table, apply_once
+from mufakat_server.services.version0.lock import Version0LockMachine
+from mufakat_server.services.version0.queue import Version0QueueMachine
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,28 +38,28 @@ class Service:
 
     machine: Callable[[], ServiceMachine]
     #: The same by the rules of version 0 of the log.
-    earliest: Callable[[], EarliestMachine]
+    version0_machine: Callable[[], Version0Machine]
     operations: Operations
     #: Called once when a node of this kind starts, before its first entry is applied: gauges and listeners.
-    attach: Callable[[Host, RaftNode], None]
+    attach: Callable[[NodeContext, RaftNode], None]
     #: What a node of this kind sees to as long as it runs, beside its clients' requests; None where there is nothing.
-    chore: Callable[[Host, RaftNode], Coroutine[Any, Any, None]] | None = None
+    chore: Callable[[NodeContext, RaftNode], Coroutine[Any, Any, None]] | None = None
     #: Nodes of such a group hold read leases, and answers wait for invalidations.
     has_leases: bool = False
 
     def replicated(self, begins: int = FIRST_VERSION, known: int = KNOWN) -> ReplicatedMachine:
         """What a node of this kind replicates; `begins` and `known` as in `ReplicatedMachine`."""
-        version0 = Version0Rules(self.earliest, EarliestTable, apply_once)
+        version0 = Version0Rules(self.version0_machine, Version0Table, apply_once)
         return ReplicatedMachine(self.machine, known, version0=version0, begins=begins)
 
 
 SERVICES: dict[str, Service] = {
     "lock": Service(
-        LockMachine, EarliestLockMachine, lock_operations.lock, lock_operations.attach, clear_lines
+        LockMachine, Version0LockMachine, lock_operations.lock, lock_operations.attach, clear_lines
     ),
-    "queue": Service(QueueMachine, EarliestQueueMachine, queue_table, queue_operations.attach, do_chores),
+    "queue": Service(QueueMachine, Version0QueueMachine, queue_table, queue_operations.attach, do_chores),
     "cache": Service(
-        CacheMachine, EarliestCacheMachine, cache_operations.cache, cache_operations.attach, has_leases=True
+        CacheMachine, Version0CacheMachine, cache_operations.cache, cache_operations.attach, has_leases=True
     ),
 }
 

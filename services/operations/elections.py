@@ -61,15 +61,15 @@ async def elections(call: Call, body: GroupQuery) -> Elections:
 
     Elections of before its start are not known to it.
     """
-    here = call.host
-    now, now_ms = here.outside.wall_us() / 1_000_000, here.outside.clock_ms()
+    context = call.context
+    now, now_ms = context.environment.wall_us() / 1_000_000, context.environment.clock_ms()
     return Elections(
-        node=here.node_id,
+        node=context.node_id,
         now=now,
         groups={
-            group: GroupElections([_told(each, now, now_ms) for each in here.nodes[group].elections.records()])
+            group: GroupElections([_told(each, now, now_ms) for each in context.nodes[group].elections.records()])
             for group in asked_groups(call, body.group)
-            if group in here.nodes
+            if group in context.nodes
         },
     )
 

@@ -26,12 +26,12 @@ class OneGroup(Struct, forbid_unknown_fields=True):
 
 def asked_groups(call: Call, group: str | None) -> tuple[str, ...]:
     """Raises: ApiError 400, this node does not host it."""
-    return call.host.settings.groups if group is None else (the_group(call, group),)
+    return call.context.settings.groups if group is None else (the_group(call, group),)
 
 
 def the_group(call: Call, group: str | None) -> str:
     """Raises: ApiError 400, this node does not host it, or it is not clear which one is meant."""
-    hosted = call.host.settings.groups
+    hosted = call.context.settings.groups
     if group is None and len(hosted) == 1:
         return hosted[0]
     if group not in hosted:

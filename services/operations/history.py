@@ -19,7 +19,7 @@ from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.operation import Kind, Operations, get
 from mufakat_server.services.api.table import Table
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.scrape import Answered, answered
 
 #: Besides every 5xx, the status of what a node refused and would have done at another time.
@@ -57,32 +57,32 @@ class ToldHistory(Answer, kw_only=True):
 @operations.answers("node.history", get("/history"), example={"samples": 12})
 async def history(call: Call, body: HistoryQuery) -> ToldHistory:
     """Tell how busy and how quick this node was in the last 15 minutes."""
-    here = call.host
-    ended_s_ago = (here.outside.clock_ms() - here.history.ended_ms) / 1000
+    context = call.context
+    ended_s_ago = (context.environment.clock_ms() - context.history.ended_ms) / 1000
     return ToldHistory(
-        node=here.node_id,
+        node=context.node_id,
         seconds=INTERVAL_SECONDS,
-        ends_at=round(here.outside.wall_us() / 1_000_000 - ended_s_ago, 3),
-        columns=here.history.columns(body.samples),
+        ends_at=round(context.environment.wall_us() / 1_000_000 - ended_s_ago, 3),
+        columns=context.history.columns(body.samples),
     )
 
 
-async def keep_history(here: Host, table: Table) -> None:
+async def keep_history(context: NodeContext, table: Table) -> None:
     """Runs as long as the node does: measure it at the end of each interval."""
-    watch_node(here, table)
-    clock_ms = here.outside.clock_ms
+    watch_node(context, table)
+    clock_ms = context.environment.clock_ms
     while True:
-        await asyncio.sleep((here.history.due_ms - clock_ms()) / 1000)
-        here.history.look(clock_ms())
+        await asyncio.sleep((context.history.due_ms - clock_ms()) / 1000)
+        context.history.look(clock_ms())
 
 
-def watch_node(here: Host, table: Table) -> None:
+def watch_node(context: NodeContext, table: Table) -> None:
     """Measure what every node has: its loop, and the requests of each group."""
-    metrics, watch = here.metrics, here.history.watch
+    metrics, watch = context.metrics, context.history.watch
     lag = metrics.event_loop_lag_seconds.labels()
     watch(("event_loop_lag_p50_ms", "event_loop_lag_p99_ms"), Durations(lambda: lag.counts))
     requests = Requests(metrics, table)
-    for group in here.nodes:
+    for group in context.nodes:
         watch((f"{group}.requests_per_s", f"{group}.refused_per_s"), Rates(partial(requests.totals, group)))
         watch((f"{group}.write_p50_ms", f"{group}.write_p99_ms"), Durations(partial(writes_of, metrics, group)))
         watch((f"{group}.read_p50_ms", f"{group}.read_p99_ms"), Durations(partial(requests.reads, group)))

@@ -91,7 +91,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
 async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
     """Change some limits of one group, all or none."""
     group = the_group(call, body.group)
-    await call.host.wait_started(group)
+    await call.context.wait_started(group)
     declared = machine_of(call.node(group)).limits.declared
     if not body.limits:
         raise bad_request(f"The field `limits` must name at least one of {', '.join(declared)}.")

@@ -13,7 +13,7 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.logs import get_logger
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
 from mufakat_server.raft.yielding import in_slices
@@ -21,11 +21,11 @@ from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import READ, refused
 from mufakat_server.services.api.operation import File, Operations, get, post
-from mufakat_server.services.node.context import Host
-from mufakat_server.services.node.environment import Outside
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.node.environment import Environment
 from mufakat_server.services.node.exit_reasons import describe
 from mufakat_server.services.operations.groups import GroupQuery, OneGroup, the_group
-from mufakat_server.services.replicated.machine import EARLIEST_CHUNK, machine_of
+from mufakat_server.services.replicated.machine import VERSION_0_CHUNK, machine_of
 from mufakat_server.services.version import VERSION
 
 #: Copies of states that may be read at one time at this node, by backups and hashes together.
@@ -76,18 +76,18 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
     """
     call.check_own_hand()
     group = the_group(call, body.group)
-    copies = _copies(call.host)
+    copies = _copies(call.context)
     if copies.locked():
         raise refused("overloaded", "Other backups are being taken at this node; wait for them to end.")
     async with copies:
         node = call.node(group)
         await node.read_index()
         meta, chunks = _copy(node)
-        encoder = BackupEncoder(_head(call.host, group), meta)
+        encoder = BackupEncoder(_head(call.context, group), meta)
         yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)
         yield encoder.begin()
-        if machine_of(node).version == EARLIEST_VERSION:
-            yield encoder.chunk(EARLIEST_CHUNK)
+        if machine_of(node).version == VERSION_0:
+            yield encoder.chunk(VERSION_0_CHUNK)
         async for chunk in in_slices(chunks):
             yield encoder.chunk(chunk)
         yield encoder.end()
@@ -107,13 +107,13 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
     """Hash this node's state of a group, to compare nodes of one release by."""
     call.check_own_hand()
     group = the_group(call, body.group)
-    copies = _copies(call.host)
+    copies = _copies(call.context)
     if copies.locked():
         raise refused("overloaded", "Other states are being read at this node; wait for them to end.")
     async with copies:
         meta, chunks = _copy(call.node(group))
         digest = await hash_of(chunks)
-    return StateHash(node=call.host.node_id, group=group, applied_index=meta.index, hash=digest)
+    return StateHash(node=call.context.node_id, group=group, applied_index=meta.index, hash=digest)
 
 
 @operations.answers(
@@ -124,20 +124,20 @@ async def repair(call: Call, body: GroupQuery) -> PutAside:
 
     Started again, it holds nothing of the group. `mufakat repair` does the rest.
     """
-    here, group = call.host, body.group
-    damaged = [name for name in here.damaged if group in (None, name)]
+    context, group = call.context, body.group
+    damaged = [name for name in context.damaged if group in (None, name)]
     if not damaged:
         raise bad_request("Nothing is damaged here" + (f" in the group `{group}`." if group else "."))
     moved = {}
     for name in damaged:
-        directory = here.damaged[name].directory
+        directory = context.damaged[name].directory
         try:
-            moved[name] = str(await asyncio.to_thread(_aside, here.outside, directory))
+            moved[name] = str(await asyncio.to_thread(_aside, context.environment, directory))
         except OSError as error:
             raise refused("storage_failed", f"The damaged data cannot be put aside: {describe(error)}.") from error
-        here.metrics.mufakat_data_put_aside_total.labels(name).add()
+        context.metrics.mufakat_data_put_aside_total.labels(name).add()
         logger.warning("damaged data was put aside", group=name, directory=str(directory), now=moved[name])
-    return PutAside(node=here.node_id, put_aside=moved)
+    return PutAside(node=context.node_id, put_aside=moved)
 
 
 async def hash_of(chunks: Iterator[bytes]) -> str:
@@ -148,17 +148,17 @@ async def hash_of(chunks: Iterator[bytes]) -> str:
     return digest.hexdigest()
 
 
-def _aside(outside: Outside, directory: Path) -> Path:
+def _aside(environment: Environment, directory: Path) -> Path:
     """Put a group's directory aside, or say where it is: whoever heard no answer asks again."""
-    names = outside.files.names(directory.parent)
+    names = environment.files.names(directory.parent)
     if directory.name not in names:
         asides = [name for name in names if name.startswith(directory.name + DAMAGED_SUFFIX)]
         return directory.with_name(max(asides, default=directory.name))
-    return put_aside(directory, DAMAGED_SUFFIX, files=outside.files, wall_us=outside.wall_us)
+    return put_aside(directory, DAMAGED_SUFFIX, files=environment.files, wall_us=environment.wall_us)
 
 
-def _copies(here: Host) -> asyncio.Semaphore:
-    copies: Copies = here.parts.setdefault(Copies, Copies())
+def _copies(context: NodeContext) -> asyncio.Semaphore:
+    copies: Copies = context.parts.setdefault(Copies, Copies())
     return copies.semaphore
 
 
@@ -169,5 +169,5 @@ def _copy(node: RaftNode) -> tuple[SnapshotMeta, Iterator[bytes]]:
     return copied
 
 
-def _head(here: Host, group: str) -> BackupHead:
-    return BackupHead(here.outside.wall_ms(), group, here.node_id, VERSION, here.cluster.id)
+def _head(context: NodeContext, group: str) -> BackupHead:
+    return BackupHead(context.environment.wall_ms(), group, context.node_id, VERSION, context.cluster.id)

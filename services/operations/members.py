@@ -106,7 +106,7 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     if (body.add is None) == (body.remove is None):
         raise bad_request("Give exactly one of `add` and `remove`.")
     change = _change(body)
-    if change.action == ADD and not call.host.settings.cluster_secret:
+    if change.action == ADD and not call.context.settings.cluster_secret:
         raise refused(
             "membership_refused", "Set MUFAKAT_CLUSTER_SECRET on this node first: its nodes know each other by it."
         )

@@ -23,7 +23,7 @@ from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.operation import GET, Operation, Operations, Text, get
 from mufakat_server.services.api.table import Table
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.status import ROLE_NUMBERS
 from mufakat_server.services.replicated.idempotency import IdempotencyTable
 from mufakat_server.services.replicated.machine import machine_of
@@ -74,14 +74,14 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
     A scrape that names queues gets series of these alone, and of all others together.
     """
     for name in body.queue:
-        check_name(name, "queue", call.host.settings.name_bytes_max, is_new=False)
+        check_name(name, "queue", call.context.settings.name_bytes_max, is_new=False)
     accept, wanted = call.accept, body.format
     if wanted == "json" or (wanted is None and _prefers_json(accept)):
-        return Counted(metrics=asdict(call.host.metrics.served))
+        return Counted(metrics=asdict(call.context.metrics.served))
     if wanted is not None:
         accept = _OPENMETRICS if wanted == "openmetrics" else ""
     encode, content_type = _encoder(accept)
-    counted = call.host.metrics
+    counted = call.context.metrics
     # Each leaves the loop to others after a slice. A hundred at once would do so after a hundred slices, which is too
     # late for heartbeats.
     async with counted.scraping:
@@ -131,18 +131,18 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
     )
 
 
-def watch_host(here: Host) -> None:
+def watch_host(context: NodeContext) -> None:
     """Let a scrape read what this node knows of its disk and of the groups that it refuses."""
 
     def refused() -> Iterable[Row]:
-        return [((group,), group in here.damaged) for group in here.settings.groups]
+        return [((group,), group in context.damaged) for group in context.settings.groups]
 
     def free_bytes() -> Iterable[Row]:
-        return [] if here.disk_space is None else [((), here.disk_space.free_bytes)]
+        return [] if context.disk_space is None else [((), context.disk_space.free_bytes)]
 
-    here.metrics.mufakat_group_refused.watch(refused)
-    here.metrics.mufakat_disk_free_bytes.watch(free_bytes)
-    here.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
+    context.metrics.mufakat_group_refused.watch(refused)
+    context.metrics.mufakat_disk_free_bytes.watch(free_bytes)
+    context.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
 
 
 def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:

@@ -17,7 +17,7 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.api.operation import Operations, get
 from mufakat_server.services.api.other_nodes import members_of
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.machine import machine_of
 from mufakat_server.services.version import VERSION
 
@@ -154,92 +154,92 @@ async def health(call: Call, body: NoQuery) -> Health:
 
     The flat fields are the first group's.
     """
-    here = call.host
-    groups = {group: _group_health(here, node.status()) for group, node in _nodes(here)}
-    flat = next(iter(groups.values()), GroupHealth(id=here.node_id, node=here.node_id))
-    return Health(**msgspec.structs.asdict(flat), cluster=here.cluster.id or None, groups=groups)
+    context = call.context
+    groups = {group: _group_health(context, node.status()) for group, node in _nodes(context)}
+    flat = next(iter(groups.values()), GroupHealth(id=context.node_id, node=context.node_id))
+    return Health(**msgspec.structs.asdict(flat), cluster=context.cluster.id or None, groups=groups)
 
 
 @operations.answers("node.livez", get("/livez"), right="public")
 async def livez(call: Call, body: NoQuery) -> Alive:
     """Tell that this node's event loop turns."""
-    return Alive(id=call.host.node_id)
+    return Alive(id=call.context.node_id)
 
 
 @operations.answers("node.readyz", get("/readyz"), refuses=("not_ready",), right="public")
 async def readyz(call: Call, body: NoQuery) -> ReadyNode:
     """Tell whether this node can serve all its groups."""
-    reasons = _reasons_not_ready(call.host)
+    reasons = _reasons_not_ready(call.context)
     if reasons:
         listed = "; ".join(f"{group}: {reason}" for group, reason in reasons.items())
         raise refused("not_ready", f"Not ready ({listed}); use another node or wait.", reasons=reasons)
-    return ReadyNode(id=call.host.node_id)
+    return ReadyNode(id=call.context.node_id)
 
 
 @operations.answers("node.status", get("/status"))
 async def status(call: Call, body: NoQuery) -> Status:
     """Tell all that this node knows of itself and its groups."""
-    here = call.host
-    statuses = {group: node.status() for group, node in _nodes(here)}
+    context = call.context
+    statuses = {group: node.status() for group, node in _nodes(context)}
     return Status(
-        id=here.node_id,
-        node=here.node_id,
-        cluster=here.cluster.id or None,
+        id=context.node_id,
+        node=context.node_id,
+        cluster=context.cluster.id or None,
         pid=os.getpid(),
-        data_dir=here.data_dir,
+        data_dir=context.data_dir,
         version=VERSION,
         uptime_s=max((each.uptime_ms for each in statuses.values()), default=0) / 1000,
-        members=members_of(here, statuses.values()),
-        groups={group: _group_status(here, group, each) for group, each in statuses.items()},
-        not_ready=_reasons_not_ready(here),
-        refused={group: damage.problem for group, damage in here.damaged.items()},
-        authentication=bool(here.settings.auth_tokens),
-        disk=None if here.disk_space is None else msgspec.convert(asdict(here.disk_space), Disk),
-        certificates=here.encryption.seconds_left(here.outside.wall_us() / 1_000_000),
-        redis=here.settings.redis_address if here.serves_redis else None,
-        warnings=warnings(here),
+        members=members_of(context, statuses.values()),
+        groups={group: _group_status(context, group, each) for group, each in statuses.items()},
+        not_ready=_reasons_not_ready(context),
+        refused={group: damage.problem for group, damage in context.damaged.items()},
+        authentication=bool(context.settings.auth_tokens),
+        disk=None if context.disk_space is None else msgspec.convert(asdict(context.disk_space), Disk),
+        certificates=context.encryption.seconds_left(context.environment.wall_us() / 1_000_000),
+        redis=context.settings.redis_address if context.serves_redis else None,
+        warnings=warnings(context),
     )
 
 
-def warnings(here: Host) -> list[str]:
+def warnings(context: NodeContext) -> list[str]:
     """What an operator should know about how this node is set up."""
-    settings = here.settings
-    found = here.encryption.warnings(here.outside.wall_us() / 1_000_000, is_optional=settings.tls_optional)
+    settings = context.settings
+    found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
     if not settings.auth_tokens:
         found.append("authentication is off: whoever reaches this port may do anything; set MUFAKAT_AUTH_TOKENS")
-    if is_alone(here):
+    if is_alone(context):
         found.append("this node is alone: nothing survives the loss of its disk; name more nodes in MUFAKAT_CLUSTER")
     return found
 
 
-def is_alone(here: Host) -> bool:
+def is_alone(context: NodeContext) -> bool:
     """Whether no other node is known to it: neither by its settings, nor as a member of a group."""
-    if here.settings.peers or here.settings.join:
+    if context.settings.peers or context.settings.join:
         return False
-    groups = [node.status().core for node in here.nodes.values()]
+    groups = [node.status().core for node in context.nodes.values()]
     return all(len(group.voters) + len(group.learners) <= 1 for group in groups)
 
 
-def _nodes(here: Host) -> list[tuple[str, "RaftNode"]]:
+def _nodes(context: NodeContext) -> list[tuple[str, "RaftNode"]]:
     """The replicas that have started, in the order of the settings."""
-    return [(group, here.nodes[group]) for group in here.settings.groups if group in here.nodes]
+    return [(group, context.nodes[group]) for group in context.settings.groups if group in context.nodes]
 
 
-def _reasons_not_ready(here: Host) -> dict[str, str]:
-    reasons = {group: "has not started yet" for group in here.settings.groups}
-    for group, node in _nodes(here):
+def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
+    reasons = {group: "has not started yet" for group in context.settings.groups}
+    for group, node in _nodes(context):
         reason = node.status().not_ready_reason
         # What the group says to a node with another one's name is for that other one, such as to remove it.
-        reasons[group] = reason and (here.namesake or reason)
-    reasons.update((group, str(damage)) for group, damage in here.damaged.items())
+        reasons[group] = reason and (context.namesake or reason)
+    reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}
 
 
-def _group_health(here: Host, found: "NodeStatus") -> GroupHealth:
+def _group_health(context: NodeContext, found: "NodeStatus") -> GroupHealth:
     number = ROLE_NUMBERS[found.core.role]
     return GroupHealth(
-        id=here.node_id,
-        node=here.node_id,
+        id=context.node_id,
+        node=context.node_id,
         role=number,
         role_name=_ROLE_NAMES[number],
         term=found.core.term,
@@ -249,13 +249,13 @@ def _group_health(here: Host, found: "NodeStatus") -> GroupHealth:
     )
 
 
-def _group_status(here: Host, group: str, found: "NodeStatus") -> GroupStatus:
+def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> GroupStatus:
     """The fields of `/health` and what else the replica, its core and its machine tell, under their own names."""
-    machine = machine_of(here.nodes[group])
+    machine = machine_of(context.nodes[group])
     further = {**asdict(found), "version": machine.version, "known": machine.known}
     core = further.pop("core")
     core["vote"] = core["vote"] or None
     further["life"] = further["life"] or None
     further["uptime_s"] = further.pop("uptime_ms") / 1000
-    health = msgspec.structs.asdict(_group_health(here, found))
+    health = msgspec.structs.asdict(_group_health(context, found))
     return msgspec.convert({**core, **further, "ready": found.ready, **health}, GroupStatus)

@@ -59,7 +59,7 @@ Wait = Annotated[float, Meta(ge=0, le=WAIT_MS_MAX / 1000)]
 Priority = Annotated[int, Meta(ge=0, le=PRIORITY_MAX)]
 MsgId = Annotated[str, Meta(min_length=1, max_length=64)]
 Receipt = Annotated[str, Meta(min_length=1, max_length=64)]
-Group = Annotated[Name | None, Meta(description="its messages are delivered in order, one after the other")]
+MessageGroup = Annotated[Name | None, Meta(description="its messages are delivered in order, one after the other")]
 DedupId = Annotated[Name | None, Meta(description="another message with it is not put in as long as it is taken")]
 Dedup = Annotated[
     Literal["until_done", "window"] | None,
@@ -82,7 +82,7 @@ class EnqBody(Struct, forbid_unknown_fields=True):
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
     ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
     not_before: NotBefore = None
-    group: Group = None
+    group: MessageGroup = None
     dedup_id: DedupId = None
     dedup: Dedup = None
     headers: Headers = None
@@ -97,7 +97,7 @@ class PushBody(Struct, forbid_unknown_fields=True):
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
     ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
     not_before: NotBefore = None
-    group: Group = None
+    group: MessageGroup = None
     dedup_id: DedupId = None
     dedup: Dedup = None
     headers: Headers = None
@@ -116,7 +116,7 @@ class EnqItem(Struct, forbid_unknown_fields=True):
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
     ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
     not_before: NotBefore = None
-    group: Group = None
+    group: MessageGroup = None
     dedup_id: DedupId = None
     dedup: Dedup = None
     headers: Headers = None

@@ -15,11 +15,11 @@ from mufakat_server.common.logs import get_logger
 from mufakat_server.common.metrics import Found
 from mufakat_server.common.names import check_name
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.answers import NotKept, check, done_of, told
+from mufakat_server.services.api.answers import NotKept, check, done_of, to_answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import LATER, READ, WRITE
 from mufakat_server.services.api.operation import BY_STREAM, Event, Operations, get, post
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP, bodies, listing
 from mufakat_server.services.queue.answers import (
     Acknowledged,
@@ -51,7 +51,7 @@ from mufakat_server.services.queue.answers import (
     with_raw_payloads,
 )
 from mufakat_server.services.queue.config_bodies import ConfigBody, configure_of
-from mufakat_server.services.queue.local.consuming import UnheardDeliveries, consume, named_in, store_of
+from mufakat_server.services.queue.local.consuming import UndeliveredMessages, consume, named_in, store_of
 from mufakat_server.services.queue.local.dates import replicate_dated
 from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_put, measure
 from mufakat_server.services.queue.local.subscribing import AbandonedDeliveries, goes_on_here, heard_of, subscribe
@@ -70,23 +70,23 @@ logger = get_logger("services.queue")
 queue = Operations(GROUP)
 
 
-def attach(here: Host, node: RaftNode) -> None:
-    """Let the metrics of `here` read the queues that `node` replicates, at each scrape."""
-    room = here.parts[WaitingRoom] = WaitingRoom(node)
+def attach(context: NodeContext, node: RaftNode) -> None:
+    """Let the metrics of `context` read the queues that `node` replicates, at each scrape."""
+    room = context.parts[WaitingRoom] = WaitingRoom(node)
     node.count_waiting = lambda: room.waiting
-    unheard = here.parts[UnheardDeliveries] = UnheardDeliveries(node, here.background)
-    abandoned = here.parts[AbandonedDeliveries] = AbandonedDeliveries(node, here.background)
-    here.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(unheard) + len(abandoned))])
-    deliveries = here.parts[Deliveries] = Deliveries()
+    unheard = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
+    abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
+    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(unheard) + len(abandoned))])
+    deliveries = context.parts[Deliveries] = Deliveries()
 
     def read(named: Collection[str]) -> Iterable[Found]:
         for queue, count in deliveries.rows(named):
-            yield here.metrics.mufakat_queue_delivered_total, (queue,), count
-        yield from measure(here.metrics, store_of(node), room, named, node.cluster_time_ms())
+            yield context.metrics.mufakat_queue_delivered_total, (queue,), count
+        yield from measure(context.metrics, store_of(node), room, named, node.cluster_time_ms())
 
-    here.metrics.watch(read)
+    context.metrics.watch(read)
     columns = ("queue.depth", "queue.in_flight", "queue.dead")
-    here.history.watch(columns, lambda seconds: queries.totals(store_of(node)))
+    context.history.watch(columns, lambda seconds: queries.totals(store_of(node)))
 
 
 # Putting in
@@ -146,8 +146,8 @@ def _replicate_new(
 
 
 def _bounds(call: Call) -> bodies.Bounds:
-    settings, queues = call.host.settings, store_of(call.node()).queues
-    return bodies.Bounds(queues, settings.name_bytes_max, settings.value_bytes_max, call.host.outside.wall_us)
+    settings, queues = call.context.settings, store_of(call.node()).queues
+    return bodies.Bounds(queues, settings.name_bytes_max, settings.value_bytes_max, call.context.environment.wall_us)
 
 
 # Taking out
@@ -209,13 +209,13 @@ async def pop(call: Call, body: bodies.PopBody) -> Popped | Empty | NotKept:
     if "item" in result:
         count_deliveries(call, body.queue, [result["delivery"]])
         result = {**result, "item": Raw(result["item"])}
-    return told(result, Popped, Empty)
+    return to_answer(result, Popped, Empty)
 
 
 def _check_consumer(call: Call, body: bodies.DeqBody | bodies.ConsumeBody) -> None:
     _check_queue(call, body.queue)
     if body.consumer is not None:
-        check_name(body.consumer, "consumer", call.host.settings.name_bytes_max)
+        check_name(body.consumer, "consumer", call.context.settings.name_bytes_max)
 
 
 # Ending a delivery
@@ -231,15 +231,15 @@ async def ack(
     """
     if body.then is not None:
         command = bodies.ack_then_of(body, _bounds(call))
-        answer = told(await _replicate_new(call, command, body.then), Acknowledged, NotCurrent)
+        answer = to_answer(await _replicate_new(call, command, body.then), Acknowledged, NotCurrent)
         if answer.ok:
             count_put(call, len(body.then))
         heard_of(call, command)
         return answer
     result = await _say_of(call, bodies.ack_of(body))
     if body.messages is not None:
-        return told(result, AcknowledgedMany, NotAllCurrent)
-    return told(result, Acknowledged, NotCurrent)
+        return to_answer(result, AcknowledgedMany, NotAllCurrent)
+    return to_answer(result, Acknowledged, NotCurrent)
 
 
 @queue.answers("queue.ack_batch", post("/queue/ack_batch"), refuses=WRITE, example={"messages": ["17", _ONE]})
@@ -248,7 +248,7 @@ async def ack_batch(call: Call, body: bodies.AckBatchBody) -> AcknowledgedMany |
 
     Each on its own merits, all as one log entry.
     """
-    return told(await _say_of(call, bodies.ack_batch_of(body.messages)), AcknowledgedMany, NotAllCurrent)
+    return to_answer(await _say_of(call, bodies.ack_batch_of(body.messages)), AcknowledgedMany, NotAllCurrent)
 
 
 @queue.answers("queue.nack", post("/queue/nack"), refuses=WRITE, example=_ONE)
@@ -257,7 +257,7 @@ async def nack(call: Call, body: bodies.NackBody) -> GivenBack | NotCurrent | No
 
     It goes to the front of its priority.
     """
-    return told(await _say_of(call, bodies.nack_of(body, _reason_of(call, body))), GivenBack, NotCurrent)
+    return to_answer(await _say_of(call, bodies.nack_of(body, _reason_of(call, body))), GivenBack, NotCurrent)
 
 
 @queue.answers("queue.extend", post("/queue/extend"), refuses=WRITE, example=_ONE | {"visibility": 60})
@@ -270,14 +270,14 @@ async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended 
     result = await _say_of(call, command)
     if body.consumed:
         goes_on_here(call, command)
-    return told(result, Extended, NotExtended)
+    return to_answer(result, Extended, NotExtended)
 
 
 @queue.answers("queue.reject", post("/queue/reject"), refuses=WRITE, example=_ONE)
 async def reject(call: Call, body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
     """Send a message to the dead letters at once."""
     command = commands.Reject(bodies.message_id_of(body.msg_id), body.receipt, _reason_of(call, body))
-    return told(await _say_of(call, command), Rejected, NotCurrent)
+    return to_answer(await _say_of(call, command), Rejected, NotCurrent)
 
 
 def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
@@ -321,7 +321,7 @@ async def config(call: Call, body: ConfigBody) -> Configured | NotKept:
 
     What is left out stays as it is.
     """
-    command = configure_of(body, store_of(call.node()).queues, call.host.settings.name_bytes_max)
+    command = configure_of(body, store_of(call.node()).queues, call.context.settings.name_bytes_max)
     return done_of(await call.replicate(command), Configured)
 
 
@@ -349,7 +349,7 @@ async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
 
     Who asked is put on record. Sent again as a redrive is.
     """
-    command = bodies.purge_of(body, name_bytes_max=call.host.settings.name_bytes_max)
+    command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
     result = await swept(call, command, "purged")
     logger.warning("queue purged", queue=body.queue, state=body.state, asked_from=call.asked_from, result=result)
     return done_of(result, Purged)
@@ -364,7 +364,7 @@ async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | No
     _check_queue(call, body.queue)
     result = await swept(call, commands.Delete(body.queue, body.force), "purged")
     logger.warning("queue deleted", queue=body.queue, force=body.force, asked_from=call.asked_from, result=result)
-    return told(result, Deleted, InFlight)
+    return to_answer(result, Deleted, InFlight)
 
 
 # Questions
@@ -396,7 +396,7 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
     _check_queue(call, body.queue)
     after = bodies.place_after(body)
     machine = await call.linearizable()
-    now_ms, wall_ms = call.node().cluster_time_ms(), call.host.outside.wall_ms()
+    now_ms, wall_ms = call.node().cluster_time_ms(), call.context.environment.wall_ms()
     if body.msg_id is not None:
         found = queries.find(machine.store, bodies.message_id_of(body.msg_id), now_ms, wall_ms=wall_ms)
         result = found or {"queue": body.queue, "state": None, "messages": [], "next": None}
@@ -410,4 +410,4 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
 
 def _check_queue(call: Call, name: str) -> None:
     """Whatever is done with it, a queue that is there can be named."""
-    check_name(name, "queue", call.host.settings.name_bytes_max, is_new=False)
+    check_name(name, "queue", call.context.settings.name_bytes_max, is_new=False)

@@ -26,13 +26,13 @@ from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, read_rows
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Change
 from mufakat_server.services.cache.replicated.scripts import Scripts
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.late_replies import LateReplies
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.sender import Sender
-from mufakat_server.services.redis.staging import CHANGED, Draft, Unread
+from mufakat_server.services.redis.staging import CHANGED, StagedChanges, Unread
 from mufakat_server.services.redis.turns import Turns
 
 #: Maximum number of commits under way. The second one keeps the nodes busy; more would only make the entries smaller.
@@ -52,7 +52,7 @@ _TOO_MANY_KEYS = RedisError(f"ERR at most {KEYS_MAX} keys can be used together; 
 _OVERTAKEN = RedisError("TRYAGAIN others changed these keys each time; nothing was done")
 
 #: One command, transaction or script. It may run several times.
-Run = Callable[[Draft], Any]
+Run = Callable[[StagedChanges], Any]
 #: Gets the versions that a command has read, the keys that it has changed, and the log index of the entry, 0 if there
 #: is none.
 OnDone = Callable[[Mapping[str, int], Set[str], int], None]
@@ -65,7 +65,7 @@ class _Request(Struct, eq=False):
     answered: asyncio.Future[list[Any]]
     #: A request with this function has a batch of its own.
     on_done: OnDone | None
-    #: Replies and errors of the commands that have run, the versions that each has read, and its `Draft.replaced`.
+    #: Replies and errors of the commands that have run, the versions that each has read, and its `StagedChanges.replaced`.
     outcomes: list[Any] = []
     versions: list[Mapping[str, int]] = []
     replaced: list[list[tuple[str, Change | None]]] = []
@@ -87,13 +87,13 @@ def _correct(request: _Request, late: LateReplies) -> None:
 class Batches:
     """See the module. There is one for all clients of a node."""
 
-    def __init__(self, here: Host) -> None:
-        self._here = here
-        self._node = here.nodes[GROUP]
-        self._coherence: Coherence = here.parts[Coherence]
-        self._call = RedisCall(here, "")
-        self._turns = Turns(self._node, here.waiter_prefix)
-        self._senders = [Sender(here, self._call) for _ in range(COMMITS_MAX + LARGE_COMMITS_MAX)]
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        self._node = context.nodes[GROUP]
+        self._coherence: Coherence = context.parts[Coherence]
+        self._call = RedisCall(context, "")
+        self._turns = Turns(self._node, context.waiter_prefix)
+        self._senders = [Sender(context, self._call) for _ in range(COMMITS_MAX + LARGE_COMMITS_MAX)]
         self._idle = list(self._senders)
         #: Commits under way whose values are large.
         self._large = 0
@@ -103,7 +103,7 @@ class Batches:
         self._behind: list[_Request] = []
         #: The next commands get a batch each, because a batch of as many was refused.
         self._singles = 0
-        self._interpreter = Interpreter(here.outside.random.getrandbits(31))
+        self._interpreter = Interpreter(context.environment.random.getrandbits(31))
         #: Loaded scripts as long as a member of the group runs a release that does not replicate them.
         self._scripts = Scripts()
 
@@ -116,14 +116,14 @@ class Batches:
         self._start()
         return request.answered
 
-    async def read(self, names: Sequence[str]) -> Draft:
+    async def read(self, names: Sequence[str]) -> StagedChanges:
         """A draft for a command that reads only these keys, each as by a read of its own.
 
         Raises:
             RaftError: see `Call.replicate`.
         """
-        if self._here.starting:
-            await self._here.wait_started(GROUP)
+        if self._context.starting:
+            await self._context.wait_started(GROUP)
         rows = await read_rows(self._call, names)
 
         def find(name: str) -> Row | None:
@@ -131,15 +131,15 @@ class Batches:
                 raise Unread
             return rows[name]
 
-        return self._draft(find)
+        return self._stage(find)
 
-    def _draft(self, find: Callable[[str], Row | None]) -> Draft:
-        settings = self._here.settings
+    def _stage(self, find: Callable[[str], Row | None]) -> StagedChanges:
+        settings = self._context.settings
         scripts = self._coherence.machine.scripts if self._senders[0].is_known else self._scripts
-        return Draft(
+        return StagedChanges(
             find,
             now_ms=self._node.cluster_time_ms(),
-            wall_ms=self._here.outside.wall_ms(),
+            wall_ms=self._context.environment.wall_ms(),
             name_bytes_max=settings.name_bytes_max,
             value_bytes_max=settings.value_bytes_max,
             interpreter=self._interpreter,
@@ -149,7 +149,7 @@ class Batches:
     def _start(self) -> None:
         """Let a sender begin. The task runs after all commands that arrive in this turn of the event loop."""
         if self._idle and self._small < COMMITS_MAX:
-            self._here.background.start("run commands of Redis's clients", self._work(self._idle.pop()))
+            self._context.background.start("run commands of Redis's clients", self._work(self._idle.pop()))
 
     @property
     def _small(self) -> int:
@@ -160,10 +160,10 @@ class Batches:
         """Run and replicate commands until none is left that this sender can take."""
         batch: list[_Request] = []
         try:
-            if self._here.starting:
+            if self._context.starting:
                 await self._wait_started()
             while self._small <= COMMITS_MAX:
-                draft, batch = self._run(sender)
+                staged, batch = self._run(sender)
                 if self._behind:
                     await self._catch_up()
                     continue
@@ -171,12 +171,12 @@ class Batches:
                     return
                 for request in batch:
                     del self._waiting[request]
-                is_large = draft.changed_bytes > CHANGED_BYTES_MAX
+                is_large = staged.changed_bytes > CHANGED_BYTES_MAX
                 self._large += is_large
                 if self._waiting:
                     self._start()
                 try:
-                    index = await self._replicate(sender, draft, batch)
+                    index = await self._replicate(sender, staged, batch)
                 except Exception as error:
                     for request in batch:
                         settle(request.answered, [error] * len(request.outcomes))
@@ -184,7 +184,7 @@ class Batches:
                     if index is None:
                         self._waiting = {**dict.fromkeys(batch), **self._waiting}
                     else:
-                        self._settle(draft, batch, index)
+                        self._settle(staged, batch, index)
                 finally:
                     self._large -= is_large
                 batch = []
@@ -202,7 +202,7 @@ class Batches:
     async def _wait_started(self) -> None:
         """Wait until this node has caught up after its start. If that takes too long, fail all commands."""
         try:
-            await self._here.wait_started(GROUP)
+            await self._context.wait_started(GROUP)
         except RaftError as error:
             for request in self._waiting:
                 settle(request.answered, [error] * len(request.runs))
@@ -217,7 +217,7 @@ class Batches:
         for request in behind:
             request.has_read = True
 
-    def _run(self, sender: Sender) -> tuple[Draft, list[_Request]]:
+    def _run(self, sender: Sender) -> tuple[StagedChanges, list[_Request]]:
         """Run the first commands that wait, as many as fit into a batch."""
         machine, now_ms = self._coherence.machine, self._node.cluster_time_ms()
         changing = {name for each in self._senders if each is not sender for name in each.changing}
@@ -226,72 +226,72 @@ class Batches:
             line = machine.line(name)
             return None if line is None or (line.expires_at is not None and line.expires_at <= now_ms) else line
 
-        draft, batch = self._draft(find), list[_Request]()
+        staged, batch = self._stage(find), list[_Request]()
         for request in self._waiting:
             if request.blocked_by in changing or (batch and request.on_done is not None):
                 continue
-            is_full = self._run_one(request, draft, changing)
+            is_full = self._run_one(request, staged, changing)
             if request.outcomes:
                 batch.append(request)
             if is_full or request.on_done is not None:
                 break
-        return draft, batch
+        return staged, batch
 
-    def _run_one(self, request: _Request, draft: Draft, changing: Set[str]) -> bool:
+    def _run_one(self, request: _Request, staged: StagedChanges, changing: Set[str]) -> bool:
         """Run the commands of a request until one has to wait. Returns whether the batch is full."""
         request.blocked_by, request.outcomes, request.versions, request.replaced = "", [], [], []
         for run in request.runs:
-            outcome = self._outcome(draft, run, request)
-            if draft.misses_script and not request.has_read:
+            outcome = self._outcome(staged, run, request)
+            if staged.misses_script and not request.has_read:
                 self._behind.append(request)
-                draft.reject()
+                staged.reject()
                 return False
-            if changing and not changing.isdisjoint(draft.versions):
-                request.blocked_by = next(name for name in draft.versions if name in changing)
-                draft.reject()
+            if changing and not changing.isdisjoint(staged.versions):
+                request.blocked_by = next(name for name in staged.versions if name in changing)
+                staged.reject()
                 return False
-            is_full = len(draft.names) > KEYS_MAX or draft.changed_bytes > CHANGED_BYTES_MAX
-            if is_full and draft.commands:
-                draft.reject()
+            is_full = len(staged.names) > KEYS_MAX or staged.changed_bytes > CHANGED_BYTES_MAX
+            if is_full and staged.commands:
+                staged.reject()
                 return True
-            if len(draft.names) > KEYS_MAX:
-                draft.reject()
+            if len(staged.names) > KEYS_MAX:
+                staged.reject()
                 outcome = _TOO_MANY_KEYS
             request.outcomes.append(outcome)
-            request.versions.append(draft.versions)
-            request.replaced.append(draft.replaced)
-            draft.accept()
+            request.versions.append(staged.versions)
+            request.replaced.append(staged.replaced)
+            staged.accept()
             if (
                 is_full
-                or draft.commands >= (1 if self._singles else COMMANDS_MAX)
-                or draft.values_bytes > VALUES_BYTES_MAX
-                or draft.steps > SCRIPT_STEPS_MAX
+                or staged.commands >= (1 if self._singles else COMMANDS_MAX)
+                or staged.values_bytes > VALUES_BYTES_MAX
+                or staged.steps > SCRIPT_STEPS_MAX
             ):
                 return True
         return False
 
-    def _outcome(self, draft: Draft, run: Run, request: _Request) -> Any:
+    def _outcome(self, staged: StagedChanges, run: Run, request: _Request) -> Any:
         """The reply or the error of a command."""
-        draft.begin()
+        staged.begin()
         if request.losses > TRIES_MAX:
             return _OVERTAKEN
         try:
-            return run(draft)
+            return run(staged)
         except Exception as error:
-            draft.undo()
+            staged.undo()
             return error
 
-    async def _replicate(self, sender: Sender, draft: Draft, batch: list[_Request]) -> int | None:
+    async def _replicate(self, sender: Sender, staged: StagedChanges, batch: list[_Request]) -> int | None:
         """The log index of the changes, 0 if no entry is necessary. None: the commands have to run again.
 
         Raises:
             ApiError, RaftError: the commands have failed.
         """
-        if await self._turns.wait(draft.names):
+        if await self._turns.wait(staged.names):
             return None
         read = [versions for request in batch for versions in request.versions]
         versions = {name: version for each in read for name, version in each.items() if version != CHANGED}
-        if not draft.changes and not (draft.loaded and sender.is_known):
+        if not staged.changes and not (staged.loaded and sender.is_known):
             if all(map(self._is_current, batch)):
                 return 0
             if not all(request.has_read for request in batch):
@@ -301,11 +301,11 @@ class Batches:
                     request.has_read = True
                 return None
         sent_ms = self._node.now_ms()
-        answer = await sender.send(versions, draft)
+        answer = await sender.send(versions, staged)
         if answer["ok"]:
             index: int = answer["version"]
             # Before version 8 of the log the answer has no time. The commit was not applied before its draft.
-            late = LateReplies(self._node, draft.changes, index, answer.get("time_ms", draft.now_ms))
+            late = LateReplies(self._node, staged.changes, index, answer.get("time_ms", staged.now_ms))
             if await late.find_expired(self._node.now_ms() - sent_ms):
                 for request in batch:
                     _correct(request, late)
@@ -333,13 +333,13 @@ class Batches:
                     return False
         return True
 
-    def _settle(self, draft: Draft, batch: list[_Request], index: int) -> None:
+    def _settle(self, staged: StagedChanges, batch: list[_Request], index: int) -> None:
         """Answer the clients of a batch."""
         self._singles = max(0, self._singles - sum(len(request.outcomes) for request in batch))
         if not self._senders[0].is_known:
-            for text in draft.loaded.values():
+            for text in staged.loaded.values():
                 self._scripts.load(text)
         for request in batch:
             if request.on_done is not None:
-                request.on_done(request.versions[0], draft.changes.keys(), index)
+                request.on_done(request.versions[0], staged.changes.keys(), index)
             settle(request.answered, request.outcomes)

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 from mufakat_server.services.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.replicated.versions import newest, since
@@ -20,8 +20,8 @@ class RedisCall(Call):
 
     stays_connected: ClassVar[bool] = True
 
-    def __init__(self, host: Host, asked_from: str) -> None:
-        super().__init__(host, GROUP)
+    def __init__(self, context: NodeContext, asked_from: str) -> None:
+        super().__init__(context, GROUP)
         self._asked_from = asked_from
         self.token_role: str | None = None
         self.is_gone = False
@@ -57,7 +57,7 @@ class RedisCall(Call):
         leave = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self.host.settings.leader_wait_ms / 1000):
+                async with asyncio.timeout(self.context.settings.leader_wait_ms / 1000):
                     while since(command) > node.machine.version:
                         is_raised.clear()
                         await is_raised.wait()

@@ -47,7 +47,7 @@ log = SparseLog(get_logger("services.redis"))
 Asked = tuple[Command, Arguments]
 
 
-class Connection(asyncio.Protocol):
+class RedisConnection(asyncio.Protocol):
     """See the module.
 
     Args:
@@ -56,7 +56,7 @@ class Connection(asyncio.Protocol):
     """
 
     def __init__(
-        self, welcome: "Callable[[Connection, asyncio.Transport], Session]", farewell: "Callable[[Connection], None]"
+        self, welcome: "Callable[[RedisConnection, asyncio.Transport], Session]", farewell: "Callable[[RedisConnection], None]"
     ) -> None:
         self._welcome = welcome
         self._farewell = farewell
@@ -90,14 +90,14 @@ class Connection(asyncio.Protocol):
             return
         self.session = session
         self._send = self.transport.write
-        here = session.call.host
-        self._requests = Requests(here.settings.body_bytes_max)
-        coherence: Coherence = here.parts[Coherence]
+        context = session.call.context
+        self._requests = Requests(context.settings.body_bytes_max)
+        coherence: Coherence = context.parts[Coherence]
         self._hit = coherence.hit
-        self._hits = here.metrics.cache_hit_total.labels()
-        self._count_commands = here.metrics.redis_commands_total.labels
+        self._hits = context.metrics.cache_hit_total.labels()
+        self._count_commands = context.metrics.redis_commands_total.labels
         self._gets = self._count_commands("get", "ok")
-        self._served = here.metrics.served
+        self._served = context.metrics.served
         self._rest(session)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -288,7 +288,7 @@ class Connection(asyncio.Protocol):
         following: Arguments | None = first
         while following and len(together) < COMMANDS_PER_TURN:
             command, count = COMMANDS.get(following[0].upper()), len(following)
-            if command is None or command.on_draft is None or not command.takes(count) or count > KEYS_MAX:
+            if command is None or command.on_staged is None or not command.takes(count) or count > KEYS_MAX:
                 break
             size += sum(map(len, following))
             if size > BYTES_PER_TURN if together else command.is_read:

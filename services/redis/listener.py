@@ -12,13 +12,13 @@ from mufakat_server.common.listener import LOOK_SECONDS, Limits, Progress, count
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import forget
 from mufakat_server.services.redis.commands.keyspace import Cursors
-from mufakat_server.services.redis.connection import Connection
+from mufakat_server.services.redis.connection import RedisConnection
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import Sentinel
@@ -44,38 +44,38 @@ class _Unencrypted(asyncio.Protocol):
 class RedisListener:
     """See the module: `services.http.listeners.listen_to` serves a port by it."""
 
-    def __init__(self, here: Host, connections_max: int) -> None:
-        settings = here.settings
+    def __init__(self, context: NodeContext, connections_max: int) -> None:
+        settings = context.settings
         self.limits = Limits(
             connections_max=connections_max,
             connections_per_address_max=settings.connections_per_address_max,
             body_timeout_s=settings.body_timeout_ms / 1000,
             bytes_per_second_min=settings.body_bytes_per_second_min,
         )
-        self.here = here
-        self._channels = here.parts[Channels] = Channels()
-        here.parts[Tracking] = Tracking(here.nodes[GROUP])
-        here.parts[Watches] = Watches(here.nodes[GROUP])
-        here.parts[Batches] = Batches(here)
-        here.parts[QueuedBytes] = QueuedBytes()
-        here.parts[Cursors] = Cursors(here.outside.random)
-        self._sentinel = here.parts[Sentinel] = Sentinel(here, self._channels)
+        self.context = context
+        self._channels = context.parts[Channels] = Channels()
+        context.parts[Tracking] = Tracking(context.nodes[GROUP])
+        context.parts[Watches] = Watches(context.nodes[GROUP])
+        context.parts[Batches] = Batches(context)
+        context.parts[QueuedBytes] = QueuedBytes()
+        context.parts[Cursors] = Cursors(context.environment.random)
+        self._sentinel = context.parts[Sentinel] = Sentinel(context, self._channels)
         #: Open connections, by the address that each comes from.
-        self._open: dict[Connection, str] = {}
+        self._open: dict[RedisConnection, str] = {}
         self._by_address: Counter[str] = Counter()
         self._ids = count(1)
         self._is_closed = False
-        self._progress: dict[Connection, Progress] = {}
-        here.metrics.redis_connections.watch(lambda: [((), len(self._open))])
+        self._progress: dict[RedisConnection, Progress] = {}
+        context.metrics.redis_connections.watch(lambda: [((), len(self._open))])
 
-    def __call__(self) -> Connection:
-        return Connection(self._welcome, self._farewell)
+    def __call__(self) -> RedisConnection:
+        return RedisConnection(self._welcome, self._farewell)
 
     def unencrypted(self) -> asyncio.Protocol:
         return _Unencrypted()
 
     def count_refused(self, reason: str) -> None:
-        self.here.metrics.http_refused_total.labels("redis", reason).add()
+        self.context.metrics.http_refused_total.labels("redis", reason).add()
 
     async def look(self) -> None:
         """End what makes no progress, and find out who serves, for as long as the node runs."""
@@ -101,7 +101,7 @@ class RedisListener:
                 connection.abort()
         await asyncio.wait(tasks)
 
-    def _welcome(self, connection: Connection, transport: asyncio.Transport) -> Session:
+    def _welcome(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
         address = counted_address(transport.get_extra_info("peername"))
         self._open[connection] = address
         self._by_address[address] += 1
@@ -114,14 +114,14 @@ class RedisListener:
             self.count_refused("too_many_connections")
             raise RedisError("ERR max number of clients reached, from your address")
         return Session(
-            RedisCall(self.here, address),
+            RedisCall(self.context, address),
             next(self._ids),
-            has_tokens=bool(self.here.settings.auth_tokens),
+            has_tokens=bool(self.context.settings.auth_tokens),
             connection=connection,
             reached=transport.get_extra_info("sockname")[:2],
         )
 
-    def _farewell(self, connection: Connection) -> None:
+    def _farewell(self, connection: RedisConnection) -> None:
         if connection.session is not None:
             self._channels.leave(connection.session)
             forget(connection.session)
@@ -132,7 +132,7 @@ class RedisListener:
         if not self._by_address[address]:
             del self._by_address[address]
 
-    def _look_at(self, connection: Connection, now: float) -> None:
+    def _look_at(self, connection: RedisConnection, now: float) -> None:
         seen, is_too_slow = follow(self._progress.pop(connection, None), connection.progress(), now, self.limits)
         if seen is not None:
             self._progress[connection] = seen

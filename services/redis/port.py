@@ -11,7 +11,7 @@ from mufakat_server.common.descriptors import Shares
 from mufakat_server.common.logs import get_logger
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.http.listeners import listen_to
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.exit_reasons import CannotListen
 from mufakat_server.services.redis.listener import RedisListener
 
@@ -19,13 +19,13 @@ logger = get_logger("services.redis.port")
 
 
 @asynccontextmanager
-async def serve_redis(here: Host, shares: Shares) -> AsyncIterator[None]:
+async def serve_redis(context: NodeContext, shares: Shares) -> AsyncIterator[None]:
     """Serve them within this block, if the settings say so."""
-    settings = here.settings
-    if not settings.redis_port or GROUP not in here.nodes:
+    settings = context.settings
+    if not settings.redis_port or GROUP not in context.nodes:
         yield
         return
-    listener = RedisListener(here, shares.clients)
+    listener = RedisListener(context, shares.clients)
     looking = asyncio.create_task(listener.look(), name="look at Redis's clients")
     port = None
     try:
@@ -34,10 +34,10 @@ async def serve_redis(here: Host, shares: Shares) -> AsyncIterator[None]:
             settings.listen_host,
             settings.redis_port,
             backlog=shares.backlog,
-            tls=here.encryption.clients,
+            tls=context.encryption.clients,
             is_plain_served=settings.tls_optional,
         )
-        here.serves_redis = True
+        context.serves_redis = True
     except CannotListen as error:
         logger.warning(
             "Redis's clients are not served",

@@ -8,8 +8,8 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.commands import Commit
 from mufakat_server.services.cache.writing import write
-from mufakat_server.services.node.context import Host
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.replicated.machine import machine_of
 
 #: A commit whose outcome is unknown is sent again so many times.
@@ -20,10 +20,10 @@ class Sender:
     """See the module. The group applies each commit once, however often it is sent
     (`services.cache.replicated.last_commits`)."""
 
-    def __init__(self, here: Host, call: Call) -> None:
-        self._node = here.nodes[GROUP]
+    def __init__(self, context: NodeContext, call: Call) -> None:
+        self._node = context.nodes[GROUP]
         self._call = call
-        self._id = here.new_waiter_id()
+        self._id = context.new_waiter_id()
         self._number = 0
         #: The keys that the present commit changes.
         self.changing: Set[str] = frozenset()
@@ -33,24 +33,24 @@ class Sender:
         """Whether all members of the group know senders and replicated scripts."""
         return machine_of(self._node).version >= Commit.FIELDS_SINCE["sender"]
 
-    async def send(self, versions: Mapping[str, int], draft: Draft) -> dict[str, Any]:
+    async def send(self, versions: Mapping[str, int], staged: StagedChanges) -> dict[str, Any]:
         """The machine's answer to the commit of a draft whose commands have read these versions.
 
         Raises:
             RaftError: see `Call.replicate`.
         """
-        self.changing = draft.changes.keys()
+        self.changing = staged.changes.keys()
         try:
-            return await self._send(versions, draft)
+            return await self._send(versions, staged)
         finally:
             self.changing = frozenset()
 
-    async def _send(self, versions: Mapping[str, int], draft: Draft) -> dict[str, Any]:
-        values = tuple(versions.items()), tuple(draft.changes.values()), self._node.id
+    async def _send(self, versions: Mapping[str, int], staged: StagedChanges) -> dict[str, Any]:
+        values = tuple(versions.items()), tuple(staged.changes.values()), self._node.id
         if not self.is_known:
             return await write(self._call, Commit(*values))
         self._number += 1
-        command = Commit(*values, self._id, self._number, tuple(draft.loaded.values()), draft.absent_since)
+        command = Commit(*values, self._id, self._number, tuple(staged.loaded.values()), staged.absent_since)
         unknown: OutcomeUnknown | None = None
         for _ in range(1 + SENT_AGAIN_MAX):
             try:

@@ -16,7 +16,7 @@ from hashlib import sha1
 from mufakat_server.common.parsers import Address
 from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
 from mufakat_server.services.redis.channels import DOWN, SWITCHED, UP, Channels
 
@@ -42,10 +42,10 @@ class Place:
 class Sentinel:
     """See the module."""
 
-    def __init__(self, here: Host, channels: Channels) -> None:
-        self.node_id = here.node_id
-        self._node = here.nodes[GROUP]
-        self._site = here.settings.redis_site
+    def __init__(self, context: NodeContext, channels: Channels) -> None:
+        self.node_id = context.node_id
+        self._node = context.nodes[GROUP]
+        self._site = context.settings.redis_site
         self._channels = channels
         #: By this node's clock, when it was ready last; None: not since it started.
         self._ready_ms: int | None = None

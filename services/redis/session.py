@@ -17,7 +17,7 @@ from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
-from mufakat_server.services.redis.staging import Draft, Unread, name_of
+from mufakat_server.services.redis.staging import StagedChanges, Unread, name_of
 from mufakat_server.services.redis.table import Arguments, Command, find
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
 from mufakat_server.services.redis.watches import Watch, Watches
@@ -110,7 +110,7 @@ class Session:
             self.tracked.on_command(arguments[0])
         try:
             if arguments is TOO_LARGE:
-                body_bytes_max = self.call.host.settings.body_bytes_max
+                body_bytes_max = self.call.context.settings.body_bytes_max
                 raise RedisError(f"ERR the command is too large; at most {body_bytes_max} bytes are allowed")
             command = find(arguments)
             self.check_right(command.right)
@@ -155,16 +155,16 @@ class Session:
 
     @property
     def batches(self) -> Batches:
-        batches: Batches = self.call.host.parts[Batches]
+        batches: Batches = self.call.context.parts[Batches]
         return batches
 
     async def _read(self, command: Command, arguments: Arguments, keys: Arguments) -> Any:
         if len(keys) > READ_KEYS_MAX:
             raise RedisError(f"ERR at most {READ_KEYS_MAX} keys can be read together")
-        name_bytes_max = self.call.host.settings.name_bytes_max
-        draft = await self.batches.read([name_of(key, name_bytes_max) for key in keys])
-        reply = run_one(self, command, arguments, draft)
-        self._on_read(draft.versions, frozenset(), 0)
+        name_bytes_max = self.call.context.settings.name_bytes_max
+        staged = await self.batches.read([name_of(key, name_bytes_max) for key in keys])
+        reply = run_one(self, command, arguments, staged)
+        self._on_read(staged.versions, frozenset(), 0)
         return reply
 
     def _on_written(self, versions: Mapping[str, int], changed: Set[str], index: int) -> None:
@@ -174,7 +174,7 @@ class Session:
     def _on_read(self, versions: Mapping[str, int], changed: Set[str], index: int) -> None:
         self._on_written(versions, changed, index)
         if self.tracked is not None and self.tracked.keeps:
-            self.call.host.parts[Tracking].note(self.tracked, versions)
+            self.call.context.parts[Tracking].note(self.tracked, versions)
 
     def check_right(self, needed: Right) -> None:
         """Raises: RedisError: the client has no right to this command."""
@@ -195,25 +195,25 @@ class Session:
 
     def end_transaction(self) -> None:
         if self.queued_bytes:
-            self.call.host.parts[QueuedBytes].count -= self.queued_bytes
+            self.call.context.parts[QueuedBytes].count -= self.queued_bytes
         self.queue, self.is_spoiled, self.queued_bytes = None, False, 0
         self.unwatch()
 
     def unwatch(self) -> None:
         if self.watch is not None:
-            self.call.host.parts[Watches].end(self.watch)
+            self.call.context.parts[Watches].end(self.watch)
             self.watch = None
 
     def _enqueue(self, queue: list[tuple[Command, Arguments]], command: Command, arguments: Arguments) -> str:
         if not command.is_queued:
             raise RedisError(f"ERR {command.name.upper()} is not taken in MULTI; send it by itself")
         size = ARGUMENT_OVERHEAD_BYTES * (1 + len(arguments)) + sum(map(len, arguments))
-        here = self.call.host
-        if self.queued_bytes + size > here.settings.body_bytes_max:
-            bytes_max = here.settings.body_bytes_max
+        context = self.call.context
+        if self.queued_bytes + size > context.settings.body_bytes_max:
+            bytes_max = context.settings.body_bytes_max
             raise RedisError(f"ERR the commands in MULTI take over {bytes_max} bytes together; use several")
-        all_queued = here.parts[QueuedBytes]
-        if all_queued.count + size > here.settings.proposals_bytes_max:
+        all_queued = context.parts[QueuedBytes]
+        if all_queued.count + size > context.settings.proposals_bytes_max:
             raise RedisError("TRYAGAIN the transactions of all clients of this node take too much memory")
         self.queued_bytes += size
         all_queued.count += size
@@ -229,9 +229,9 @@ def _parts(command: Command, arguments: Arguments) -> list[Arguments]:
     return [[arguments[0], *keys[first : first + KEYS_MAX]] for first in range(0, len(keys), KEYS_MAX)]
 
 
-def run_one(session: Session, command: Command, arguments: Arguments, draft: Draft) -> Any:
+def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
     """The reply to a command that can run on a draft, or in a transaction."""
-    if command.on_draft is not None:
-        return command.on_draft(draft, arguments)
+    if command.on_staged is not None:
+        return command.on_staged(staged, arguments)
     assert command.on_session is not None, "a command has one of the two"
     return command.on_session(session, arguments)

@@ -1,6 +1,6 @@
 """The state that commands read and write before their changes are replicated.
 
-    rows ──> commands run on a `Draft` in order ──> one `Commit`, valid if the rows still have their versions
+    rows ──> commands run on a `StagedChanges` in order ──> one `Commit`, valid if the rows still have their versions
 
 All functions here are synchronous, so each command is written once: it runs in the same way alone, in a pipeline, in
 `MULTI` and in a script.
@@ -37,7 +37,7 @@ class ScriptRunner(Protocol):
 
     def run(
         self,
-        draft: "Draft",
+        staged: "StagedChanges",
         text: bytes,
         digest: str,
         keys: list[bytes],
@@ -49,7 +49,7 @@ class ScriptRunner(Protocol):
     def check(self, text: bytes) -> None: ...
 
 
-class Draft:
+class StagedChanges:
     """See the module.
 
     Args:

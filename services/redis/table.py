@@ -1,6 +1,6 @@
 """The table of all commands.
 
-@data(...)         reads and writes keys on a `Draft`: by itself, in a pipeline, in `MULTI` and in a script
+@data(...)         reads and writes keys on a `StagedChanges`: by itself, in a pipeline, in `MULTI` and in a script
 @connection(...)   is about the connection, or about all keys; it may be a coroutine
 """
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from mufakat_server.services.api.operation import Right
 from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.unsupported import sentence_for
 
 Arguments = list[bytes]
@@ -20,7 +20,7 @@ ONE_KEY: Places = (1, 1, 1)
 ALL_KEYS: Places = (1, -1, 1)
 NO_KEYS: Places = (0, 0, 0)
 
-OnDraft = Callable[[Draft, Arguments], Any]
+OnStaged = Callable[[StagedChanges, Arguments], Any]
 #: The first argument is the client's `Session`, which looks its commands up in this table.
 OnSession = Callable[[Any, Arguments], Any]
 
@@ -35,7 +35,7 @@ class Command:
     right: Right
     keys: Places = NO_KEYS
     #: One of the two says what it does.
-    on_draft: OnDraft | None = None
+    on_staged: OnStaged | None = None
     on_session: OnSession | None = None
     #: Whether it can stand in `MULTI`.
     is_queued: bool = True
@@ -48,7 +48,7 @@ class Command:
     @property
     def is_read(self) -> bool:
         """Whether it reads only the keys among its arguments, and changes nothing."""
-        return self.on_draft is not None and self.right == "reader" and not self.runs_script
+        return self.on_staged is not None and self.right == "reader" and not self.runs_script
 
     def takes(self, count: int) -> bool:
         """Whether it can have so many words."""
@@ -73,11 +73,11 @@ class Command:
 COMMANDS: dict[bytes, Command] = {}
 
 
-def data(name: str, arity: int, keys: Places = ONE_KEY, *, writes: bool = False) -> Callable[[OnDraft], OnDraft]:
+def data(name: str, arity: int, keys: Places = ONE_KEY, *, writes: bool = False) -> Callable[[OnStaged], OnStaged]:
     """See the module."""
 
-    def add(run: OnDraft) -> OnDraft:
-        COMMANDS[name.upper().encode()] = Command(name, arity, "client" if writes else "reader", keys, on_draft=run)
+    def add(run: OnStaged) -> OnStaged:
+        COMMANDS[name.upper().encode()] = Command(name, arity, "client" if writes else "reader", keys, on_staged=run)
         return run
 
     return add

@@ -160,11 +160,11 @@ class Tracking:
                 self._bytes += _note_bytes(key)
                 if line is not None and line.expires_at is not None and key not in self._ends:
                     left_s = (line.expires_at - self._node.cluster_time_ms()) / 1000
-                    self._ends[key] = asyncio.get_running_loop().call_later(left_s, self._take_back, key, 0)
+                    self._ends[key] = asyncio.get_running_loop().call_later(left_s, self._undo, key, 0)
         while self._bytes > NOTED_BYTES_MAX:
-            self._take_back(next(iter(self._readers)), 0)
+            self._undo(next(iter(self._readers)), 0)
 
-    def _take_back(self, key: str, index: int) -> None:
+    def _undo(self, key: str, index: int) -> None:
         """Whoever was answered with `key` has to forget it."""
         readers = self._readers.pop(key, ())
         self._forget_end(key)
@@ -199,7 +199,7 @@ class Tracking:
                 continue
             key = transition.key
             if key in self._readers:
-                self._take_back(key, transition.index)
+                self._undo(key, transition.index)
             for client in self._broadcasts:
                 if key.startswith(client.prefixes):
                     client.on_changed(key, transition.index)

@@ -13,7 +13,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.removals import TRANSIENT_TOPIC
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 
 
 @dataclass(eq=False, slots=True)
@@ -56,12 +56,12 @@ class Watches:
         while self._unsubscribe and not self._by_missing_key:
             self._unsubscribe.pop()()
 
-    def is_unchanged(self, watch: Watch, draft: Draft) -> bool:
+    def is_unchanged(self, watch: Watch, staged: StagedChanges) -> bool:
         """Whether no watched key has changed. If so, the draft's commit checks that this is still true."""
-        if watch.is_dirty or any(draft.version(key) != version for key, version in watch.versions.items()):
+        if watch.is_dirty or any(staged.version(key) != version for key, version in watch.versions.items()):
             return False
         if not all(watch.versions.values()):
-            draft.absent_since = self._node.applier.applied_index
+            staged.absent_since = self._node.applier.applied_index
         return True
 
     def _on_transitions(self, transitions: Iterable[Transition]) -> None:

@@ -14,7 +14,7 @@ from mufakat_server.common.logs import get_logger
 from mufakat_server.common.runtime import Background
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.replicated.envelope import Command, propose
 from mufakat_server.services.replicated.machine import machine_of
 
@@ -30,12 +30,12 @@ RETRY_S = 0.2
 logger = get_logger("services.replicated.withdrawals")
 
 
-class Withdrawals(Generic[Item]):
+class Cancellations(Generic[Item]):
     """The withdrawals of one kind at one node.
 
     Args:
         command_of: makes the command that withdraws these.
-        earliest_of: makes the one that withdraws one of them where the group's log has version 0.
+        version0_of: makes the one that withdraws one of them where the group's log has version 0.
         background: where tasks that outlive a request are kept.
         size_of: how much an item counts against `WITHDRAWN_PER_ENTRY_MAX`. An item is never split over two entries.
     """
@@ -44,13 +44,13 @@ class Withdrawals(Generic[Item]):
         self,
         node: RaftNode,
         command_of: Callable[[tuple[Item, ...]], Command],
-        earliest_of: Callable[[Item], Command],
+        version0_of: Callable[[Item], Command],
         background: Background,
         size_of: Callable[[Item], int] = lambda item: 1,
     ) -> None:
         self._node = node
         self._command_of = command_of
-        self._earliest_of = earliest_of
+        self._version0_of = version0_of
         self._background = background
         self._size_of = size_of
         #: By name, in order of their arrival.
@@ -103,10 +103,10 @@ class Withdrawals(Generic[Item]):
 
     async def _withdraw_all(self) -> None:
         while self._items:
-            is_earliest = machine_of(self._node).version == EARLIEST_VERSION
-            batch = self._oldest(1 if is_earliest else WITHDRAWN_PER_ENTRY_MAX)
+            is_version0 = machine_of(self._node).version == VERSION_0
+            batch = self._oldest(1 if is_version0 else WITHDRAWN_PER_ENTRY_MAX)
             items = tuple(item for _, item in batch)
-            command = self._earliest_of(items[0]) if is_earliest else self._command_of(items)
+            command = self._version0_of(items[0]) if is_version0 else self._command_of(items)
             try:
                 await propose(self._node, command, parting=True)
             except RaftError as error:

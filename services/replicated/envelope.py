@@ -47,10 +47,10 @@ def propose(
     key: str | None = None,
     fingerprint: bytes | None = None,
     parting: bool = False,
-    unheard: Callable[[dict[str, Any]], None] | None = None,
+    on_undelivered: Callable[[dict[str, Any]], None] | None = None,
 ) -> Coroutine[Any, Any, dict[str, Any]]:
     """To be awaited: the answer of the machine to `command`, once it is replicated and applied here. `key` and
-    `fingerprint` are of the request that it is for; `parting` and `unheard` as in `RaftNode.propose`.
+    `fingerprint` are of the request that it is for; `parting` and `on_undelivered` as in `RaftNode.propose`.
 
     Raises:
         NotKnownToAll: not done, since a member of the group may not know such a command yet.
@@ -62,7 +62,7 @@ def propose(
     data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
     shares = version >= SHARED_SINCE and node.machine.inner.may_share(command)
     # Hot path: return the coroutine instead of awaiting it.
-    return node.propose(data, parting=parting, unheard=unheard, shares=shares)
+    return node.propose(data, parting=parting, on_undelivered=on_undelivered, shares=shares)
 
 
 def encode_command(

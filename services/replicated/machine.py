@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from mufakat_server.common.wire import pack, unpack
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
 from mufakat_server.services.replicated.envelope import SHARED, Command, unpack_command
 from mufakat_server.services.replicated.idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
 from mufakat_server.services.replicated.limits import Limits, SetLimits
@@ -23,7 +23,7 @@ Row = list[Any]
 #: A snapshot's chunks are closed once they hold this many bytes.
 CHUNK_BYTES = 32 << 10
 #: Begins a backup of a group of version 0: nothing in the state says so, as `fc3f489` has to read its snapshots.
-EARLIEST_CHUNK = pack([pack({"version": EARLIEST_VERSION})])
+VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Told when the group's version has risen, with the new one.
 RAISED_TOPIC = "version.raised"
 #: Commands of every group, which no service's machine sees.
@@ -71,7 +71,7 @@ class ServiceMachine(Protocol):
         """After a restore from a backup: give none of the next `count` numbers, and none below `floor`."""
 
 
-class EarliestMachine(ServiceMachine, Protocol):
+class Version0Machine(ServiceMachine, Protocol):
     """The same by the rules of version 0."""
 
     def hand_over(self, context: ApplyContext, to: Any) -> None:
@@ -82,7 +82,7 @@ class EarliestMachine(ServiceMachine, Protocol):
 class Version0Rules(NamedTuple):
     """The implementation of log version 0 for one service (`services.version0`)."""
 
-    machine: Callable[[], EarliestMachine]
+    machine: Callable[[], Version0Machine]
     table: Callable[[Limits], IdempotencyTable]
     #: Applies a command that has an idempotency key.
     apply_once: Callable[..., dict[str, Any]]
@@ -143,7 +143,7 @@ class ReplicatedMachine:
         if self.idempotency.bytes:
             self.idempotency.forget_old(context.time_ms)
         if key is not None:
-            if self.version == EARLIEST_VERSION and self._version0 is not None:
+            if self.version == VERSION_0 and self._version0 is not None:
                 apply_once = self._version0.apply_once
                 return apply_once(context, self.inner, self.idempotency, self._settle, decoded, key, fingerprint)
             again = self._repeat(context, decoded, key, fingerprint)
@@ -231,19 +231,19 @@ class ReplicatedMachine:
         inner.restore(records)
         self.idempotency, self.inner, self.version = idempotency, inner, version
 
-    def begin_earliest(self) -> None:
+    def begin_version0(self) -> None:
         """Before the first entry: the log of the group that this replica joins began with version 0."""
-        self.begins = self.version = EARLIEST_VERSION
-        self.idempotency, self.inner = self._made(EARLIEST_VERSION)
+        self.begins = self.version = VERSION_0
+        self.idempotency, self.inner = self._made(VERSION_0)
 
-    def leave_earliest(self, context: ApplyContext | None = None) -> None:
+    def leave_version0(self, context: ApplyContext | None = None) -> None:
         """Go on by the rules of today, with all that is there. `context`: of the entry that says so, if one does."""
-        if self.version != EARLIEST_VERSION:
+        if self.version != VERSION_0:
             return
         before, answers = self.inner, self.idempotency
         self.idempotency, self.inner = self._made(FIRST_VERSION)
         self.version = FIRST_VERSION
-        cast(EarliestMachine, before).hand_over(context or ApplyContext(0, 0), self.inner)
+        cast(Version0Machine, before).hand_over(context or ApplyContext(0, 0), self.inner)
         self.idempotency.take_over(answers)
         self.limits.make_room(self.idempotency.used())
 
@@ -251,7 +251,7 @@ class ReplicatedMachine:
         """An empty state of that version."""
         make_inner = self._make_inner
         make_table: Callable[[Limits], IdempotencyTable] = IdempotencyTable
-        if version == EARLIEST_VERSION:
+        if version == VERSION_0:
             assert self._version0 is not None, "a log of this group may begin with version 0"
             make_inner, make_table = self._version0.machine, self._version0.table
         inner = make_inner()
@@ -274,7 +274,7 @@ class ReplicatedMachine:
     def _raise_version(self, context: ApplyContext, command: RaiseVersion) -> dict[str, Any]:
         version = self._checked(command.version, f"entry {context.index} begins")
         if version > self.version:
-            self.leave_earliest(context)
+            self.leave_version0(context)
             self.version = version
             context.events.append((RAISED_TOPIC, version))
         return {"ok": True, "version": self.version}

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.types import Entry, EntryKind
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.state_machine import VERSION_0
 
 #: What this release knows.
 #:
@@ -43,7 +43,7 @@ KNOWN = 8
 #: earlier versions keep their effect.
 BOUNDED_SINCE = 8
 #: A log of version 0 is raised to this one at least.
-AFTER_EARLIEST = 5
+AFTER_VERSION_0 = 5
 
 
 class UnknownCommand(ValueError):
@@ -75,7 +75,7 @@ _RAISING = pack([RaiseVersion.OP, (), None, None])[: 1 + len(pack(RaiseVersion.O
 class _Newest(dict[type[Any], int]):
     def __missing__(self, cls: type[Any]) -> int:
         fields: dict[str, int] = getattr(cls, "FIELDS_SINCE", {})
-        version = self[cls] = max(getattr(cls, "SINCE", EARLIEST_VERSION), *fields.values(), EARLIEST_VERSION)
+        version = self[cls] = max(getattr(cls, "SINCE", VERSION_0), *fields.values(), VERSION_0)
         return version
 
 
@@ -85,7 +85,7 @@ newest = _Newest()
 
 def since(command: Any) -> int:
     """The version that a command came with, all that its fields say included."""
-    version: int = getattr(command, "SINCE", EARLIEST_VERSION)
+    version: int = getattr(command, "SINCE", VERSION_0)
     for name, added in getattr(command, "FIELDS_SINCE", {}).items():
         if getattr(command, name) != command.ADDED[name]:
             version = max(version, added)

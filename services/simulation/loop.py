@@ -228,12 +228,12 @@ class WorldLoop(asyncio.AbstractEventLoop):
         self.run_on_thread: Callable[[Process, Callable[[], Any], asyncio.Future[Any]], None] | None = None
         self.after_round: Callable[[Process], None] = lambda process: None
         #: Who is none of the simulated computers: the test, the nemesis.
-        self.outside = Process(self, "outside", ComputerClock())
+        self.environment = Process(self, "outside", ComputerClock())
 
     @property
     def process(self) -> Process:
         """Whose code runs."""
-        return _process.get() or self.outside
+        return _process.get() or self.environment
 
     # The world's own events
 
@@ -327,7 +327,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         timer.process.when_running(lambda: timer.process.add(timer))
 
     def _process_of(self, context: Context) -> Process:
-        return context.get(_process, None) or self.outside
+        return context.get(_process, None) or self.environment
 
     def _finalize(self, generator: Any) -> None:
         if not self._closed:

@@ -18,8 +18,8 @@ from random import Random
 from mufakat_server.common.config import Settings
 from mufakat_server.common.disk_space import DiskSpace
 from mufakat_server.services.app import serve
-from mufakat_server.services.node.context import Host
-from mufakat_server.services.node.environment import Outside
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.node.environment import Environment
 from mufakat_server.services.simulation.clock import ComputerClock
 from mufakat_server.services.simulation.disk import Disk
 from mufakat_server.services.simulation.loop import Process, State, WorldLoop
@@ -62,7 +62,7 @@ class Node:
         #: Of the node that runs; None where none does.
         self.process: Process | None = None
         #: What its operations see, once it is made.
-        self.here: Host | None = None
+        self.context: NodeContext | None = None
         #: It lets clients in, or did so before it ended.
         self.serves = False
         #: How often a node was started here, and when one ended in any other way than in good order.
@@ -102,14 +102,14 @@ class Node:
         settings = self.settings()
         self.lives += 1
         self._descriptors = self.host.descriptors_max
-        self.here = None
+        self.context = None
         self.serves = False
         loop = self._loop
         process = self.process = loop.new_process(self.name, self.clock)
         self._network.place(process, self.host)
         self.disk.process_died()
         self._stop = stop = asyncio.Event()
-        outside = Outside(
+        environment = Environment(
             clock_ms=process.now_ms,
             # Nothing takes time in this world that code does without waiting.
             stopwatch_s=float,
@@ -121,7 +121,7 @@ class Node:
             is_hung_up=lambda connection: connection.has_hung_up(),
             look_at_disk=self._look_at_disk,
         )
-        work = serve(settings, outside, stop, on_made=self._on_made, on_serving=self._on_serving)
+        work = serve(settings, environment, stop, on_made=self._on_made, on_serving=self._on_serving)
         serving = process.start(work, "serve")
         serving.add_done_callback(lambda task: self._on_end(process, task))
 
@@ -133,7 +133,7 @@ class Node:
     def kill(self) -> None:
         """SIGKILL."""
         process, self.process = self.process, None
-        self.here = None
+        self.context = None
         if process is not None:
             self.deaths_us.append(self._loop.now_us)
             process.kill()
@@ -222,8 +222,8 @@ class Node:
             self.disk.files.names(directory)
         return self.disk.space()
 
-    def _on_made(self, here: Host) -> None:
-        self.here = here
+    def _on_made(self, context: NodeContext) -> None:
+        self.context = context
 
     def _on_serving(self) -> None:
         self.serves = True

@@ -3,7 +3,7 @@
     ...──calls and answers──│╌╌╌╌╌╌╌╌ skipped ╌╌╌╌╌╌╌╌│──a moment──│ the next thing that is due ──...
 
 What is skipped has passed for everybody: for applications, for waits at nodes, for the time of each group, by which
-holds, delays and lines end. Only the clock of elections and leases (`Outside.clock_ms`) stood still at all nodes at
+holds, delays and lines end. Only the clock of elections and leases (`Environment.clock_ms`) stood still at all nodes at
 once, so that nobody misses a heartbeat that was not sent.
 
 The rule of the file: only what is named here may come late. Whatever else is due ends the skip before it.
@@ -33,7 +33,7 @@ SETTLE_US = 5_000_000
 
 #: Tasks of nodes that look after something again and again, and find the same when they come late.
 TASKS = {
-    "Admission.run",
+    "Joining.run",
     "PeerLink._keep_connected",
     "PeerLink._post",
     "carry_out_moves",
@@ -116,10 +116,10 @@ class Skipping:
     def _chores_due_us(self) -> Iterator[int]:
         """When a leader of the queues has something to do that nobody asks for."""
         for node in self._world.nodes.values():
-            here = node.here
-            if here is None or node.is_frozen or "queue" not in here.nodes:
+            context = node.context
+            if context is None or node.is_frozen or "queue" not in context.nodes:
                 continue
-            replica = here.nodes["queue"]
+            replica = context.nodes["queue"]
             if replica.leads:
                 store = store_of(replica)
                 if any(store.moves.running()):
@@ -127,7 +127,7 @@ class Skipping:
                 dated = store.dates.first()
                 for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
                     if next_ms is not None:
-                        yield self._loop.now_us + next_ms * 1000 - here.outside.wall_us() - BEFORE_DUE_US
+                        yield self._loop.now_us + next_ms * 1000 - context.environment.wall_us() - BEFORE_DUE_US
 
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():
@@ -139,8 +139,8 @@ class Skipping:
         self._loop.skip(by_ms * 1000, self._may_be_late)
 
     def _awake(self, group: str) -> list[RaftNode]:
-        awake = [node.here for node in self._world.nodes.values() if node.here is not None and not node.is_frozen]
-        return [here.nodes[group] for here in awake if group in here.nodes]
+        awake = [node.context for node in self._world.nodes.values() if node.context is not None and not node.is_frozen]
+        return [context.nodes[group] for context in awake if group in context.nodes]
 
     def _leading(self) -> list[RaftNode]:
         return [

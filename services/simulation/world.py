@@ -162,10 +162,10 @@ class World:
 
     def all_serve(self) -> bool:
         for node in self.nodes.values():
-            here = node.here
-            if here is None or set(here.nodes) != set(self.groups) or here.starting:
+            context = node.context
+            if context is None or set(context.nodes) != set(self.groups) or context.starting:
                 return False
-            for replica in here.nodes.values():
+            for replica in context.nodes.values():
                 if not replica.admitted or not replica.core.state.leader:
                     return False
         return all(self.leader(group) for group in self.groups)
@@ -184,7 +184,7 @@ class World:
         the later term."""
         leading = []
         for node in self.nodes.values():
-            replica = node.here.nodes.get(group) if node.here is not None else None
+            replica = node.context.nodes.get(group) if node.context is not None else None
             if replica is not None and replica.leads and not node.is_frozen:
                 leading.append((replica.core.state.term, node))
         return max(leading, key=lambda each: each[0])[1] if leading else None

@@ -4,7 +4,7 @@ from aiohttp import web
 from multidict import istr
 
 from mufakat_server.services.http.routes import HttpCall
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP
 
 #: SDKs send the same one with each try of one call. PHP's has another name for it.
@@ -18,8 +18,8 @@ class SqsCall(HttpCall):
 
     __slots__ = ("_role", "key", "origin")
 
-    def __init__(self, host: Host, request: web.Request, role: str | None) -> None:
-        super().__init__(host, GROUP, request.method, request.headers, request.protocol)
+    def __init__(self, context: NodeContext, request: web.Request, role: str | None) -> None:
+        super().__init__(context, GROUP, request.method, request.headers, request.protocol)
         self._role = role
         #: The idempotency key; an operation may have a better one, or none.
         self.key = request.headers.get(_INVOCATION) or request.headers.get(_INVOCATION_OF_PHP)

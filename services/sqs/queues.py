@@ -272,4 +272,4 @@ async def _keep_policy(call: SqsCall, queue: Queue, policy: dict[str, Any]) -> N
 
 
 def _now_s(call: SqsCall) -> int:
-    return call.host.outside.wall_us() // 1_000_000
+    return call.context.environment.wall_us() // 1_000_000

@@ -42,7 +42,7 @@ async def receive_message(call: SqsCall, asked: shapes.ReceiveMessage) -> shapes
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     command = Dequeue(
         queue.name, count, visibility_ms_of(asked.visibility_timeout), waits=wait_s > 0, several=keeps_order,
-        wall_ms=call.host.outside.wall_ms(), **named_in(call, None),
+        wall_ms=call.context.environment.wall_ms(), **named_in(call, None),
     )  # fmt: skip
     result = await _outlast(call, command, wait_s)
     check(result)
@@ -102,7 +102,7 @@ def _system_attributes(
     call: SqsCall, delivery: dict[str, Any], held: Message | None, noted: Mapping[str, str]
 ) -> dict[str, str]:
     """What the queue knows of a message. Where nobody noted when it was sent, its age tells."""
-    now_ms = call.host.outside.wall_ms()
+    now_ms = call.context.environment.wall_ms()
     age_ms = 0 if held is None else call.node().cluster_time_ms() - held.enqueued_ms
     details = None if held is None else held.details
     first_ms = 0 if details is None else details.first_ms

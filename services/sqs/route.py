@@ -14,7 +14,7 @@ from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
 from mufakat_server.common.middleware import unforeseen
 from mufakat_server.services.http.guard import Guard, check_right, role_of
 from mufakat_server.services.http.routes import tell, write
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.errors import SqsError, as_sqs, from_api
@@ -39,9 +39,9 @@ Protocol = type[JsonRequest] | type[QueryRequest]
 class SqsResource(web.DynamicResource):
     """Takes SQS's requests from among those to the same paths."""
 
-    def __init__(self, here: Host, guard: Guard) -> None:
+    def __init__(self, context: NodeContext, guard: Guard) -> None:
         super().__init__(ANY_OPERATION)
-        self._here = here
+        self._context = context
         self._guard = guard
         self._any = self.add_route(hdrs.METH_POST, self._serve)
         self._by_target = {
@@ -59,7 +59,7 @@ class SqsResource(web.DynamicResource):
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
         protocol: Protocol = JsonRequest if _TARGET in request.headers else QueryRequest
-        request_id = f"{self._here.outside.random.getrandbits(128):032x}"
+        request_id = f"{self._context.environment.random.getrandbits(128):032x}"
         headers = {hdrs.CONTENT_TYPE: protocol.content_type, "x-amzn-RequestId": request_id}
         try:
             return await self._answer(request, protocol, request_id, headers)
@@ -88,16 +88,16 @@ class SqsResource(web.DynamicResource):
         row = self._find(asked.operation)
         if role is not None:
             check_right(role, row.right)
-        await self._here.wait_started(GROUP)
-        call = SqsCall(self._here, request, role)
+        await self._context.wait_started(GROUP)
+        call = SqsCall(self._context, request, role)
         try:
             result = await row.carry_out(call, asked.read(row.asked))
             response = web.Response(body=asked.answer(result, request_id), headers=headers)
         except BaseException:
-            if call.take_back is not None:
-                call.take_back()
+            if call.undo is not None:
+                call.undo()
             raise
-        if call.take_back is not None:
+        if call.undo is not None:
             await tell(call, partial(write, request, response))
         return response
 
@@ -110,19 +110,19 @@ class SqsResource(web.DynamicResource):
         except web.RequestPayloadError as error:
             raise SqsError("MalformedInput", "The body ended early; send it again whole.") from error
         if len(body) > SHORT_BODY_BYTES_MAX:
-            await self._here.body_turns.wait(len(body))
+            await self._context.body_turns.wait(len(body))
         return body
 
     def _role_of(self, request: web.Request, body: bytes) -> str | None:
         """The role of who asks; None where no tokens are in use."""
-        settings, now_s = self._here.settings, self._here.outside.wall_us() / 1_000_000
+        settings, now_s = self._context.settings, self._context.environment.wall_us() / 1_000_000
         if not settings.auth_tokens:
             return None
         signed = Signed(request.method, request.raw_path, request.headers, body)
         return role_of(request.headers, settings) or signer(signed, settings.auth_tokens, now_s)
 
     def _find(self, operation: str) -> Row:
-        settings = self._here.settings
+        settings = self._context.settings
         row = OPERATIONS.get(operation)
         if row is None:
             raise SqsError("InvalidAction", f"SQS has no operation `{operation[:60]}`; check its name.")

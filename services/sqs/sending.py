@@ -87,7 +87,7 @@ def uuid_of(call: SqsCall, message_id: str) -> str:
     """The `MessageId`. Frameworks read it as a UUID, and consumers of several clusters remember by it what they have
     done. It ends with the message's id here."""
     digits = message_id.zfill(18)
-    return f"{_mark_of(call.host.cluster.id)}-8{digits[:3]}-8{digits[3:6]}-{digits[6:]}"
+    return f"{_mark_of(call.context.cluster.id)}-8{digits[:3]}-8{digits[3:6]}-{digits[6:]}"
 
 
 @lru_cache(maxsize=1)
@@ -127,7 +127,7 @@ def _new(call: SqsCall, queue: Queue, asked: shapes.MessageToSend) -> New:
         headers.DEDUP_ID: dedup_id or None,
         headers.TRACE: None if trace is None else trace.string_value,
     }
-    sent: dict[str, str | int | None] = {headers.SENT: call.host.outside.wall_ms()}
+    sent: dict[str, str | int | None] = {headers.SENT: call.context.environment.wall_ms()}
     if dedup_id and label_of(queue, "DeduplicationScope") == "messageGroup":
         dedup_id = f"{group} {dedup_id}"
     result: dict[str, Any] = {"md5_of_message_body": md5_of_text(body)}

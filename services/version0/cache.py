@@ -17,7 +17,7 @@ def _characters(line: Line) -> int:
     return len(line.key) + len(line.value) + sum(map(len, line.tags))
 
 
-class EarliestCacheMachine(CacheMachine):
+class Version0CacheMachine(CacheMachine):
     """The cache by the earliest rules. `fc3f489` reads its snapshots: in those of today there is more only where
     something came later."""
 

@@ -3,7 +3,7 @@
 That release leaves no word of it, and `a6f0564`, which carried out the same logs by later rules, leaves none in a
 group's folder either, unless all members of the group have met. But it makes the file PROCESS of the data directory
 before it opens anything, and so does each later release. The rule of the file: whoever is about to make PROCESS first
-calls `note_beginnings`, which writes the version beside each log.
+calls `mark_version0_logs`, which writes the version beside each log.
 """
 
 from pathlib import Path
@@ -11,13 +11,13 @@ from pathlib import Path
 from mufakat_server.common.parsers import GROUPS
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.group_identity import is_restored
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage.files import Files, RealFiles
 from mufakat_server.raft.storage.incarnation import LIFE_NAME, VERSION_NAME, keep_beginning, kept_beginning
 from mufakat_server.raft.storage.recovery import segment_sequences
 
 
-def note_beginnings(data_dir: Path, *, files: Files | None = None) -> None:
+def mark_version0_logs(data_dir: Path, *, files: Files | None = None) -> None:
     """In a data directory without PROCESS: write down that the logs in it begin with version 0.
 
     Raises:
@@ -28,7 +28,7 @@ def note_beginnings(data_dir: Path, *, files: Files | None = None) -> None:
     names = files.names(data_dir)
     for name in GROUPS:
         if name in names and _is_unmarked(files, data_dir / name):
-            keep_beginning(data_dir / name, EARLIEST_VERSION, files=files)
+            keep_beginning(data_dir / name, VERSION_0, files=files)
 
 
 def beginning_of(
@@ -55,7 +55,7 @@ def beginning_of(
         # A later release has restored it, and perhaps no node has run on it yet.
         return FIRST_VERSION
     if not is_noted and _is_unmarked(files, directory):
-        return EARLIEST_VERSION
+        return VERSION_0
     return kept_beginning(directory, fresh=fresh, files=files)
 
 

@@ -24,7 +24,7 @@ KEYS_MAX = 100_000
 REUSED = {"ok": False, "reason": "idempotency_key_reused"}
 
 
-class EarliestTable(IdempotencyTable):
+class Version0Table(IdempotencyTable):
     """Answers by key, oldest first."""
 
     def find(self, key: str, time_ms: int) -> Row | None:

@@ -28,7 +28,7 @@ SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
 LATER = frozenset({"cycle_length", "more"})
 
 
-class EarliestTables(LockTables):
+class Version0Tables(LockTables):
     """The same tables, but for owners who may have several places in one line."""
 
     __slots__ = ()
@@ -54,12 +54,12 @@ def _as_then(record: list[Any]) -> list[Any]:
     return [table, *fields[: HOLD_FIELDS if table == "hold" else WAITER_FIELDS]]
 
 
-class EarliestLockMachine(LockMachine):
+class Version0LockMachine(LockMachine):
     """The locks by the earliest rules."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._tables = EarliestTables()
+        self._tables = Version0Tables()
         # That release had no such limit. A copy will do: no log of version 0 has an entry that sets limits.
         self._limit = {**self._limit, "bytes_max": maxsize}
         #: Requests that were sent again under their `Idempotency-Key`, by the one that waits: they are told as well.

@@ -40,7 +40,7 @@ SETTINGS, COUNTERS = 6, 6
 PLAIN = QueueSettings(max_dead=MESSAGES_PER_QUEUE_MAX, max_dead_bytes=BYTES_PER_QUEUE_MAX, dead_ttl_ms=0)
 
 
-class EarliestQueue(Queue):
+class Version0Queue(Queue):
     """A queue whose messages end as they say themselves."""
 
     __slots__ = ()
@@ -60,7 +60,7 @@ class EarliestQueue(Queue):
         return 0 if message.state == DEAD else message.expires_ms
 
 
-class EarliestStore(QueueStore):
+class Version0Store(QueueStore):
     """Messages in queues that stay."""
 
     def __init__(self) -> None:
@@ -70,11 +70,11 @@ class EarliestStore(QueueStore):
     def queue(self, name: str) -> Queue:
         queue = self.queues.get(name)
         if queue is None:
-            queue = self.queues[name] = EarliestQueue(name, PLAIN)
+            queue = self.queues[name] = Version0Queue(name, PLAIN)
         return queue
 
 
-class EarliestRoom(Room):
+class Version0Room(Room):
     """Bounds of payload bytes, dead letters included."""
 
     def _all_full(self, count: int, size: int) -> Answer | None:
@@ -90,18 +90,18 @@ class EarliestRoom(Room):
         return quota(f"this queue holds at most {queue.settings.max_bytes} bytes; consume some first")
 
 
-class EarliestQueueMachine(QueueMachine):
+class Version0QueueMachine(QueueMachine):
     """All queues of a group by the earliest rules."""
 
     store: QueueStore
 
     def __init__(self) -> None:
         super().__init__()
-        self._use(EarliestStore())
+        self._use(Version0Store())
 
     def _use(self, store: QueueStore) -> None:
         self.store = store
-        self._room = EarliestRoom(store, self._limit)
+        self._room = Version0Room(store, self._limit)
 
     def apply(self, context: ApplyContext, command: Any) -> Answer:
         self.advance(context)
@@ -152,10 +152,10 @@ class EarliestQueueMachine(QueueMachine):
         return map(_as_then, super().snapshot())
 
     def restore(self, records: Iterable[list[Any]]) -> None:
-        store = EarliestStore()
+        store = Version0Store()
         snapshots.read_into(store, map(_as_now, records))
         for name, queue in store.queues.items():
-            store.queues[name] = _changed_into(EarliestQueue, queue)
+            store.queues[name] = _changed_into(Version0Queue, queue)
         store.moved.clear()
         self._use(store)
 

@@ -14,7 +14,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, sync_playwright
 
 from mufakat_server.services.launcher.lifecycle import Request, up
-from tests.browser.crowd import CHAIN, crowd, fill
+from tests.browser.bulk_client import CHAIN, crowd, fill
 from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset, running_cluster, wait_until
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
@@ -64,7 +64,7 @@ def page(browser: Browser, site: Cluster, tmp_path: Path) -> Iterator[Page]:
     assert errors == []
 
 
-def obstacles(page: Page) -> dict[str, list[str]]:
+def accessibility_violations(page: Page) -> dict[str, list[str]]:
     """Returns the accessibility violations that axe-core finds, as HTML snippets by rule id."""
     found = Axe().run(page).response["violations"]
     return {each["id"]: [node["html"] for node in each["nodes"]] for each in found}

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Page, Route, expect
 
-from tests.browser.conftest import obstacles
+from tests.browser.conftest import accessibility_violations
 from tests.cluster.tools import Cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -52,4 +52,4 @@ def test_docs_page_has_no_accessibility_violations(page, scheme, width):
     operation.get_by_role("button", name="Execute").click()
     expect(operation.locator(".live-responses-table")).to_be_visible()
 
-    assert obstacles(page) == {}
+    assert accessibility_violations(page) == {}

@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect
 from mufakat_server.services.launcher.local import SERVE_COMMAND
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.version import VERSION
-from tests.browser.conftest import obstacles
+from tests.browser.conftest import accessibility_violations
 from tests.cluster.tools import Cluster, ask, wait_raised
 
 #: These tests start their own nodes.
@@ -255,7 +255,7 @@ def test_views_have_no_accessibility_violations(page, view, scheme, width):
     expect(page.locator("main section:visible").first).to_be_visible()
     page.wait_for_load_state("networkidle")
 
-    assert obstacles(page) == {}
+    assert accessibility_violations(page) == {}
 
 
 def test_message_in_flight_shows_its_consumer(page, site):

@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.conftest import obstacles
+from tests.browser.conftest import accessibility_violations
 from tests.cluster.tools import ask, wait_raised
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -33,7 +33,7 @@ def test_each_consumer_is_shown_with_its_messages(page, site, scheme, width):
     expect(first.get_by_role("link")).to_have_count(2)
     expect(first).to_contain_text("14 min")
     expect(page.locator("tbody").filter(has_text="worker-2 via queue2")).to_contain_text("1 message")
-    assert obstacles(page) == {}
+    assert accessibility_violations(page) == {}
     first.get_by_role("link").last.click()
     expect(page.get_by_text('{"number":1}')).to_be_visible()
 
@@ -49,7 +49,7 @@ def test_setting_is_changed_after_a_dialog_that_explains_it(page, site, scheme, 
     page.goto(f"/#/queues?queue={name}&state=settings")
     button = page.get_by_role("button", name="Change settings")
     expect(button).to_be_disabled()
-    assert obstacles(page) == {}
+    assert accessibility_violations(page) == {}
 
     page.get_by_role("spinbutton", name="Time to acknowledge").fill("90")
     button.click()
@@ -99,7 +99,7 @@ def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(
     page.goto(f"/#/queues?queue={name}")
     expect(page.get_by_text("Waiting for another one of the same group: 1.")).to_be_visible()
     expect(page.get_by_text("group customer-7")).to_have_count(2)
-    assert obstacles(page) == {}
+    assert accessibility_violations(page) == {}
     page.get_by_role("checkbox", name=re.compile(r"Choose \d")).last.check()
     page.get_by_role("button", name="Cancel the 1 chosen").click()
     page.get_by_role("button", name="Cancel messages").click()
@@ -122,7 +122,7 @@ def test_schedule_is_shown_and_can_be_ended(page, site, scheme, width):
     row = page.get_by_role("row", name=name)
     expect(row).to_contain_text("0 8 * * MON Europe/Berlin")
     expect(row).to_contain_text("08:00")
-    assert obstacles(page) == {}
+    assert accessibility_violations(page) == {}
     row.get_by_role("button", name="End").click()
     page.get_by_role("button", name="End schedule").click()
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import aiohttp
 
-from bench.faults.networks import Networks, NoNamespaces
+from bench.faults.namespaces import Networks, NoNamespaces
 from bench.nodes import Nodes
 
 #: Longer than a lease plus an election.

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.services.launcher.backups import take_backup
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.launcher.home import UP
 from mufakat_server.services.launcher.lifecycle import Request, down, up
 from mufakat_server.services.launcher.processes import is_port_free
@@ -63,10 +63,10 @@ def check_refusals(cluster: Cluster, file: Path) -> None:
     with socket.socket() as silent, pytest.raises(ClusterError, match="No backup was written"):
         silent.bind(("127.0.0.1", 0))
         take_backup(cluster.surroundings, "lock", file, address=f"127.0.0.1:{silent.getsockname()[1]}")
-    with pytest.raises(InTheWay, match="A cluster is up"):
+    with pytest.raises(Conflict, match="A cluster is up"):
         restore_cluster(cluster.surroundings.home, file, "combined")
     down(cluster.surroundings, wipe=False)
-    with pytest.raises(InTheWay, match="into an empty cluster only"):
+    with pytest.raises(Conflict, match="into an empty cluster only"):
         restore_cluster(cluster.surroundings.home, file, "combined")
     assert file.read_bytes() == before
 
@@ -145,7 +145,7 @@ def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):
     file, cluster = backup_in(tmp_path, "lock"), "n1=127.0.0.1:8001,n2=127.0.0.1:8002"
 
     restore_node(file, tmp_path / "n1", cluster)
-    with pytest.raises(InTheWay):
+    with pytest.raises(Conflict):
         restore_node(file, tmp_path / "n1", cluster)
     with pytest.raises(UsageError, match="--cluster"):
         restore_node(file, tmp_path / "n2", "n1")

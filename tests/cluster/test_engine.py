@@ -13,7 +13,7 @@ import pytest
 from mufakat_server.services.launcher import containers, printing
 from mufakat_server.services.launcher.containers import DockerBackend
 from mufakat_server.services.launcher.engine import FAILURE_LINES, Engine, follow_docker, run_logged
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay
+from mufakat_server.services.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.launcher.log_view import LogView
 from tests.cluster.tools import free_port_offset, wait_until
@@ -157,7 +157,7 @@ def test_new_cluster_rejects_the_volumes_of_another_cluster(backend, docker):
     backend.prepare()
 
     (docker / "run").write_text("/stored/mufakat_node1/CLUSTER\n")
-    with pytest.raises(InTheWay, match="`docker volume rm mufakat_node1 mufakat_node2`"):
+    with pytest.raises(Conflict, match="`docker volume rm mufakat_node1 mufakat_node2`"):
         backend.prepare()
 
     run = next(line for line in (docker / "called").read_text().splitlines() if line.startswith("run"))

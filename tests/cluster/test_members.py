@@ -12,7 +12,7 @@ import pytest
 
 from mufakat_server.raft.storage.cluster import kept_cluster
 from mufakat_server.services.launcher.access import call as ask_once
-from mufakat_server.services.launcher.cluster_view import Seat, roster
+from mufakat_server.services.launcher.cluster_view import ClusterMember, cluster_view_of
 from mufakat_server.services.launcher.lifecycle import Request, Surroundings, down, up
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import state_of
@@ -155,7 +155,7 @@ def test_manually_started_member_is_found_and_stopped(combined):
         assert not look(data_dir).is_held
 
 
-def seat(surroundings: Surroundings, node_id: str) -> Seat:
-    found = roster(surroundings.require_backend()).seat(node_id)
+def seat(surroundings: Surroundings, node_id: str) -> ClusterMember:
+    found = cluster_view_of(surroundings.require_backend()).seat(node_id)
     assert found is not None
     return found

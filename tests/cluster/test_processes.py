@@ -13,7 +13,7 @@ from mufakat_server.common.start_mark import mark_from_ps, start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services import process_file
 from mufakat_server.services.launcher.backend import NodeProcess
-from mufakat_server.services.launcher.errors import InTheWay
+from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.lifecycle import down
 from mufakat_server.services.launcher.nodes import kill_nodes, stop_nodes
@@ -41,7 +41,7 @@ def test_platform_without_fcntl_recommends_docker_compose(arguments, tmp_path, m
 def test_file_lock_prevents_starting_a_running_node_again(stubs):
     backend = stubs.require_backend()
 
-    with pytest.raises(InTheWay, match="node1 runs already"):
+    with pytest.raises(Conflict, match="node1 runs already"):
         backend.start(backend.topology.node("node1"))
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.operator import judge
+from tests.chaos.operator import checker
 from tests.chaos.operator.__main__ import run
-from tests.chaos.operator.judge import check_command, check_logs, check_world
+from tests.chaos.operator.checker import check_command, check_logs, check_world
 from tests.chaos.operator.world import Command, Fault, World
 from tests.cluster.tools import wait_until
 
@@ -56,14 +56,14 @@ def stray(tmp_path: Path) -> Iterator[World]:
 )
 def test_checker_detects_false_command_output(stray, said, monkeypatch):
     """Tests rule 3. Only the stray process is running."""
-    monkeypatch.setattr(judge, "STILL_READY_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(checker, "STILL_READY_SECONDS_MAX", 0.1)
 
     with pytest.raises(Fault, match="rule 3"):
         check_command(stray, Command(("test",), 0, said + "\n", "", 0.1))
 
 
 def test_checker_detects_a_node_missing_from_status(stray, monkeypatch):
-    monkeypatch.setattr(judge, "SEEN_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(checker, "SEEN_SECONDS_MAX", 0.5)
 
     with pytest.raises(Fault, match="rule 2: no cluster is up by `status`"):
         check_world(stray)

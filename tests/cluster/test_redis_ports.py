@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.configuring import set_settings
 from mufakat_server.services.launcher.errors import UsageError
 from mufakat_server.services.launcher.home import Cluster, Record, new_cluster
@@ -28,7 +28,7 @@ def ports(cluster: Cluster) -> dict[str, int]:
 
 def served(surroundings: Surroundings) -> list[str | None]:
     """Returns the Redis address that each node reports."""
-    return [seat.answer.redis for seat in roster(surroundings.require_backend()).seats if seat.answer]
+    return [seat.answer.redis for seat in cluster_view_of(surroundings.require_backend()).seats if seat.answer]
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_cluster_starts_without_redis_if_a_redis_port_is_in_use(surroundings, re
 
         assert [None] * 3 == served(surroundings)
         assert f"another program has port {first + 1} on 127.0.0.1" in capsys.readouterr().out
-        assert "redis://" not in status_text(backend, roster(backend))
+        assert "redis://" not in status_text(backend, cluster_view_of(backend))
 
     # The port is free again. Restarting one node does not enable Redis, because its peers would not know.
     stop_nodes(surroundings, ["node1"])
@@ -84,7 +84,7 @@ def test_cluster_starts_without_redis_if_a_redis_port_is_in_use(surroundings, re
     down(surroundings, wipe=False)
     backend = up(surroundings, request_combined)
     assert [f"127.0.0.1:{first + number}" for number in range(3)] == served(surroundings)
-    assert f"Redis's clients: redis://127.0.0.1:{first}\n" in status_text(backend, roster(backend))
+    assert f"Redis's clients: redis://127.0.0.1:{first}\n" in status_text(backend, cluster_view_of(backend))
 
 
 @pytest.mark.cluster

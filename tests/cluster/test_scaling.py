@@ -3,7 +3,7 @@
 import pytest
 
 from mufakat_server.services.launcher import members
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.compose_files import compose_files
 from mufakat_server.services.launcher.errors import UsageError
 from mufakat_server.services.launcher.home import Home
@@ -67,7 +67,7 @@ def test_scaling_down_removes_a_node_that_is_in_only_some_groups(combined):
     scale(surroundings, "queue", 3)
 
     assert len(running(surroundings.home)) == 3
-    now = roster(surroundings.require_backend())
+    now = cluster_view_of(surroundings.require_backend())
     assert [len(now.members(group)) for group in ("lock", "queue", "cache")] == [3, 3, 3]
 
 

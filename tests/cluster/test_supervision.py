@@ -14,10 +14,10 @@ import pytest
 
 from mufakat_server.services.launcher import processes, status
 from mufakat_server.services.launcher.backend import NodeProcess
-from mufakat_server.services.launcher.cluster_view import Roster, roster
+from mufakat_server.services.launcher.cluster_view import ClusterView, cluster_view_of
 from mufakat_server.services.launcher.containers import DockerBackend, container_process
 from mufakat_server.services.launcher.engine import Engine, ImageNotBuilt
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, NoCluster, UsageError
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
 from mufakat_server.services.launcher.home import Record
 from mufakat_server.services.launcher.lifecycle import Request, choose_mode, down, up
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
@@ -43,7 +43,7 @@ def test_up_starts_every_node_and_status_reports_them(surroundings, request_comb
     """The JSON format is a public interface."""
     backend = up(surroundings, request_combined)
 
-    found, address = roster(backend), f"127.0.0.1:{8001 + request_combined.port_offset}"
+    found, address = cluster_view_of(backend), f"127.0.0.1:{8001 + request_combined.port_offset}"
     told = json.loads(status_json(backend, found))
     first = told["nodes"][0]
     assert {"running"} == {node["state"] for node in told["nodes"]}
@@ -61,11 +61,11 @@ def test_second_up_does_not_restart_killed_nodes(stubs, request_combined, capsys
     before = stubs.require_backend().processes()
     assert before == up(stubs, request_combined).processes()
     assert "is up already" in capsys.readouterr().out
-    with pytest.raises(InTheWay, match=r"combined, local mode.*you asked for separated.*mufakat down"):
+    with pytest.raises(Conflict, match=r"combined, local mode.*you asked for separated.*mufakat down"):
         up(stubs, Request("separated", "local"))
 
     kill_nodes(stubs, ["node2"])
-    with pytest.raises(InTheWay, match=r"half up.*node2 \(dead\).*mufakat start node2"):
+    with pytest.raises(Conflict, match=r"half up.*node2 \(dead\).*mufakat start node2"):
         up(stubs, request_combined)
     assert states(stubs) == {"node1": "running", "node2": "dead", "node3": "running"}
 
@@ -76,14 +76,14 @@ def test_second_up_does_not_restart_killed_nodes(stubs, request_combined, capsys
 
 def test_port_in_use_is_reported_and_no_node_is_started(surroundings, request_combined, tmp_path):
     port = 8002 + request_combined.port_offset
-    with socket.create_server(("127.0.0.1", port)), pytest.raises(InTheWay) as raised:
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(Conflict) as raised:
         up(surroundings, request_combined)
     assert f"Port {port} (node2) on 127.0.0.1: taken by another program" in str(raised.value)
     assert "--port-offset" in str(raised.value)
 
     with cluster_in(tmp_path / "other", serve_command=STUB, detect=surroundings.detect) as other:
         cluster = up(other, request_combined).cluster.id
-        with pytest.raises(InTheWay, match=f"taken by node1 of the cluster {cluster}"):
+        with pytest.raises(Conflict, match=f"taken by node1 of the cluster {cluster}"):
             up(surroundings, request_combined)
     assert surroundings.home.record() is None
 
@@ -140,13 +140,13 @@ def test_single_nodes_can_be_stopped_and_restarted(stubs, capsys):
 
 def test_kill_leader_kills_the_leader_and_reports_the_new_one(stubs, capsys, monkeypatch):
     """The command waits if there is no leader yet, for example right after the previous kill."""
-    looks, real = [], Roster.leaders
+    looks, real = [], ClusterView.leaders
 
     def none_at_first(*arguments):
         looks.append("look")
         return {} if len(looks) < 3 else real(*arguments)
 
-    monkeypatch.setattr(Roster, "leaders", none_at_first)
+    monkeypatch.setattr(ClusterView, "leaders", none_at_first)
 
     kill_leader(stubs, "queue")
 
@@ -191,7 +191,7 @@ def test_down_keeps_the_data_and_wipe_deletes_it(stubs, capsys):
 
 
 def test_concurrent_commands_do_not_start_nodes_twice(surroundings, request_combined):
-    with surroundings.home.exclusive(), pytest.raises(InTheWay, match="Another mufakat command"):
+    with surroundings.home.exclusive(), pytest.raises(Conflict, match="Another mufakat command"):
         up(surroundings, request_combined)
 
 
@@ -215,7 +215,7 @@ def test_hung_nodes_share_one_grace_period(surroundings, request_combined, monke
 def test_status_lists_the_program_versions_if_they_differ(stubs, monkeypatch):
     def shown() -> str:
         backend = stubs.require_backend()
-        return status_text(backend, roster(backend))
+        return status_text(backend, cluster_view_of(backend))
 
     one = shown()
     assert ", version stub, " in one.splitlines()[0]

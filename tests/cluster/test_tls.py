@@ -12,7 +12,7 @@ import pytest
 import mufakat.sync
 from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.topology import TOPOLOGIES
-from tests.cluster.reader import ROOT, Reader
+from tests.cluster.doc_runner import ROOT, DocRunner
 from tests.cluster.tools import call, free_port_offset, kill_nodes_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -36,7 +36,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     made = Site(tmp_path_factory.mktemp("home"), offset)
     environ = {**made.environ, "TOPOLOGY": "combined", "MODE": "local", "PORT_OFFSET": str(offset)}
     try:
-        with Reader(environ, {}) as reader:
+        with DocRunner(environ, {}) as reader:
             reader.read("tls.md")
             yield made
     finally:

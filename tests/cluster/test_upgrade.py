@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import status_text
 from mufakat_server.services.launcher.waiting import wait_ready
@@ -23,7 +23,7 @@ NODES = ("node1", "node2", "node3")
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """A combined cluster that runs the current release."""
-    command = (sys.executable, "-m", "tests.cluster.next_node")
+    command = (sys.executable, "-m", "tests.cluster.next_release_node")
     environ = {"PYTHONPATH": str(Path(__file__).parents[2])}
     with running_cluster(tmp_path / "home", environ, serve_command=command) as running:
         yield running
@@ -61,7 +61,7 @@ def test_new_operation_works_after_all_nodes_upgrade_and_downgrade_is_rejected(c
             assert ask(cluster.port(each), "/lock/acquire", {"key": f"{node_id} {each}", "client_id": "me"})[0] == 200
     mixed = versions(cluster), {lock(cluster, node_id)["known"] for node_id in NODES}
     refused = call(cluster.port("node1"), "/lock/take", {"key": "k"})
-    shown = status_text(cluster.backend, roster(cluster.backend))
+    shown = status_text(cluster.backend, cluster_view_of(cluster.backend))
 
     upgrade(cluster, "node3")
     wait_until(lambda: versions(cluster) == {NEXT})

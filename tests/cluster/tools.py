@@ -24,7 +24,7 @@ from click.testing import CliRunner, Result
 
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.launcher.backend import Backend
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.launcher.lifecycle import Request, Surroundings, up
 from mufakat_server.services.launcher.processes import holder, is_port_free, kill_all
@@ -117,7 +117,7 @@ class Cluster:
 
     def leader(self, group: str) -> str:
         """Waits until the group has a leader, and returns its id."""
-        found = wait_until(lambda: roster(self.backend).leaders(group))
+        found = wait_until(lambda: cluster_view_of(self.backend).leaders(group))
         return max(found, key=lambda node_id: found[node_id].term)
 
 
@@ -210,7 +210,7 @@ def wait_raised(port: int) -> None:
 
 def states(surroundings: Surroundings) -> dict[str, str]:
     """Returns the state of each node, as shown by `mufakat status`."""
-    return {seat.node.id: state_of(seat) for seat in roster(surroundings.require_backend()).seats}
+    return {seat.node.id: state_of(seat) for seat in cluster_view_of(surroundings.require_backend()).seats}
 
 
 def running(home: Home) -> list[str]:

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
-from mufakat_server.common.listener import Connection, counted_address
+from mufakat_server.common.listener import HttpConnection, counted_address
 from mufakat_server.common.web import json_response
 from tests.helpers import eventually, serving
 
@@ -415,7 +415,7 @@ def test_ipv6_connections_are_counted_per_64_bit_prefix(peername: Any, counted: 
 
 async def test_a_request_that_ends_at_the_timeout_of_a_shutdown_logs_no_error(monkeypatch) -> None:
     served, logged = Served(), []
-    monkeypatch.setattr(Connection, "log_exception", lambda *_, exc_info: logged.append(exc_info))
+    monkeypatch.setattr(HttpConnection, "log_exception", lambda *_, exc_info: logged.append(exc_info))
     async with serving(served.app) as client, raw(client) as sender:
         sender.send(b"GET /wait HTTP/1.1", HEAD.strip())
         await eventually(lambda: served.waiting)

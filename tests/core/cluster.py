@@ -7,7 +7,7 @@ from typing import Any
 from mufakat_server.raft.core.messages import InstallSnapshot, Message
 from mufakat_server.raft.core.types import Configuration, NodeId, Role, Term
 from tests.core.replica import THREE, Disk, Replica
-from tests.core.telling import tell_message, tell_role
+from tests.core.trace_format import format_message, format_role
 
 #: `settle` fails after this many rounds.
 ROUNDS_MAX = 500
@@ -58,7 +58,7 @@ class Cluster:
         node = self.nodes[id]
         assert id not in self.down, f"{id} is down"
         action(node, *arguments)
-        self._tell_changes(id)
+        self._trace_changes(id)
         for state in node.read_states:
             told = f"may be served at {state.index}" if state.index else "is refused"
             self.tell(f"{id}: read {state.context} {told}")
@@ -83,7 +83,7 @@ class Cluster:
         self.at(id, Replica.propose, *commands)
         self.settle()
 
-    def _tell_changes(self, id: NodeId) -> None:
+    def _trace_changes(self, id: NodeId) -> None:
         before, after = self._seen[id], _look(self.nodes[id], self._seen[id])
         if before is after:
             return
@@ -125,7 +125,7 @@ class Cluster:
     def drop(self, chosen: Chosen, count: int | None = None) -> None:
         for message in [message for message in self.flying if chosen(message)][:count]:
             self.flying.remove(message)
-            self.tell(f"lost {tell_message(message)}")
+            self.tell(f"lost {format_message(message)}")
             self._report_snapshot(message, delivered=False)
 
     def duplicate(self, chosen: Chosen) -> None:
@@ -136,7 +136,7 @@ class Cluster:
         if to in self.down or to not in self.nodes or (message.sender, to) in self.cuts:
             self._report_snapshot(message, delivered=False)
             return
-        self.tell(tell_message(message))
+        self.tell(format_message(message))
         self.at(to, lambda node: node.receive(message))
         self._report_snapshot(message, delivered=True)
 
@@ -177,7 +177,7 @@ class Cluster:
         self.nodes[id].restart()
         restarted = _look(self.nodes[id], {})
         self._seen[id] = {**self._seen[id], "key": None, "role": "", "commit": restarted["commit"]}
-        self._tell_changes(id)
+        self._trace_changes(id)
 
     # Inspection
 
@@ -191,7 +191,7 @@ class Cluster:
         log = node.core.log
         terms = " ".join(map(str, node.log_terms)) or "empty"
         lines = [
-            f"{id}: {tell_role(node)}; log from {log.first_index}: {terms}; "
+            f"{id}: {format_role(node)}; log from {log.first_index}: {terms}; "
             f"committed {log.commit_index}, durable {log.durable_index}"
         ]
         if node.role is Role.LEADER:
@@ -224,7 +224,7 @@ def _look(node: Replica, before: dict[str, Any]) -> dict[str, Any]:
     learners = f", learners {' '.join(configuration.learners)}" if configuration.learners else ""
     return {
         "key": key,
-        "role": tell_role(node),
+        "role": format_role(node),
         "first": log.first_index,
         "last": log.last_index,
         "log": [(index, log.term_at(index)) for index in range(log.first_index, log.last_index + 1)],

@@ -8,16 +8,16 @@ from mufakat_server.raft.core.log import ENTRY_OVERHEAD_BYTES
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
 from tests.core.replica import Replica, acknowledge, acknowledge_all, settled_leader
 
-#: `ROOM` fits eight entries of `DATA`, including their overhead.
+#: `CATCH_UP_BYTES` fits eight entries of `DATA`, including their overhead.
 DATA = b"x" * 1_000
-ROOM = 8 * (len(DATA) + ENTRY_OVERHEAD_BYTES)
+CATCH_UP_BYTES = 8 * (len(DATA) + ENTRY_OVERHEAD_BYTES)
 
 
 def leader_that_sends_b_a_snapshot(*, newer: int = 0) -> tuple[Replica, InstallSnapshot]:
     """Returns a leader that has compacted the entries that b lacks, and the snapshot message for b.
     The leader appends `newer` entries after taking the snapshot. Follower b has replied recently.
     """
-    leader = settled_leader(catch_up_bytes_max=ROOM)
+    leader = settled_leader(catch_up_bytes_max=CATCH_UP_BYTES)
     leader.propose(b"lost on its way to b")
     acknowledge_all(leader, "c")
     leader.take_snapshot()
@@ -67,7 +67,7 @@ def test_entries_after_a_snapshot_in_transfer_survive_newer_snapshots() -> None:
 
 
 def test_no_log_is_kept_and_no_proposal_rejected_without_a_lagging_follower() -> None:
-    leader = settled_leader(catch_up_bytes_max=ROOM)
+    leader = settled_leader(catch_up_bytes_max=CATCH_UP_BYTES)
 
     for _ in range(20):
         leader.propose(DATA)
@@ -77,7 +77,7 @@ def test_no_log_is_kept_and_no_proposal_rejected_without_a_lagging_follower() ->
 
 
 def test_proposals_are_rejected_before_the_log_kept_for_a_follower_is_too_large() -> None:
-    """The limit starts at a quarter of `ROOM` and grows as the snapshot transfer advances. Time entries are still
+    """The limit starts at a quarter of `CATCH_UP_BYTES` and grows as the snapshot transfer advances. Time entries are still
     accepted, because expiry must not wait for a follower."""
     leader, _ = leader_that_sends_b_a_snapshot()
 
@@ -86,12 +86,12 @@ def test_proposals_are_rejected_before_the_log_kept_for_a_follower_is_too_large(
         write(leader, more)
         assert refuses(leader)
 
-    assert leader.core.log.counted_bytes(catching_up.needed_from(leader.core) - 1, leader.core.log.last_index) <= ROOM
+    assert leader.core.log.counted_bytes(catching_up.needed_from(leader.core) - 1, leader.core.log.last_index) <= CATCH_UP_BYTES
     assert leader.core.propose_advance(leader.now_ms) == leader.core.log.last_index
 
 
 def test_entries_from_before_the_snapshot_transfer_do_not_block_writers() -> None:
-    """The log since the last snapshot may already fill half of `ROOM` when a follower needs the snapshot."""
+    """The log since the last snapshot may already fill half of `CATCH_UP_BYTES` when a follower needs the snapshot."""
     leader, _ = leader_that_sends_b_a_snapshot(newer=4)
 
     assert not refuses(leader)
@@ -117,7 +117,7 @@ def test_leader_stops_waiting_for_a_follower_that_makes_no_progress(answers) -> 
 
 
 def test_slow_follower_limits_the_write_rate_once_the_kept_log_is_full() -> None:
-    leader = settled_leader(catch_up_bytes_max=ROOM)
+    leader = settled_leader(catch_up_bytes_max=CATCH_UP_BYTES)
     on_their_way = write(leader, 8)
     assert refuses(leader)
 
@@ -128,7 +128,7 @@ def test_slow_follower_limits_the_write_rate_once_the_kept_log_is_full() -> None
 
 def test_a_follower_that_never_catches_up_slows_the_writers_for_a_bounded_time() -> None:
     """The follower has a slow disk. It makes steady progress, but the writers are always faster."""
-    leader = settled_leader(catch_up_bytes_max=ROOM)
+    leader = settled_leader(catch_up_bytes_max=CATCH_UP_BYTES)
     on_their_way: list[AppendEntries] = []
     refused: list[int] = []
 
@@ -146,7 +146,7 @@ def test_a_follower_that_never_catches_up_slows_the_writers_for_a_bounded_time()
 
 
 def test_follower_that_has_caught_up_may_slow_the_writers_again() -> None:
-    leader = settled_leader(catch_up_bytes_max=ROOM, catch_up_slowing_ms=0)
+    leader = settled_leader(catch_up_bytes_max=CATCH_UP_BYTES, catch_up_slowing_ms=0)
 
     for _ in range(2):
         on_their_way = write(leader, 10)

@@ -2,7 +2,7 @@
 
 from mufakat_server.raft.core.progress import SEND_TIMES_MAX, Progress, ProgressState
 
-ROOM = {"messages_max": 3, "bytes_max": 100}
+WINDOW = {"messages_max": 3, "bytes_max": 100}
 
 
 #: A sequence number higher than that of all other messages in a test.
@@ -27,9 +27,9 @@ def test_new_peer_gets_one_probe_at_a_time() -> None:
 
     progress.on_entries_sent(1, 15, 5)
     assert progress.next_index == 11
-    assert not progress.may_send_entries(**ROOM)
+    assert not progress.may_send_entries(**WINDOW)
     progress.resume_probe()
-    assert progress.may_send_entries(**ROOM)
+    assert progress.may_send_entries(**WINDOW)
 
     assert not progress.on_match(0)
     assert progress.state is ProgressState.PROBE
@@ -40,10 +40,10 @@ def test_the_window_is_bounded_by_messages_and_by_bytes() -> None:
     lower the match index (known bug 28)."""
     by_count, by_bytes = replicating(), replicating()
     for number in range(3):
-        assert by_count.may_send_entries(**ROOM)
+        assert by_count.may_send_entries(**WINDOW)
         by_count.on_entries_sent(number, 11 + number, 10)
     by_bytes.on_entries_sent(1, 11, 100)
-    assert not by_count.may_send_entries(**ROOM) and not by_bytes.may_send_entries(**ROOM)
+    assert not by_count.may_send_entries(**WINDOW) and not by_bytes.may_send_entries(**WINDOW)
 
     by_count.on_match(12)
     assert not by_count.on_match(11)
@@ -150,7 +150,7 @@ def test_peer_gets_no_entries_until_it_has_stored_the_snapshot() -> None:
 
     progress.on_match(15)
     assert progress.state is ProgressState.SNAPSHOT
-    assert not progress.may_send_entries(**ROOM)
+    assert not progress.may_send_entries(**WINDOW)
     assert not progress.on_refusal(NEXT, 15, 0)
     progress.on_match(20)
 
@@ -171,11 +171,11 @@ def test_result_of_a_snapshot_transfer_decides_when_to_probe() -> None:
         progress.on_snapshot_delivered()
 
     assert (failed.state, failed.next_index) == (ProgressState.PROBE, 1)
-    assert failed.may_send_entries(**ROOM)
+    assert failed.may_send_entries(**WINDOW)
     assert (delivered.state, delivered.next_index) == (ProgressState.PROBE, 21)
-    assert not delivered.may_send_entries(**ROOM)
+    assert not delivered.may_send_entries(**WINDOW)
     delivered.resume_probe()
-    assert delivered.may_send_entries(**ROOM)
+    assert delivered.may_send_entries(**WINDOW)
     assert replicates.state is ProgressState.REPLICATE
 
 

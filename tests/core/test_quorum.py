@@ -24,12 +24,12 @@ def majorities(voters: tuple[str, ...]) -> list[set[str]]:
     ]
 
 
-def twin_quorum_value(values: dict[str, int], voters: tuple[str, ...]) -> int:
+def reference_quorum_value(values: dict[str, int], voters: tuple[str, ...]) -> int:
     """Reference implementation: returns the highest value that all members of some majority have reached."""
     return max((min(values.get(v, 0) for v in chosen) for chosen in majorities(voters)), default=0)
 
 
-def twin_vote_result(votes: dict[str, bool], voters: tuple[str, ...]) -> VoteResult:
+def reference_vote_result(votes: dict[str, bool], voters: tuple[str, ...]) -> VoteResult:
     """Reference implementation: a vote is won if a majority granted it, and lost if no majority can grant it."""
     if any(all(votes.get(v) is True for v in chosen) for chosen in majorities(voters)):
         return VoteResult.WON
@@ -51,7 +51,7 @@ def test_quorum_value_matches_the_reference_implementation(size) -> None:
 
     for picked in product(choices, repeat=size):
         values = {voter: value for voter, value in zip(voters, picked, strict=True) if value is not None}
-        assert quorum_value(values, voters) == twin_quorum_value(values, voters), values
+        assert quorum_value(values, voters) == reference_quorum_value(values, voters), values
 
 
 @pytest.mark.parametrize("size", range(8))
@@ -61,7 +61,7 @@ def test_vote_result_matches_the_reference_implementation(size) -> None:
 
     for picked in product((None, True, False), repeat=size):
         votes = {voter: vote for voter, vote in zip(voters, picked, strict=True) if vote is not None}
-        assert vote_result(votes, voters) is twin_vote_result(votes, voters), votes
+        assert vote_result(votes, voters) is reference_vote_result(votes, voters), votes
 
 
 def test_only_voters_count() -> None:

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.helpers import programs_of
+from tests.helpers import code_blocks
 
 ROOT = Path(__file__).parents[2]
 KUBERNETES = ROOT / "docker" / "kubernetes"
@@ -24,7 +24,7 @@ KUBERNETES = ROOT / "docker" / "kubernetes"
 KUBECTL_MINOR_MIN = 22
 
 *_awake, _asleep, _watching = (
-    text.replace("mufakat/docker/kubernetes/", "") for text in programs_of("kubernetes.md", "yaml")
+    text.replace("mufakat/docker/kubernetes/", "") for text in code_blocks("kubernetes.md", "yaml")
 )
 #: The complete kustomization.yaml of a user who follows all of docs/kubernetes.md.
 OWN = "".join(_awake)

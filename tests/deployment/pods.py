@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from bench.faults.networks import Networks, NoNamespaces
+from bench.faults.namespaces import Networks, NoNamespaces
 from mufakat_server.services.launcher.access import access, call
 from mufakat_server.services.launcher.calls import ELSEWHERE
 from tests.cluster.tools import wait_until

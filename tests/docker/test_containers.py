@@ -5,15 +5,15 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.launcher.cluster_view import roster
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.engine import call_docker
 from mufakat_server.services.launcher.lifecycle import Request, down, up
 from mufakat_server.services.launcher.members import scale
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import state_of
 from tests.cluster.load import missing_lines, missing_messages, writers
-from tests.cluster.recorded import play
-from tests.cluster.test_recorded_use import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
+from tests.cluster.session_replay import play
+from tests.cluster.test_recorded_sessions import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
 from tests.cluster.tools import ask, call, wait_until
 from tests.docker.conftest import PROJECT
 
@@ -65,7 +65,7 @@ def test_a_killed_container_stays_down_and_another_node_leads(combined, capsys):
 
     kill_leader(combined.surroundings, "lock")
 
-    dead = [seat.node.id for seat in roster(combined.backend).seats if state_of(seat) == "dead"]
+    dead = [seat.node.id for seat in cluster_view_of(combined.backend).seats if state_of(seat) == "dead"]
     assert len(dead) == 1
     victim = dead[0]
     assert combined.leader("lock") != victim

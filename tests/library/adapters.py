@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from tests.cluster.tools import Cluster
-from tests.helpers import programs_of
+from tests.helpers import code_blocks
 
 #: The frameworks' executables are in the same directory as the Python interpreter.
 BIN = Path(sys.executable).parent
@@ -21,7 +21,7 @@ def addresses_of(running: Cluster) -> str:
 
 def program(number: int, nodes: str, **replaced: str) -> str:
     """Returns an example program of docs/python-adapters.md, changed to use these nodes."""
-    text = programs_of("python-adapters.md", "python")[number]
+    text = code_blocks("python-adapters.md", "python")[number]
     addresses = ("http://localhost:8000,http://localhost:8001,http://localhost:8002", nodes)
     schemeless = tuple(each.replace("http://", "") for each in addresses)
     for old, new in (addresses, schemeless, *replaced.items()):

@@ -23,7 +23,7 @@ from mufakat.testing import simulated_cluster
 from mufakat_server.services.api.errors import REFUSALS
 from mufakat_server.services.api.operation import GET
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from tests.helpers import eventually, lead_names_to
+from tests.helpers import eventually, patch_dns
 from tests.library.scripted import NO_LEADER, Said, beside, scripted
 
 #: The exception for each error reason. All other reasons raise `Refused`; see docs/clients.md.
@@ -221,7 +221,7 @@ async def test_moved_node_is_found_at_its_new_address():
     async with scripted() as (_, node), mufakat.connect("http://node:1", timeout=3) as client:
         with socket() as left:
             left.bind(("127.0.0.1", 0))
-            lead_names_to(left.getsockname()[1], node.port)
+            patch_dns(left.getsockname()[1], node.port)
 
             assert "1" == await client.queue("q").send(1)
 

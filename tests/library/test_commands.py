@@ -22,12 +22,12 @@ from click.testing import CliRunner, Result
 import mufakat
 from mufakat_cli import COMMANDS, asking, showing
 from mufakat_cli.commands import DATA, All, choose
-from mufakat_cli.errors import Ended
+from mufakat_cli.errors import CommandFailed
 from mufakat_cli.queue import Moment
 from mufakat_cli.site import Away, leader_of, seats_of
 from mufakat_cli.values import value_of
 from mufakat_cli.waiting import Waiting
-from tests.helpers import programs_of
+from tests.helpers import code_blocks
 from tests.library.scripted import Asked, Said, granted, scripted
 from tests.powershell.session import Session
 from tests.powershell.web import EDITIONS, Response
@@ -580,7 +580,7 @@ def test_each_library_error_maps_to_its_exit_code(error, code, told):
     async def fail(_: mufakat.Client) -> None:
         raise error
 
-    with asking.Cluster(("http://127.0.0.1:9",), None) as cluster, pytest.raises(Ended, match=told) as ended:
+    with asking.Cluster(("http://127.0.0.1:9",), None) as cluster, pytest.raises(CommandFailed, match=told) as ended:
         cluster.run(fail)
 
     assert code == ended.value.exit_code
@@ -651,7 +651,7 @@ def test_docs_list_every_command_and_exit_code():
 @pytest.mark.parametrize("page", ["command-for-data.md", "recipes.md"])
 def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
     """All examples of a page run in order in one shell."""
-    script = "".join(programs_of(page, "sh"))
+    script = "".join(code_blocks(page, "sh"))
     nodes = re.search(r"MUFAKAT_NODES=(\S+)", script)
     path = f"{Path(MUFAKAT).parent}:{os.environ['PATH']}"
 
@@ -668,7 +668,7 @@ def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
 
 def test_cron_job_on_several_hosts_runs_once(node):
     """Uses the crontab line of docs/locks.md. Each host finishes before the next host starts."""
-    (line,) = programs_of("locks.md", "text")
+    (line,) = code_blocks("locks.md", "text")
     command = line.removeprefix("0 2 * * *").replace("send-invoices", "echo sent")
     environ = {"PATH": f"{Path(MUFAKAT).parent}:{os.environ['PATH']}", "MUFAKAT_NODES": node}
 
@@ -680,7 +680,7 @@ def test_cron_job_on_several_hosts_runs_once(node):
 @pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: edition.name)
 def test_windows_examples_in_the_docs_print_the_documented_output(run, edition):
     """Simulates how both PowerShell editions pass text to a program."""
-    script = "".join(programs_of("command-for-data.md", "powershell"))
+    script = "".join(code_blocks("command-for-data.md", "powershell"))
 
     def call(words: list[str], given: bytes) -> bytes:
         if words[0] == r"env\Scripts\mufakat":

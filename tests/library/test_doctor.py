@@ -11,7 +11,7 @@ from mufakat_cli.asking import Here
 from mufakat_cli.commands import DATA
 from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import Away, Site
-from mufakat_server.raft.joining import AdmissionRequest, _other_disk
+from mufakat_server.raft.joining import JoinRequest, _other_disk
 from tests.library.scripted import scripted
 from tests.storage.builders import segments
 from tests.storage.test_dump import filled
@@ -108,7 +108,7 @@ def test_member_that_never_joined_gets_advice_on_removal(d, what):
 
 def test_wiped_node_gets_no_advice_to_wait():
     """The reason already contains the advice, and is reported once for all groups."""
-    why = _other_disk(AdmissionRequest("b", "b2", "h:2"))
+    why = _other_disk(JoinRequest("b", "b2", "h:2"))
     well, wiped = status(), status(not_ready={"lock": why, "queue": why})
     for each in (well, wiped):
         each["groups"]["queue"] = each["groups"]["lock"]

@@ -13,16 +13,16 @@ from signal import SIGINT
 import pytest
 
 import mufakat
-from tests.helpers import WITHIN_SECONDS, eventually, programs_of
+from tests.helpers import WITHIN_SECONDS, code_blocks, eventually
 
-FIRST, *EXAMPLES = programs_of("python.md", "python")
-RECIPES = programs_of("recipes.md", "python")
-MOVED = programs_of("moving-to-mufakat.md", "python")
+FIRST, *EXAMPLES = code_blocks("python.md", "python")
+RECIPES = code_blocks("recipes.md", "python")
+MOVED = code_blocks("moving-to-mufakat.md", "python")
 READMES = [
     program
     for page in ("../README.md", "../clients/python/README.md")
-    for program in programs_of(page, "python")
-    # `tests/services/redis/test_pages.py` runs the examples for Redis clients.
+    for program in code_blocks(page, "python")
+    # `tests/services/redis/test_doc_examples.py` runs the examples for Redis clients.
     if "import redis" not in program
 ]
 JOBS = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"

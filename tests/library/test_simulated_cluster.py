@@ -133,7 +133,7 @@ def test_resumed_hosts_keep_their_timer_interval(nodes):
 
     nodes.run(story())
 
-    replicas = [replica for node in nodes.world.nodes.values() for replica in node.here.nodes.values()]
+    replicas = [replica for node in nodes.world.nodes.values() for replica in node.context.nodes.values()]
     assert max(replica.now_ms() - replica._last_wake_ms for replica in replicas) < 200
 
 

@@ -16,7 +16,7 @@ import mufakat.sync
 import mufakat.testing
 from mufakat.testing import ClusterFailed
 from tests.cluster.tools import call, wait_until
-from tests.helpers import eventually, programs_of
+from tests.helpers import code_blocks, eventually
 
 pytestmark = pytest.mark.cluster
 
@@ -117,7 +117,7 @@ def test_missing_server_package_error_shows_the_install_command(monkeypatch):
 
 
 def test_testing_examples_in_the_docs_pass(tmp_path):
-    for example in programs_of("python-testing.md", "python"):
+    for example in code_blocks("python-testing.md", "python"):
         name = example.partition("\n")[0].removeprefix("# ") if example.startswith("# ") else "test_cluster.py"
         (tmp_path / name).write_text(example)
 

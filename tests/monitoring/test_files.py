@@ -12,7 +12,7 @@ from docker.monitoring.boards import BOARDS
 from docker.monitoring.server import FOLDER, write_settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.launcher.topology import TOPOLOGIES
-from tests.helpers import programs_of
+from tests.helpers import code_blocks
 
 ROOT = FOLDER.parents[1]
 ALERTS = (FOLDER / "alerts.yml").read_text("utf-8")
@@ -53,7 +53,7 @@ def test_prometheus_can_read_its_settings(topology, tmp_path):
 def test_prometheus_can_read_the_examples_in_the_docs(place, tmp_path):
     """Only the syntax is checked, because the examples refer to the user's own files. Debian's Prometheus has no
     Kubernetes discovery, so the test replaces that section."""
-    shown = programs_of("monitoring.md", "yaml")[place]
+    shown = code_blocks("monitoring.md", "yaml")[place]
     readable = shown.replace("kubernetes_sd_configs:\n      - role: pod", "static_configs: []")
     (tmp_path / "shown.yml").write_text(readable)
 

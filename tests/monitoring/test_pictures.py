@@ -10,7 +10,7 @@ from docker.monitoring.pictures import Source, draw, formatter
 from docker.monitoring.server import Prometheus
 
 
-class Answering(Prometheus):
+class FakePrometheus(Prometheus):
     """A fake Prometheus with two nodes and no CPU metrics. The second node's data has a gap."""
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Answering(Prometheus):
 
 
 def test_each_panel_is_drawn_with_its_title_and_its_legends():
-    board, server = json.loads((FOLDER / "overview.json").read_text("utf-8")), Answering()
+    board, server = json.loads((FOLDER / "overview.json").read_text("utf-8")), FakePrometheus()
 
     figure = draw(board, Source(server, 0, 3600))
     figure.canvas.draw()

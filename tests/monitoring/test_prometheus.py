@@ -13,7 +13,7 @@ from docker.monitoring.grafana import FOLDER as DASHBOARDS
 from docker.monitoring.pictures import Source
 from docker.monitoring.server import FOLDER, Prometheus, prometheus, write_settings, write_targets
 from tests.cluster.tools import free_port, wait_until
-from tests.monitoring.work import at_work
+from tests.monitoring.traffic import background_traffic
 
 pytestmark = [
     pytest.mark.long,
@@ -55,7 +55,7 @@ def test_every_query_of_every_dashboard_returns_data(cluster, watching):
         empty.difference_update([query for query in empty if watching.query(query)])
         return not empty
 
-    with at_work([urlsplit(address).port or 0 for address in cluster.addresses]):
+    with background_traffic([urlsplit(address).port or 0 for address in cluster.addresses]):
         try:
             wait_until(is_all_found, timeout_seconds=PATIENCE_SECONDS, what="every query finds something")
         except AssertionError:

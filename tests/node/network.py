@@ -2,10 +2,10 @@
 
 import asyncio
 
-from mufakat_server.raft import joining as admission
+from mufakat_server.raft import joining
 from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.group_identity import ANY_LIFE, may_be_the_same
-from mufakat_server.raft.joining import AdmissionReply, AdmissionRequest
+from mufakat_server.raft.joining import JoinReply, JoinRequest
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.peer_messages import (
     MemberChange,
@@ -66,15 +66,15 @@ class MemoryNetwork:
         return await self._reached(sender, to).membership.change_here(change)
 
     async def inquire(self, sender: NodeId, to: NodeId, question: bytes) -> bytes:
-        return self._reached(sender, to).inquiries.answer_here(question)
+        return self._reached(sender, to).leader_queries.answer_here(question)
 
-    async def ask(self, sender: NodeId, to: NodeId, request: AdmissionRequest) -> AdmissionReply | None:
+    async def ask(self, sender: NodeId, to: NodeId, request: JoinRequest) -> JoinReply | None:
         """Sends an admission request. Returns None if the node is unreachable."""
         receiver = self._receivers.get(to)
         if receiver is None or (sender, to) in self._cut:
             return None
         known = self._receivers[sender].versions.known
-        return await admission.answer(receiver, request, self._life_of(sender), known=known)
+        return await joining.answer(receiver, request, self._life_of(sender), known=known)
 
     def _reached(self, sender: NodeId, to: NodeId) -> RaftNode:
         if to not in self._receivers or (sender, to) in self._cut:

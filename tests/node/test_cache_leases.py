@@ -48,7 +48,7 @@ class CacheGroup(Group):
         coherence = Coherence(node, metrics)
         node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
         node.withheld = Invalidations(node, metrics.cache_invalidation_wait_seconds.labels())
-        node.inquiries.answer = node.withheld.answer
+        node.leader_queries.answer = node.withheld.answer
         self.parts[node.id] = Part(coherence, node.withheld)
 
     async def put(self, id: str, key: str, value: bytes, *tags: str) -> dict[str, Any]:

@@ -11,17 +11,17 @@ from structlog.testing import capture_logs
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
 from mufakat_server.raft.core.types import NOBODY
-from mufakat_server.raft.joining import OTHER_CLUSTER, AdmissionRequest
+from mufakat_server.raft.joining import OTHER_CLUSTER, JoinRequest
 from mufakat_server.raft.membership import ADD
 from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply
 from mufakat_server.raft.transport import peers
 from mufakat_server.raft.transport.codec import encode
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity
-from mufakat_server.raft.transport.peers import AdmissionClient
+from mufakat_server.raft.transport.peers import JoinClient
 from tests.helpers import eventually
-from tests.node.listening import SECRET, Receiver, StubNode, encode_frame, headers_of, linked, listening
+from tests.node.peer_stubs import SECRET, Receiver, StubNode, encode_frame, headers_of, linked, listening
 
-REQUEST = AdmissionRequest("b", "b1", "b:1")
+REQUEST = JoinRequest("b", "b1", "b:1")
 
 
 async def vote(client: TestClient, *, cluster: str) -> aiohttp.ClientResponse:
@@ -142,7 +142,7 @@ async def test_admission_request_to_another_cluster_reports_the_mismatch(monkeyp
         monkeypatch.setattr(peers, "peer_url", lambda address: f"http://127.0.0.1:{client.port}")
         verdicts = []
         for ours in ("c-1", "", "c-2"):
-            asker = AdmissionClient(Identity("b", "b:1", SECRET, {"lock": "b1"}, cluster=ClusterId(ours)))
+            asker = JoinClient(Identity("b", "b:1", SECRET, {"lock": "b1"}, cluster=ClusterId(ours)))
             reply = await asker.ask("lock", "a", "h:1", REQUEST)
             await asker.close()
             verdicts.append(reply.verdict if reply else None)

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, SnapshotMeta
-from mufakat_server.raft.joining import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, AdmissionReply, AdmissionRequest
+from mufakat_server.raft.joining import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, JoinReply, JoinRequest
 from mufakat_server.raft.peer_messages import PeerMessage
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.transport.codec import (
     decode,
     decode_admission_reply,
@@ -18,7 +18,7 @@ from mufakat_server.raft.transport.codec import (
     encode_admission_reply,
     encode_admission_request,
 )
-from tests.node.listening import encode_frame
+from tests.node.peer_stubs import encode_frame
 
 MESSAGE = AppendEntries(
     "a",
@@ -98,8 +98,8 @@ def test_a_message_without_the_cluster_time_is_read_by_fc3f489() -> None:
 
 
 def test_admission_reply_omits_the_begins_field_by_default_for_older_releases() -> None:
-    reply = AdmissionReply(ADMITTED, 3, "a", commit_index=9)
-    earliest = AdmissionReply(ADMITTED, 3, "a", commit_index=9, begins=EARLIEST_VERSION)
+    reply = JoinReply(ADMITTED, 3, "a", commit_index=9)
+    earliest = JoinReply(ADMITTED, 3, "a", commit_index=9, begins=VERSION_0)
 
     assert len(unpack(encode_admission_reply(reply))) == 6
     assert decode_admission_reply(encode_admission_reply(reply)) == reply
@@ -114,12 +114,12 @@ def test_admission_reply_of_fc3f489_is_decoded_but_admits_no_node(said: str, tak
     no data, and would create a second group."""
     reply = decode_admission_reply(pack([said, 3, "a", "a:1", "why"]))
 
-    assert reply == AdmissionReply(taken, 3, "a", "a:1", "why")
+    assert reply == JoinReply(taken, 3, "a", "a:1", "why")
 
 
 def test_admission_request_omits_the_joins_field_by_default_for_older_releases() -> None:
-    request = AdmissionRequest("d", "d1", "d:1")
-    joining = AdmissionRequest("d", "d1", "d:1", joins=True)
+    request = JoinRequest("d", "d1", "d:1")
+    joining = JoinRequest("d", "d1", "d:1", joins=True)
 
     assert unpack(encode_admission_request(request)) == ["d", "d1", "d:1"]
     assert decode_admission_request(encode_admission_request(request)) == request

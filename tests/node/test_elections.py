@@ -6,7 +6,7 @@ from mufakat_server.raft.election_history import ELECTIONS_MAX, STEPS_MAX, Elect
 from tests.core.replica import Replica, acknowledge_all, append, entries, vote_reply, vote_request
 
 
-class Remembering(Replica):
+class RecordingReplica(Replica):
     """A replica that updates its election records after each turn, as the driver does."""
 
     def start(self) -> None:
@@ -15,7 +15,7 @@ class Remembering(Replica):
 
     restart = start
 
-    def drain(self) -> "Remembering":
+    def drain(self) -> "RecordingReplica":
         super().drain()
         self.elections.observe(self.now_ms)
         return self
@@ -25,9 +25,9 @@ class Remembering(Replica):
         return self.elections.records()
 
 
-def follower(**options: str) -> Remembering:
+def follower(**options: str) -> RecordingReplica:
     """Returns a follower of b in term 1 that has committed the first entry."""
-    replica = Remembering(**options)
+    replica = RecordingReplica(**options)
     replica.receive(append("b", 1, new=entries(1), commit=1, to=replica.id))
     replica.sent()
     return replica
@@ -40,9 +40,9 @@ def led_by(replica: Replica, leader: str, term: int) -> None:
     replica.receive(append(leader, term, last, entries(term, first=last[0] + 1), commit=last[0] + 1))
 
 
-def leader(id: str) -> Remembering:
+def leader(id: str) -> RecordingReplica:
     """Returns the leader of term 1. All peers have its no-op."""
-    replica = Remembering(id)
+    replica = RecordingReplica(id)
     replica.time_out()
     for _ in range(2):
         replica.receive(vote_reply(replica.sent(RequestVote)[0]))

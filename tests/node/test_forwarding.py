@@ -12,7 +12,7 @@ from mufakat_server.raft.core.messages import AppendEntries
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import ReadState
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind
-from mufakat_server.raft.driver import Replica
+from mufakat_server.raft.driver import Driver
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Overloaded
 from mufakat_server.raft.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERLOADED, Forward, ForwardReply
 from mufakat_server.raft.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
@@ -80,7 +80,7 @@ async def test_command_that_was_certainly_not_sent_is_retried() -> None:
     assert [(b"mine",)] * 2 == [message.commands for message in life.sent]
 
 
-class Waiting(Replica):
+class Waiting(Driver):
     """A follower with clients that wait for writes of other clients. Sent messages are collected in `sent`."""
 
     def __init__(self, waiting: int) -> None:
@@ -230,7 +230,7 @@ async def test_undelivered_callback_runs_if_the_task_is_cancelled_as_the_result_
     unheard: list[Any] = []
     async with Group() as group:
         leader = await group.leader()
-        asking = asyncio.create_task(leader.propose(b"incr", unheard=unheard.append))
+        asking = asyncio.create_task(leader.propose(b"incr", on_undelivered=unheard.append))
         settle = Proposal.settle
 
         def settle_and_cancel(proposal: Proposal, result: Any) -> None:

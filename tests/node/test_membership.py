@@ -9,12 +9,12 @@ from mufakat_server.raft.core.errors import ConfigurationBusy
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
 from mufakat_server.raft.core.types import NOBODY
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
-from mufakat_server.raft.joining import TOO_OLD, WAIT, AdmissionReply, AdmissionRequest, answer
+from mufakat_server.raft.joining import TOO_OLD, WAIT, JoinReply, JoinRequest, answer
 from mufakat_server.raft.membership import ADD, CHANGE_SECONDS_MAX, REMOVE
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.peer_messages import MemberChange
 from tests.helpers import eventually
-from tests.node.admitting import AdmittingGroup
+from tests.node.joining_group import AdmittingGroup
 
 
 def add(id: str, address: str = "") -> MemberChange:
@@ -161,7 +161,7 @@ async def test_newly_elected_leader_defers_admission_instead_of_rejecting() -> N
         leader.versions.check = Mock(side_effect=ConfigurationBusy("not all is applied"))
         incarnation = leader.core.configuration.incarnation_of("b")
 
-        reply = await answer(leader, AdmissionRequest("b", incarnation, "b:1"))
+        reply = await answer(leader, JoinRequest("b", incarnation, "b:1"))
 
         assert reply.verdict == WAIT
 
@@ -171,8 +171,8 @@ async def test_no_new_group_is_created_while_a_node_of_fc3f489_has_data() -> Non
     async with AdmittingGroup() as group:
         ask = group.network.ask
 
-        async def ask_all(sender: str, to: str, request: AdmissionRequest) -> AdmissionReply | None:
-            return AdmissionReply(TOO_OLD, 3, "a") if to == "a" else await ask(sender, to, request)
+        async def ask_all(sender: str, to: str, request: JoinRequest) -> JoinReply | None:
+            return JoinReply(TOO_OLD, 3, "a") if to == "a" else await ask(sender, to, request)
 
         group.network.ask = ask_all
         empty = [group.run(id) for id in ("b", "c")]

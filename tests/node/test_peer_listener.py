@@ -16,8 +16,8 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
 from mufakat_server.raft.core.types import NOBODY, Role, SnapshotMeta
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
-from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, AdmissionRequest
-from mufakat_server.raft.leader_queries import Inquiries
+from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, JoinRequest
+from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.peer_messages import SnapshotChunk
 from mufakat_server.raft.transport import routes
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode, encode_admission_request, encode_chunk
@@ -26,7 +26,7 @@ from mufakat_server.raft.transport.peers import peer_url
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
 from tests.helpers import eventually
-from tests.node.listening import CONFIGURATION, SECRET, StubNode, encode_frame, headers_of, listening, peers_of
+from tests.node.peer_stubs import CONFIGURATION, SECRET, StubNode, encode_frame, headers_of, listening, peers_of
 
 OURS, THEIRS = restored_life(1), restored_life(1)
 
@@ -42,7 +42,7 @@ async def asked_admission(
     node: StubNode, headers: dict[str, str], asked: str = "d", incarnation: str = "d1"
 ) -> tuple[int, bytes]:
     """Requests admission for node `asked` with these headers. Returns the status and the body."""
-    data = encode_admission_request(AdmissionRequest(asked, incarnation, f"{asked}:1"))
+    data = encode_admission_request(JoinRequest(asked, incarnation, f"{asked}:1"))
     async with listening(node) as client:
         response = await client.post("/raft/lock/admission", data=data, headers=headers)
         return response.status, await response.read()
@@ -132,8 +132,8 @@ async def test_node_cannot_request_admission_for_another_node() -> None:
 async def test_only_the_leader_answers_a_service_query(role: Role, answer: bytes) -> None:
     node = StubNode()
     node.core.state.role = role
-    node.inquiries = Inquiries(node, None)
-    node.inquiries.answer = lambda question: question + b"?"
+    node.leader_queries = LeaderQueries(node, None)
+    node.leader_queries.answer = lambda question: question + b"?"
     async with listening(node) as client:
         response = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("b", "b1"))
         stranger = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("d", "d1"))

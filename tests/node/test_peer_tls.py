@@ -15,7 +15,7 @@ from mufakat_server.raft.transport.endpoint import PeerTls, Way
 from mufakat_server.raft.transport.identity import AUTHORIZATION_HEADER
 from mufakat_server.raft.transport.routes import PeerListener
 from tests.helpers import eventually, serving
-from tests.node.listening import SECRET, StubNode, headers_of, linked, peers_of
+from tests.node.peer_stubs import SECRET, StubNode, headers_of, linked, peers_of
 from tests.tls import Authority, serving_tls
 
 OVER = {"not_before": datetime(2020, 5, 1, tzinfo=UTC), "not_after": datetime(2020, 5, 17, tzinfo=UTC)}

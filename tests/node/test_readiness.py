@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.node import RaftNode
-from tests.node.admitting import AdmittingGroup
+from tests.node.joining_group import AdmittingGroup
 
 ENTRIES = 900
 

@@ -14,7 +14,7 @@ from mufakat_server.raft.transport import stream as stream_module
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS
 from tests.helpers import eventually, serving
-from tests.node.listening import Receiver, linked
+from tests.node.peer_stubs import Receiver, linked
 from tests.node.test_stream import Wire
 
 

@@ -13,18 +13,18 @@ from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.group_identity import ANY_LIFE, given_life
-from mufakat_server.raft.joining import AdmissionRequest
-from mufakat_server.raft.leader_queries import Inquiries
+from mufakat_server.raft.joining import JoinRequest
+from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.peer_messages import Forward
 from mufakat_server.raft.transport import client as client_module
 from mufakat_server.raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
 from mufakat_server.raft.transport.codec import decode_frame
 from mufakat_server.raft.transport.identity import Identity
-from mufakat_server.raft.transport.peers import AdmissionClient
+from mufakat_server.raft.transport.peers import JoinClient
 from mufakat_server.raft.transport.send_queue import FORWARDED_BYTES_MAX, LANE_BYTES_MAX
 from mufakat_server.raft.transport.stream import BINARY, FINAL, PING, PONG, TEXT, Stream
-from tests.helpers import eventually, lead_names_to, serving
-from tests.node.listening import SECRET, Receiver, StubNode, linked, listening
+from tests.helpers import eventually, patch_dns, serving
+from tests.node.peer_stubs import SECRET, Receiver, StubNode, linked, listening
 
 #: Payload sizes at the boundaries between WebSocket's three length encodings.
 SIZES = (0, 1, 125, 126, (1 << 16) - 1, 1 << 16, 300_000)
@@ -64,7 +64,7 @@ class Wire(asyncio.Transport):
         return self.unsent
 
 
-class Heard(list[tuple[int, bytes]]):
+class ReceivedFrames(list[tuple[int, bytes]]):
     """Collects the messages that a stream receives."""
 
     def hear(self, kind: int, data: bytearray) -> bool:
@@ -115,7 +115,7 @@ async def test_server_end_interoperates_with_an_aiohttp_client() -> None:
 
 
 async def test_client_end_interoperates_with_an_aiohttp_server() -> None:
-    heard = Heard()
+    heard = ReceivedFrames()
     sent = [(BINARY, bytes(range(256)) * (size // 256) + bytes(size % 256)) for size in SIZES] + [(TEXT, b"lock=")]
     async with echoing() as client, ClientSession(ws_response_class=client_module._Opened) as session:
         opened = await session.ws_connect(client.make_url("/theirs"))
@@ -131,7 +131,7 @@ async def test_client_end_interoperates_with_an_aiohttp_server() -> None:
 
 
 async def test_frames_are_parsed_however_the_bytes_are_split() -> None:
-    written, heard = Wire(), Heard()
+    written, heard = Wire(), ReceivedFrames()
     writer = Stream(written, heard.hear, has_connected=True)
     sent = [(BINARY, b"a"), (BINARY, b"b" * 200), (TEXT, b""), (BINARY, b"c" * 70_000)]
     for message in sent:
@@ -157,7 +157,7 @@ async def test_frames_are_parsed_however_the_bytes_are_split() -> None:
     ids=["fragmented", "an unknown opcode", "compressed", "too large"],
 )
 async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(data: bytes) -> None:
-    wire, heard = Wire(), Heard()
+    wire, heard = Wire(), ReceivedFrames()
     stream = Stream(wire, heard.hear)
 
     stream.data_received(data + bytes((FINAL | BINARY, 0)))
@@ -172,13 +172,13 @@ async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(
 def link_on(wire: Wire) -> PeerLink:
     groups = {"lock": Receiver(), "queue": Receiver()}
     link = PeerLink(peer="b", url="", headers={}, receivers=groups, is_trusted=lambda *_: True)
-    link._stream = Stream(wire, Heard().hear, on_room=link.flush)
+    link._stream = Stream(wire, ReceivedFrames().hear, on_room=link.flush)
     return link
 
 
 def frames_in(written: bytes) -> list[list[Any]]:
     """Returns the decoded messages of each frame."""
-    heard = Heard()
+    heard = ReceivedFrames()
     Stream(Wire(), heard.hear).data_received(written)
     return [decode_frame(data) for kind, data in heard if kind == BINARY]
 
@@ -289,7 +289,7 @@ async def test_forwarded_commands_in_the_send_queue_are_limited_so_that_replies_
 
 async def test_link_sends_its_group_identity_first_and_whenever_it_changes() -> None:
     """A node may learn its group identity while the stream is open."""
-    wire, heard, life = Wire(), Heard(), given_life()
+    wire, heard, life = Wire(), ReceivedFrames(), given_life()
     link = link_on(wire)
     reply = AppendEntriesReply("a", "b", 1, 1, True)
 
@@ -306,7 +306,7 @@ async def test_link_sends_its_group_identity_first_and_whenever_it_changes() -> 
 
 async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read() -> None:
     wire = Wire()
-    stream = Stream(wire, Heard().hear)
+    stream = Stream(wire, ReceivedFrames().hear)
     ping, pong = bytes((FINAL | PING, 1)) + b"?", bytes((FINAL | PONG, 1)) + b"?"
 
     wire.protocol.pause_writing()
@@ -321,18 +321,18 @@ async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read() -> None:
 async def test_peer_that_has_moved_is_reached_at_its_new_address() -> None:
     """The host name resolves to a new address, as for a restarted pod. The old address must not be cached."""
     node = StubNode()
-    node.inquiries = Inquiries(node, None)
+    node.leader_queries = LeaderQueries(node, None)
     with socket.socket() as left:
         left.bind(("127.0.0.1", 0))
-        lead_names_to(left.getsockname()[1])
+        patch_dns(left.getsockname()[1])
         async with listening(node) as there, linked(1, host="a") as link:
-            asker = AdmissionClient(Identity("b", "b:1", SECRET, {"lock": "b1"}))
-            request = "lock", "a", "a:1", AdmissionRequest("b", "b1", "b:1")
+            asker = JoinClient(Identity("b", "b:1", SECRET, {"lock": "b1"}))
+            request = "lock", "a", "a:1", JoinRequest("b", "b1", "b:1")
             with pytest.raises(ConnectionError):
                 await link.inquire("lock", b"")
             assert await asker.ask(*request) is None
 
-            lead_names_to(there.port)
+            patch_dns(there.port)
 
             assert await link.inquire("lock", b"") == b""
             assert await asker.ask(*request) is not None

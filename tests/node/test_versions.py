@@ -15,9 +15,9 @@ from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
 from mufakat_server.raft.transport.identity import KNOWN_HEADER, Stated
 from tests.helpers import eventually
-from tests.node.admitting import AdmittingGroup
 from tests.node.group import ListMachine
-from tests.node.listening import StubNode, encode_frame, headers_of, listening, peers_of
+from tests.node.joining_group import AdmittingGroup
+from tests.node.peer_stubs import StubNode, encode_frame, headers_of, listening, peers_of
 
 NEXT = FIRST_VERSION + 1
 

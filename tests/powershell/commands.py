@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from tests.powershell.errors import Failed, NotKnown, record_of
+from tests.powershell.errors import Failed, Unsupported, record_of
 from tests.powershell.json import Members, from_json, to_json
 from tests.powershell.web import Edition, Request, Response
 
@@ -30,7 +30,7 @@ class Commands:
 
     def _invoke_web_request(self, given: list[Any], *places: str, **names: Any) -> Iterator[Any]:
         if self._edition.is_windows and "usebasicparsing" not in names:
-            raise NotKnown("Without -UseBasicParsing, 5.1 may ask whether to run the scripts of the page.")
+            raise Unsupported("Without -UseBasicParsing, 5.1 may ask whether to run the scripts of the page.")
         response = self._answer(given, *places, **names)
         yield Members(StatusCode=response.status, Content=response.text)
 

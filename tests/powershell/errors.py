@@ -13,7 +13,7 @@ from tests.powershell.json import Members
 from tests.powershell.web import Edition, Response
 
 
-class NotKnown(Exception):
+class Unsupported(Exception):
     """The script uses a feature that this emulator does not implement."""
 
     def __init__(self, what: Node | str) -> None:

@@ -1,7 +1,7 @@
 """An interpreter for the PowerShell subset that the docs use. It emulates version 5.1 or 7.
 
 tree-sitter-powershell parses the script. Tables map each supported node type to its implementation, and any other
-node raises `NotKnown`. The docs therefore cannot contain untested syntax.
+node raises `Unsupported`. The docs therefore cannot contain untested syntax.
 
     text ──grammar──> statements ──> output values
                         ├── cmdlets, such as Invoke-RestMethod ──> `ask`
@@ -17,7 +17,7 @@ import tree_sitter_powershell
 from tree_sitter import Language, Node, Parser
 
 from tests.powershell.commands import SWITCHES, Commands, as_list, one_or_all
-from tests.powershell.errors import STATIC, Failed, NotKnown, Thrown
+from tests.powershell.errors import STATIC, Failed, Thrown, Unsupported
 from tests.powershell.json import Members
 from tests.powershell.web import Edition, Request, Response
 
@@ -32,10 +32,10 @@ def text_of(node: Node) -> str:
 
 
 def tree_of(script: str) -> Node:
-    """Parses the script. Raises `NotKnown` on a syntax error."""
+    """Parses the script. Raises `Unsupported` on a syntax error."""
     root = Parser(GRAMMAR).parse(script.encode()).root_node
     if root.has_error:
-        raise NotKnown(f"invalid PowerShell syntax:\n{script}")
+        raise Unsupported(f"invalid PowerShell syntax:\n{script}")
     return root
 
 
@@ -91,7 +91,7 @@ class Session:
         """Runs the script and returns its output values.
 
         Raises:
-            NotKnown: the script has a syntax error or uses an unsupported feature.
+            Unsupported: the script has a syntax error or uses an unsupported feature.
             Thrown: the script ended with `throw`.
         """
         return self._outputs(tree_of(script))
@@ -104,7 +104,7 @@ class Session:
         if node.type in ("program", "statement_list", "statement_block", "script_block", "script_block_body"):
             return [each for child in node.named_children for each in self._output(child)]
         if node.type != "pipeline" or len(node.named_children) != 1:
-            raise NotKnown(node)
+            raise Unsupported(node)
         return self._outputs(node.named_children[0])
 
     def _output(self, statement: Node) -> list[Any]:
@@ -130,7 +130,7 @@ class Session:
             return []
         target, operator, outputs = node.named_children
         if text_of(operator) != "=":
-            raise NotKnown(node)
+            raise Unsupported(node)
         value = one_or_all(self._outputs(outputs))
         while target.child_count == 1:
             target = target.children[0]
@@ -142,7 +142,7 @@ class Session:
         elif target.type == "variable":
             self._variables[text_of(target)[1:].lower()] = value
         else:
-            raise NotKnown(target)
+            raise Unsupported(target)
         return []
 
     def _pipe(self, node: Node) -> list[Any]:
@@ -171,7 +171,7 @@ class Session:
 
     def _throw(self, node: Node) -> list[Any]:
         if text_of(node) != "throw":
-            raise NotKnown(node)
+            raise Unsupported(node)
         raise Thrown(self._variables["_"])
 
     # Expressions, which have one value
@@ -183,7 +183,7 @@ class Session:
             if node.type == "logical_expression" and [text_of(each) for each in node.children[1:2]] == ["-and"]:
                 return self._value(node.children[0]) and self._value(node.children[2])
             if node.child_count != 1:
-                raise NotKnown(node)
+                raise Unsupported(node)
             node = node.children[0]
         return self._expressions[node.type](node)
 
@@ -197,10 +197,10 @@ class Session:
         found, place = "", node.start_byte + 1
         whole = node.text or b""
         if b"`" in whole:
-            raise NotKnown(node)
+            raise Unsupported(node)
         for part in node.named_children:
             if part.type != "variable":
-                raise NotKnown(part)
+                raise Unsupported(part)
             found += whole[place - node.start_byte : part.start_byte - node.start_byte].decode()
             found += str(self._value(part))
             place = part.end_byte
@@ -225,13 +225,13 @@ class Session:
             return self._value(target)[text_of(name)](*given)
         method = f"{text_of(target)}::{text_of(name)}"
         if method not in STATIC:
-            raise NotKnown(method)
+            raise Unsupported(method)
         return STATIC[method](*given)
 
     def _not(self, node: Node) -> bool:
         operator, operand = node.children
         if text_of(operator) != "-not":
-            raise NotKnown(node)
+            raise Unsupported(node)
         return not self._value(operand)
 
     # Commands, which read pipeline input and output values
@@ -250,7 +250,7 @@ class Session:
             places, names = self._arguments(words)
             return [*self._commands[name.lower()](given, *places, **names)]
         if "-" in name:
-            raise NotKnown(node)
+            raise Unsupported(node)
         return self._call_program(name, words, given)
 
     def _call_program(self, name: str, words: list[Node], given: list[Any]) -> list[str]:

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from tests.cluster.tools import kill_process_of
-from tests.redis_clients.counting import check_django_redis, check_limits, make_limiter
+from tests.redis_clients.counter_checks import check_django_redis, check_limits, make_limiter
 from tests.redis_clients.work import redis_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

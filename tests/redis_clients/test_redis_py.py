@@ -19,7 +19,7 @@ from tests.services.redis.tools import redis_cluster
 WORKERS = 3
 
 
-class Awaited:
+class BlockingClient:
     """A blocking wrapper for the asyncio client. Only one thread may use it."""
 
     def __init__(self, client: aioredis.Redis) -> None:
@@ -89,7 +89,7 @@ def test_clients_fail_over_with_sentinel(combined, sentinels):
 @pytest.mark.long
 def test_asyncio_clients_fail_over_with_sentinel(combined, sentinels):
     victim = combined.leader("cache")
-    clients = [Awaited(aioredis.Sentinel(sentinels).master_for(victim)) for _ in range(WORKERS)]
+    clients = [BlockingClient(aioredis.Sentinel(sentinels).master_for(victim)) for _ in range(WORKERS)]
 
     work_while_a_node_dies(combined, victim, clients, RedisError)
 

@@ -9,7 +9,7 @@ from mufakat_server.raft.core.messages import Message
 from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
 from tests.core.cluster import Chosen, Cluster
 from tests.core.replica import Disk, Replica, entries
-from tests.core.telling import kind_of, tell_message
+from tests.core.trace_format import format_message, kind_of
 
 
 def rewrite(path: Path) -> str:
@@ -100,7 +100,7 @@ class Scenario:
 
     def do_flying(self) -> None:
         for message in self.cluster.flying:
-            self.cluster.tell(tell_message(message))
+            self.cluster.tell(format_message(message))
 
     def do_cut(self, *words: str) -> None:
         self.cluster.cuts |= self._links(words)

@@ -5,7 +5,7 @@ from pathlib import Path
 from mufakat_server.raft.core.types import Configuration, SnapshotMeta
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
 from mufakat_server.services.operations.catalogue import SERVICES
-from tests.services.test_replicated_snapshots import LIVES, live
+from tests.services.test_replicated_snapshots import SAMPLE_COMMANDS, live
 
 #: Creation time of the sample backups, in milliseconds since the epoch.
 TAKEN_MS = 1_700_000_000_000
@@ -15,7 +15,7 @@ PLACE = SnapshotMeta(99, 3, 60_000, Configuration(("node1", "node2"), life="g000
 
 def backup_of(group: str) -> bytes:
     machine = SERVICES[group].replicated()
-    live(machine, LIVES[group][0], first_index=1)
+    live(machine, SAMPLE_COMMANDS[group][0], first_index=1)
     encoder = BackupEncoder(BackupHead(TAKEN_MS, group, "node1", "0.1.0"), PLACE)
     return b"".join(encoder.pieces(machine.snapshot()))
 

@@ -6,7 +6,7 @@ from typing import Any
 from mufakat_server.services.api.call import Call
 
 
-class LoneCall(Call):
+class FakeCall(Call):
     """A request without a connection. Set `gone` to simulate a disconnected client."""
 
     def __init__(self, key: str | None = None, host: Any = None, group: str = "") -> None:
@@ -30,9 +30,9 @@ class LoneCall(Call):
         return self.gone
 
 
-async def told(call: LoneCall, answer: Awaitable[Any]) -> Any:
+async def told(call: FakeCall, answer: Awaitable[Any]) -> Any:
     """Awaits the response, and runs the undo hook if the client has disconnected, like `services.http.routes`."""
     answered = await answer
-    if call.gone and call.take_back is not None:
-        call.take_back()
+    if call.gone and call.undo is not None:
+        call.undo()
     return answered

@@ -14,13 +14,13 @@ from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.http.routes import DIRECT_WAY
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.http.routes import FAST_PATH
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.web_app import application
 from tests.helpers import NodeServer
-from tests.services.over_stream import Over, as_it_is, status_of_one
+from tests.services.over_stream import Over, fake_status, over_http
 
 
 class SharedLog:
@@ -67,7 +67,7 @@ class Replica:
         self.lease_valid = True
         self.withheld: Any = None
         #: The first node is the leader.
-        self.inquiries = SimpleNamespace(ask=self._ask_leader)
+        self.leader_queries = SimpleNamespace(ask=self._ask_leader)
         #: If set, the node is closed and rejects proposals with this error.
         self.closed: RaftError | None = None
         self.before_leaving: list[Callable[[], Awaitable[None]]] = []
@@ -86,7 +86,7 @@ class Replica:
         log.nodes.append(self)
 
     async def _ask_leader(self, question: bytes) -> bytes:
-        return self.log.nodes[0].inquiries.answer(question)
+        return self.log.nodes[0].leader_queries.answer(question)
 
     def carry_out(self, context: ApplyContext, command: bytes) -> dict[str, Any]:
         answer = self.machine.apply(context, command)
@@ -165,7 +165,7 @@ class Replica:
         return self.log.time_ms
 
     def status(self) -> Any:
-        return status_of_one(
+        return fake_status(
             applied_index=self.log.index, ready=self.is_ready, disk_full=False, connected=tuple(self.connected)
         )
 
@@ -182,10 +182,10 @@ class Replica:
 class Cluster:
     """The nodes of one group, each with its own HTTP server."""
 
-    def __init__(self, service: str, nodes: tuple[str, ...], over: Over = as_it_is) -> None:
+    def __init__(self, service: str, nodes: tuple[str, ...], over: Over = over_http) -> None:
         self.log = SharedLog(service)
         self.clients: dict[str, Any] = {}
-        self.hosts: dict[str, Host] = {}
+        self.hosts: dict[str, NodeContext] = {}
         settings = {
             "MUFAKAT_GROUPS": service,
             "MUFAKAT_CLUSTER": ",".join(f"{node}=127.0.0.1:{8000 + number}" for number, node in enumerate(nodes)),
@@ -193,11 +193,11 @@ class Cluster:
         }
         for node in nodes:
             replica = Replica(node, self.log)
-            here = Host(load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica})
-            self.log.service.attach(here, replica)
-            app = application(here, OPERATIONS)
-            self.hosts[node] = here
-            self.clients[node] = over(TestClient(NodeServer(app, app[DIRECT_WAY])))
+            context = NodeContext(load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica})
+            self.log.service.attach(context, replica)
+            app = application(context, OPERATIONS)
+            self.hosts[node] = context
+            self.clients[node] = over(TestClient(NodeServer(app, app[FAST_PATH])))
         if replica.withheld is not None:
             self.replica(nodes[0]).withheld.begin()
 
@@ -224,7 +224,7 @@ class Cluster:
 
 
 @asynccontextmanager
-async def serving_cluster(service: str, nodes: tuple[str, ...], over: Over = as_it_is) -> AsyncIterator[Cluster]:
+async def serving_cluster(service: str, nodes: tuple[str, ...], over: Over = over_http) -> AsyncIterator[Cluster]:
     cluster = Cluster(service, nodes, over)
     for client in cluster.clients.values():
         await client.start_server()

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from tests.services.over_stream import OverStream, as_it_is
+from tests.services.over_stream import OverStream, over_http
 
 
-@pytest.fixture(params=[as_it_is, OverStream], ids=["http", "stream"])
+@pytest.fixture(params=[over_http, OverStream], ids=["http", "stream"])
 def over(request: pytest.FixtureRequest) -> Any:
     """Returns a function that wraps a test client for the selected transport."""
     return request.param

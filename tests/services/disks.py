@@ -11,7 +11,7 @@ from mufakat_server.raft.storage.incarnation import keep_life, take_incarnation
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.replicated.machine import ReplicatedMachine
-from tests.services.test_replicated_snapshots import LIVES
+from tests.services.test_replicated_snapshots import SAMPLE_COMMANDS
 
 TERM = 7
 LIFE = "g0006449c1d2e3f-9c0d1e77a1b2"
@@ -22,7 +22,7 @@ MEMBERS = Configuration(
 
 def entries_of(group: str, members: Configuration | None = MEMBERS) -> list[Entry]:
     """Returns a sample log from index 1: the configuration, the sample commands, a no-op and a time entry."""
-    life = LIVES[group][0]
+    life = SAMPLE_COMMANDS[group][0]
     kinds = [(life[0][0], EntryKind.CONFIGURATION, encode_configuration(members))] if members is not None else []
     for time_ms, command, key in life:
         data = encode_command(command, idempotency_key=key, fingerprint=fingerprint(command) if key else None)

@@ -27,11 +27,11 @@ _decode = msgspec.json.Decoder(list[tuple[int, int, msgspec.Raw]]).decode
 Over = Callable[[TestClient], Any]
 
 
-def as_it_is(client: TestClient) -> Any:
+def over_http(client: TestClient) -> Any:
     return client
 
 
-class Told:
+class StreamResponse:
     """A stream response with the interface of an aiohttp response."""
 
     def __init__(self, status: int, body: msgspec.Raw) -> None:
@@ -51,7 +51,7 @@ class Told:
         return self._body
 
 
-def status_of_one(**known: Any) -> Any:
+def fake_status(**known: Any) -> Any:
     """Returns a fake node status without members, which is enough for the stream's greeting."""
     return SimpleNamespace(addresses=(), core=SimpleNamespace(voters=(), learners=()), **known)
 
@@ -63,7 +63,7 @@ class StreamClient:
         self._socket = socket
         self.greeting = greeting
         self._last_id = 0
-        self._asked: dict[int, asyncio.Future[Told]] = {}
+        self._asked: dict[int, asyncio.Future[StreamResponse]] = {}
         self._reading = asyncio.create_task(self._read(), name="read a stream")
 
     @classmethod
@@ -72,7 +72,7 @@ class StreamClient:
         ((_, _, greeting),) = await socket.receive_json()
         return cls(socket, greeting)
 
-    async def ask(self, operation: str, body: Any, **options: Any) -> Told:
+    async def ask(self, operation: str, body: Any, **options: Any) -> StreamResponse:
         """Sends a request and returns its response. Cancelling the caller cancels the request. A `msgspec.Raw` body
         is sent unchanged."""
         self._last_id += 1
@@ -96,7 +96,7 @@ class StreamClient:
         async for message in self._socket:
             assert message.type is WSMsgType.TEXT, message
             for number, status, body in _decode(message.data):
-                self._asked.pop(number).set_result(Told(status, body))
+                self._asked.pop(number).set_result(StreamResponse(status, body))
 
 
 class OverStream:
@@ -134,7 +134,7 @@ class OverStream:
         return self._ask(operation.name, asked)
 
     @asynccontextmanager
-    async def _ask(self, operation: str, body: Any, **options: Any) -> AsyncIterator[Told]:
+    async def _ask(self, operation: str, body: Any, **options: Any) -> AsyncIterator[StreamResponse]:
         if self._stream is None:
             self._stream = await StreamClient.connect(self._client)
         yield await self._stream.ask(operation, body, **options)

@@ -16,8 +16,8 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.ready import CoreStatus
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.status import NodeStatus
-from mufakat_server.services.http.routes import HOST
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.http.routes import CONTEXT
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.damaged import DamagedGroup
 from mufakat_server.services.operations import scrape
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
@@ -54,10 +54,10 @@ def make_app(*nodes, **overrides) -> web.Application:
         {}, {"cluster": CLUSTER, "cluster_secret": "sixteen letters!", "groups": groups, **overrides}
     )
     metrics = Metrics()
-    here = Host(settings=settings, metrics=metrics, boot="b", nodes={node.group: node for node in nodes})
-    app = application(here, OPERATIONS)
-    scrape.watch_nodes(metrics, app[HOST].nodes)
-    scrape.watch_host(app[HOST])
+    context = NodeContext(settings=settings, metrics=metrics, boot="b", nodes={node.group: node for node in nodes})
+    app = application(context, OPERATIONS)
+    scrape.watch_nodes(metrics, app[CONTEXT].nodes)
+    scrape.watch_host(app[CONTEXT])
     return app
 
 
@@ -100,7 +100,7 @@ async def test_health_and_liveness_do_not_depend_on_the_groups():
     app = make_app(make_node("lock", not_ready="no leader is known"))
     assert (await get_json(app, "/livez"))[0] == 200
     app = make_app(make_node("lock"))
-    app[HOST].nodes.clear()
+    app[CONTEXT].nodes.clear()
 
     status, answer = await get_json(app, "/health")
 
@@ -110,7 +110,7 @@ async def test_health_and_liveness_do_not_depend_on_the_groups():
 async def test_readyz_returns_503_with_a_reason_for_each_unready_group():
     assert (await get_json(make_app(make_node("lock"), make_node("queue")), "/readyz"))[0] == 200
     app = make_app(make_node("lock"), make_node("queue", not_ready="no leader is known"), make_node("cache"))
-    del app[HOST].nodes["cache"]
+    del app[CONTEXT].nodes["cache"]
 
     status, answer = await get_json(app, "/readyz")
 
@@ -122,10 +122,10 @@ async def test_readyz_returns_503_with_a_reason_for_each_unready_group():
 async def test_status_reports_the_node_and_each_group():
     nodes = (make_node("lock", membership="learner", lag=12), make_node("queue", disk_full=True))
     app = make_app(*nodes, data_dir="some/where")
-    app[HOST].cluster = ClusterId("c-1")
+    app[CONTEXT].cluster = ClusterId("c-1")
     async with serving(app) as client:
         before = await (await client.get("/status")).json()
-        app[HOST].disk_space = DiskSpace(free_bytes=5, total_bytes=9)
+        app[CONTEXT].disk_space = DiskSpace(free_bytes=5, total_bytes=9)
         answer = await (await client.get("/status")).json()
 
     of_the_node = {
@@ -171,7 +171,7 @@ ZEROES = {
 async def test_metrics_are_json_on_request(path, accept):
     """The response has seven integer counters under `metrics`. Each node counts the requests that it served."""
     app = make_app(make_node("lock"))
-    app[HOST].metrics.served.locks_acquired += 2
+    app[CONTEXT].metrics.served.locks_acquired += 2
 
     status, answer = await get_json(app, path, Accept=accept)
 
@@ -254,12 +254,12 @@ async def test_a_scrape_reads_the_current_state_of_every_group():
         make_node("queue", membership="learner", term=8, role=Role.LEADER, leader="node1"),
         make_node("cache", disk_full=True),
     )
-    here = app[HOST]
+    context = app[CONTEXT]
     async with serving(app) as client:
         await client.get("/metrics")
-        here.nodes["lock"] = make_node("lock", term=9, membership="none")
-        here.damaged["lock"] = DamagedGroup("lock", Path("/data/lock"), "damaged", "repair it")
-        here.disk_space = DiskSpace(free_bytes=5, total_bytes=9)
+        context.nodes["lock"] = make_node("lock", term=9, membership="none")
+        context.damaged["lock"] = DamagedGroup("lock", Path("/data/lock"), "damaged", "repair it")
+        context.disk_space = DiskSpace(free_bytes=5, total_bytes=9)
 
         values = values_of(await (await client.get("/metrics")).text())
 

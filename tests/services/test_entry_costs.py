@@ -3,7 +3,7 @@
 import pytest
 
 from bench.costs.entries import CASES, INSTRUCTIONS_MAX
-from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated import wait_lists
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import RaiseVersion
@@ -28,7 +28,7 @@ def test_each_command_has_a_case():
 
 def test_a_missing_bound_is_detected(monkeypatch):
     """Planted bug: a single entry processes the whole wait list of a lock."""
-    monkeypatch.setattr(lines, "STEPS_PER_ENTRY_MAX", 1 << 60)
+    monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1 << 60)
     case = next(case for case in CASES if "9,999 readers wait" in case.what)
 
     assert case.count().instructions > INSTRUCTIONS_MAX

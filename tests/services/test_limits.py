@@ -17,7 +17,7 @@ from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.replicated.limits import SetLimits, text_bytes
 from mufakat_server.services.replicated.machine import UnknownCommand
 from tests.services.log import Log
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.server import Queues, queues
 from tests.services.queue.test_machine_random import note_deliveries, random_command
 
 

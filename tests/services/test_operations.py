@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from docs import tables
-from mufakat_server.common import parse_errors as unreadable
+from mufakat_server.common import parse_errors
 from mufakat_server.common.config import load_settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.api.answers import Answer
@@ -18,7 +18,7 @@ from mufakat_server.services.api.table import Table
 from mufakat_server.services.app import create_app
 from mufakat_server.services.http import pages
 from mufakat_server.services.http.openapi import document as openapi
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.sqs import route as sqs
 from mufakat_server.services.web_app import application
@@ -59,8 +59,8 @@ def test_every_operation_is_described(operation):
 async def refusal_of(path: str, method: str = "POST", **settings: Any) -> dict[str, Any]:
     """Returns the 404 response of a node that hosts only the `lock` group."""
     known = load_settings({}, {"groups": "lock", **settings})
-    here = Host(settings=known, metrics=Metrics(), boot="b", nodes={})
-    async with serving(application(here, OPERATIONS)) as client, client.request(method, path) as response:
+    context = NodeContext(settings=known, metrics=Metrics(), boot="b", nodes={})
+    async with serving(application(context, OPERATIONS)) as client, client.request(method, path) as response:
         assert response.status == 404
         return await response.json()
 
@@ -127,7 +127,7 @@ def toy_table() -> Table:
 
 def toy_app(table: Table, metrics: Metrics) -> web.Application:
     settings = load_settings({}, {"groups": "lock", "auth_tokens": TOKENS})
-    return application(Host(settings=settings, metrics=metrics, boot="b", nodes={}), table)
+    return application(NodeContext(settings=settings, metrics=metrics, boot="b", nodes={}), table)
 
 
 async def test_a_new_operation_appears_in_routes_roles_metrics_docs_and_openapi(toy_table, monkeypatch):
@@ -177,11 +177,11 @@ async def test_the_undo_hook_runs_if_the_response_cannot_be_built():
     @failing.answers("lock.fail", post("/lock/fail"))
     async def fail(call: Call, body: EchoBody) -> Counted:
         """Sets an undo hook, then fails to build the response."""
-        call.take_back = lambda: taken_back.append(body.text)
+        call.undo = lambda: taken_back.append(body.text)
         return msgspec.convert({"ok": True}, Counted)
 
     settings = load_settings({}, {"groups": "lock"})
-    app = application(Host(settings=settings, metrics=Metrics(), boot="b", nodes={}), Table([*OPERATIONS, *failing]))
+    app = application(NodeContext(settings=settings, metrics=Metrics(), boot="b", nodes={}), Table([*OPERATIONS, *failing]))
     async with serving(app) as client:
         response = await client.post("/lock/fail", json={"text": "a"})
 
@@ -195,5 +195,5 @@ def test_the_error_for_a_misspelled_field_knows_the_valid_fields(operation):
         with pytest.raises(msgspec.ValidationError) as refused:
             msgspec.json.decode(msgspec.json.encode(wrong), type=operation.body)
 
-        sentence = unreadable.refusal_of(refused.value, operation.body, text=msgspec.json.encode(wrong))
+        sentence = parse_errors.refusal_of(refused.value, operation.body, text=msgspec.json.encode(wrong))
         assert "no field is taken here" not in sentence

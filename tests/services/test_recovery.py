@@ -17,17 +17,17 @@ from mufakat_server.raft.storage import Recovered, RecoveryUnfinished, open_stor
 from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.raft.storage.incarnation import take_incarnation
 from mufakat_server.raft.storage.reading import reading
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay, UsageError
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.launcher.recovering import recover
 from mufakat_server.services.offline import recovery
 from mufakat_server.services.offline.disks import load_disk
 from mufakat_server.services.offline.restore import Leap
 from mufakat_server.services.replicated.machine import ReplicatedMachine
+from tests.services.crash_injection import STEPS_MAX, is_killed_at
 from tests.services.disks import LIFE, TERM, applied, entries_of, write_disk
-from tests.services.killing import STEPS_MAX, is_killed_at
 from tests.services.test_cli_storage import run, told
 from tests.services.test_disk_backup import content_of
-from tests.services.test_ended import last_line, serve
+from tests.services.test_exit_reasons import last_line, serve
 from tests.services.test_replicated_snapshots import restored
 from tests.storage.builders import segments
 
@@ -115,7 +115,7 @@ def test_the_directory_of_a_running_node_is_rejected(tmp_path: Path) -> None:
     data = node_data(tmp_path)
     storage, _ = open_storage(data / "lock")
 
-    with pytest.raises(InTheWay, match=r"A node runs on it: .* Stop it first\."):
+    with pytest.raises(Conflict, match=r"A node runs on it: .* Stop it first\."):
         agreed(data)
     storage.close()
 

@@ -32,7 +32,7 @@ def waiting(waiter: str, node: str) -> Acquire:
 
 
 #: The commands before and after the snapshot, per group. The later commands retry keys and pass deadlines.
-LIVES: dict[str, tuple[Life, Life]] = {
+SAMPLE_COMMANDS: dict[str, tuple[Life, Life]] = {
     "lock": (
         [
             (1_000, Acquire("a", "one", ttl_ms=60_000, node="node1"), "key-1"),
@@ -93,10 +93,10 @@ def digest(machine: ReplicatedMachine) -> str:
     return asyncio.run(hash_of(machine.snapshot()))
 
 
-@pytest.mark.parametrize("group", LIVES)
+@pytest.mark.parametrize("group", SAMPLE_COMMANDS)
 def test_a_restored_replica_equals_the_original_and_behaves_the_same(group: str) -> None:
     """The snapshot is read after further commands were applied, but it must show the state at its creation."""
-    before, after = LIVES[group]
+    before, after = SAMPLE_COMMANDS[group]
     original = SERVICES[group].replicated()
     live(original, before, first_index=1)
     wanted, due_ms = digest(original), original.next_due_ms()
@@ -129,7 +129,7 @@ def test_chunks_are_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_numbers_issued_after_a_backup_are_not_reused_after_a_restore(group: str, command: Any, number: str) -> None:
     """Clients may still hold fencing tokens, message ids and receipts from before the restore."""
     machine = SERVICES[group].replicated()
-    live(machine, LIVES[group][0], first_index=1)
+    live(machine, SAMPLE_COMMANDS[group][0], first_index=1)
     backup = list(machine.snapshot())
     [(after_backup, _)] = live(machine, [(2_000, command, None)], first_index=100)
 
@@ -140,7 +140,7 @@ def test_numbers_issued_after_a_backup_are_not_reused_after_a_restore(group: str
     assert int(after_restore[number]) == int(after_backup[number]) + 1_000
 
 
-@pytest.mark.parametrize("group", LIVES)
+@pytest.mark.parametrize("group", SAMPLE_COMMANDS)
 def test_results_do_not_depend_on_the_hash_seed(group: str) -> None:
     """Each replica process has its own hash seed, so no result may depend on the iteration order of a set."""
     program = f"from tests.services.{group}.test_machine_random import digest; print(digest(7))"

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.raft import group_identity as life
+from mufakat_server.raft import group_identity
 from mufakat_server.raft.core.types import Configuration, HardState
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, open_storage
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
@@ -43,7 +43,7 @@ NOON_US = 1_800_000_000 * SECOND_US
 
 
 def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path: Path) -> None:
-    """The new identity lets the group detect a node with old data from the start (see tests/node/test_lives.py)."""
+    """The new identity lets the group detect a node with old data from the start (see tests/node/test_group_identity.py)."""
     group = load_backup(backup_in(tmp_path, "lock"))
 
     meta = write_group(group, tmp_path / "lock", voters=VOTERS)
@@ -52,7 +52,7 @@ def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path: 
 
     assert (recovered.snapshot, recovered.entries, recovered.hard_state) == (meta, [], HardState(PLACE.term))
     assert (meta.index, meta.configuration) == (group.index, Configuration(VOTERS, life=group.life))
-    assert life.is_restored(group.life)
+    assert group_identity.is_restored(group.life)
     assert tuple(recovered.chunks()) == group.chunks
 
 
@@ -85,13 +85,13 @@ def test_a_backup_with_invalid_content_is_rejected(group: str, tmp_path: Path) -
 
 def at(monkeypatch: pytest.MonkeyPatch, us: int) -> None:
     """Sets the wall clock of the restore code, in microseconds."""
-    monkeypatch.setattr(restore, "restored_life", partial(life.restored_life, wall_us=lambda: us))
+    monkeypatch.setattr(restore, "restored_life", partial(group_identity.restored_life, wall_us=lambda: us))
     monkeypatch.setattr(restore, "wall_us", lambda: us)
 
 
 def leap(taken_us: int, now_us: int) -> Leap:
     """Returns the jump in numbers for a backup that was taken at `taken_us` and is restored at `now_us`."""
-    return Leap.since(taken_us, life.restored_life(1, wall_us=lambda: now_us))
+    return Leap.since(taken_us, group_identity.restored_life(1, wall_us=lambda: now_us))
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -148,7 +148,7 @@ def test_a_clearly_wrong_clock_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_
 
 @pytest.mark.parametrize(
     "wrong",
-    [lambda _: "r0", lambda _: life.given_life(), lambda folder: load_backup(backup_in(folder, "lock")).life],
+    [lambda _: "r0", lambda _: group_identity.given_life(), lambda folder: load_backup(backup_in(folder, "lock")).life],
     ids=["malformed", "not from a restore", "from another backup"],
 )
 def test_a_group_identity_from_another_source_is_rejected(

@@ -10,14 +10,14 @@ from mufakat_server.common.clock import wall_us
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.incarnation import take_incarnation
 from mufakat_server.services.launcher import restoring
-from mufakat_server.services.launcher.errors import ClusterError, InTheWay
+from mufakat_server.services.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.journal import JOURNAL_NAME, unfinished_restore
 from mufakat_server.services.launcher.restoring import abandon_restore, restore_cluster
 from mufakat_server.services.offline import restore
 from mufakat_server.services.offline.restore import is_empty, life_of
 from tests.services.backups import backup_in
-from tests.services.killing import STEPS_MAX, is_killed_at
+from tests.services.crash_injection import STEPS_MAX, is_killed_at
 from tests.services.test_cli_storage import run, told
 
 #: Backup files by group.
@@ -137,7 +137,7 @@ def test_a_second_restore_is_rejected_while_the_first_is_unfinished(
 ) -> None:
     interrupt(tmp_path, monkeypatch, after=1)
 
-    with pytest.raises(InTheWay, match=r"Another restore has to be finished first\. A restore of the group lock"):
+    with pytest.raises(Conflict, match=r"Another restore has to be finished first\. A restore of the group lock"):
         restore_into(tmp_path, file, topology)
 
     abandon_restore(Home(tmp_path))
@@ -170,7 +170,7 @@ def test_abandon_fails_once_a_node_has_started(tmp_path: Path, monkeypatch: pyte
     take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
 
     def refused(problem: str) -> None:
-        with pytest.raises(InTheWay, match=problem):
+        with pytest.raises(Conflict, match=problem):
             abandon_restore(Home(tmp_path))
         assert published(tmp_path) == folders(tmp_path)[:2]
 
@@ -190,7 +190,7 @@ def test_a_restore_interrupted_over_a_day_ago_must_start_over(
     monkeypatch.setattr(restoring, "wall_us", lambda: later_us)
     monkeypatch.setattr(restore, "wall_us", lambda: later_us)
 
-    with pytest.raises(InTheWay, match=r"more than a day ago: it has to begin anew\. `mufakat restore --abandon`"):
+    with pytest.raises(Conflict, match=r"more than a day ago: it has to begin anew\. `mufakat restore --abandon`"):
         restore_into(tmp_path)
     storage, recovered = open_storage(folders(tmp_path)[0])
     take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
@@ -221,7 +221,7 @@ def test_data_from_another_restore_is_neither_overwritten_nor_removed(
     shutil.copytree(folders(tmp_path / "two")[2], folders(tmp_path / "one")[2], dirs_exist_ok=True)
     other = life_of(folders(tmp_path / "one")[2])
 
-    with pytest.raises(InTheWay, match=r"there is data in \S+/node3/data/lock\."):
+    with pytest.raises(Conflict, match=r"there is data in \S+/node3/data/lock\."):
         restore_into(tmp_path / "one")
     abandon_restore(Home(tmp_path / "one"))
 

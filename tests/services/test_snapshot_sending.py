@@ -18,8 +18,8 @@ def test_a_follower_that_loses_power_during_the_transfer_catches_up_quickly() ->
     """The reply never arrives. The leader must retry before the long timeout that it allows for slow disks."""
     with mufakat_world(seed=1, groups=("lock",), settings=SMALL_SNAPSHOTS) as world:
         leader = world.leader("lock")
-        assert leader is not None and leader.here is not None
-        core = leader.here.nodes["lock"].core
+        assert leader is not None and leader.context is not None
+        core = leader.context.nodes["lock"].core
         behind = next(node for node in world.nodes.values() if node is not leader)
         world.until(lambda: core.configuration.incarnation_of(behind.name), 10, "its incarnation is known")
         behind.kill()

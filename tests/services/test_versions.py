@@ -10,12 +10,12 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from mufakat_server.raft.errors import NotKnownToAll
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
 from mufakat_server.raft.storage import UnknownFormat, open_storage
 from mufakat_server.services.api.errors import from_raft
 from mufakat_server.services.launcher.backend import NodeProcess
-from mufakat_server.services.launcher.cluster_view import Roster, Seat
-from mufakat_server.services.launcher.probe import GroupTold, Told
+from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.launcher.status import version_remarks
 from mufakat_server.services.launcher.topology import Node as TopologyNode
 from mufakat_server.services.lock.replicated.commands import Acquire
@@ -187,23 +187,23 @@ async def test_status_and_metrics_report_the_log_version(tmp_path: Path) -> None
     assert f'mufakat_log_version{{group="lock"}} {float(KNOWN)}' in metrics
 
 
-def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "voter") -> Seat:
+def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "voter") -> ClusterMember:
     """Returns a member of the `lock` group. `known=0` means that the node is not running."""
-    told = GroupTold("follower", 1, None, version=version, known=known)
-    answer = Told(id, None, groups={"lock": told}) if known else "does not run"
-    return Seat(TopologyNode(id, ("lock",), 8_000), NodeProcess(1, "running"), answer, {"lock": membership})
+    told = GroupReport("follower", 1, None, version=version, known=known)
+    answer = NodeReport(id, None, groups={"lock": told}) if known else "does not run"
+    return ClusterMember(TopologyNode(id, ("lock",), 8_000), NodeProcess(1, "running"), answer, {"lock": membership})
 
 
 def test_mufakat_status_names_the_nodes_that_block_a_version_raise() -> None:
     """There is no remark if all members support the same version, or if only a removed node is older."""
-    mixed = Roster((seat("node1", 2), seat("node2", 1), seat("node3", 0), seat("node4", 1, membership="none")))
-    alike = Roster((seat("node1", 2), seat("node2", 2), seat("node3", 1, membership="none")))
+    mixed = ClusterView((seat("node1", 2), seat("node2", 1), seat("node3", 0), seat("node4", 1, membership="none")))
+    alike = ClusterView((seat("node1", 2), seat("node2", 2), seat("node3", 1, membership="none")))
 
     assert version_remarks(mixed) == [
         "lock: the log stays at version 1 until all members know version 2; node2, node3 do not say so."
     ]
     assert version_remarks(alike) == []
-    assert version_remarks(Roster((seat("node1", 2, 2), seat("node2", 0)))) == []
+    assert version_remarks(ClusterView((seat("node1", 2, 2), seat("node2", 0)))) == []
 
 
 # Proposals
@@ -302,12 +302,12 @@ FIRST_COMMANDS: dict[str, dict[str, str]] = {
 
 def known_to(version: int, group: str) -> dict[str, str]:
     commands = FIRST_COMMANDS[group]
-    if version == EARLIEST_VERSION:
+    if version == VERSION_0:
         commands = {name: fields.partition(" +")[0] for name, fields in commands.items() if name[0] != "+"}
     return {name.removeprefix("+"): fields.replace("+", "") for name, fields in commands.items()}
 
 
-@pytest.mark.parametrize("version", [EARLIEST_VERSION, FIRST_VERSION])
+@pytest.mark.parametrize("version", [VERSION_0, FIRST_VERSION])
 @pytest.mark.parametrize("group", SERVICES)
 def test_newer_commands_and_fields_declare_their_version(group: str, version: int) -> None:
     """Otherwise an older node could receive a command that makes it stop."""

@@ -21,9 +21,9 @@ from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import Persist, Ready
 from mufakat_server.raft.core.types import Configuration, Index, Role
 from mufakat_server.services.simulation.clock import ComputerClock
+from tests.sim.change_tracker import ChangeTracker
 from tests.sim.disk import DamagedDisk, Write
 from tests.sim.replica import Replica
-from tests.sim.watch import Watch
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -45,7 +45,7 @@ class SimNode(Replica):
         #: The bootstrap configuration. It is empty for a node that joins an existing group.
         self.first_configuration = configuration
         self.clock = clock
-        self.watch = Watch(world, self)
+        self.watch = ChangeTracker(world, self)
         #: True if the node can never start again, because its disk is corrupt or its id was given up.
         self.dead = False
         self.frozen = False

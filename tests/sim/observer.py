@@ -75,7 +75,7 @@ class Observer:
         """Called when a snapshot has become durable. `installed` is True for a snapshot sent by a leader."""
 
 
-def watchers_in(*modules: ModuleType) -> list[type[Observer]]:
+def observers_in(*modules: ModuleType) -> list[type[Observer]]:
     """Returns the `Observer` subclasses that the modules define, in definition order."""
     return [
         value

@@ -12,7 +12,7 @@ from tests.simulation.coverage import FAULTS, SITUATIONS
 from tests.simulation.forked import forked
 from tests.simulation.plan import draw_plan
 from tests.simulation.planted import check_planted, failure_of, load_planted
-from tests.simulation.run import LeftOut, Outcome, run_seed
+from tests.simulation.run import Outcome, Skipped, run_seed
 from tests.simulation.shrink import shrink
 
 
@@ -45,7 +45,7 @@ def _numbers(text: str) -> frozenset[int]:
 
 
 def _one(arguments: argparse.Namespace) -> int:
-    left_out = LeftOut(arguments.without_faults, arguments.without_clients)
+    left_out = Skipped(arguments.without_faults, arguments.without_clients)
     outcome = forked(lambda: run_seed(arguments.seed, left_out))
     print(draw_plan(arguments.seed))
     if outcome.failure:

@@ -6,7 +6,7 @@ A request ends in one of three ways:
     NotDone    certainly not executed: the node rejected the request, or the connection could not be opened
     Unknown    the connection closed, the request timed out, or the node responded with 504
 
-For each request, the client draws its behaviours (`tests.simulation.plan.MANNERS`) at random.
+For each request, the client draws its behaviours (`tests.simulation.plan.BEHAVIOURS`) at random.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from mufakat_server.services.api.operation import POST
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.simulation.transports import Transport
 from mufakat_server.services.simulation.world import CLIENT_PORT
-from tests.simulation.stream_wire import StreamWire
-from tests.simulation.wire import Answer, Hung, Wire, message
+from tests.simulation.http_connection import Answer, ConnectionClosed, Wire, message
+from tests.simulation.stream_connection import StreamWire
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run
@@ -53,12 +53,12 @@ class Unknown(Exception):
     """The request may have been executed, or may be executed later."""
 
 
-class Vanished(Unknown):
+class Abandoned(Unknown):
     """The client disconnected during the request and does not retry."""
 
 
 @dataclass(slots=True)
-class Try:
+class Attempt:
     """One attempt of a request."""
 
     node: str
@@ -83,7 +83,7 @@ class Client:
         self._streams: dict[str, StreamWire] = {}
         self._keys = 0
         #: The attempts of the current request.
-        self.tries: list[Try] = []
+        self.tries: list[Attempt] = []
 
     def start(self) -> None:
         work = self.process.start(self._run(), self.name)
@@ -147,7 +147,7 @@ class Client:
             except NotDone:
                 if self.now_us >= until_us:
                     raise (Unknown if is_unknown else NotDone) from None
-            except Vanished:
+            except Abandoned:
                 raise
             except Unknown:
                 is_unknown = True
@@ -200,7 +200,7 @@ class Client:
                 self.run.on_slow(self, node, path, asked_us)
                 raise Unknown from None
             # Only a client with an idempotency key retries.
-            raise (Vanished if key is None else Unknown) from None
+            raise (Abandoned if key is None else Unknown) from None
         if too_much:
             if answer.status in (200, 504):
                 self.run.fail(f"{self.name} was told {answer.status} by {path} of {len(encoded)} bytes")
@@ -255,7 +255,7 @@ class Client:
                 raise NotDone from None
         kept = False
         written = bytearray()
-        self.tries.append(Try(node, self.now_us, written))
+        self.tries.append(Attempt(node, self.now_us, written))
         assert isinstance(wire.transport, Transport)
         if wire.transport.kernel.peer is not None:
             wire.transport.kernel.peer.on_written = written.extend
@@ -263,7 +263,7 @@ class Client:
             answer = await self._speak(wire, head, data)
             kept = not wire.is_over and answer.headers.get("connection") != "close"
             return answer
-        except Hung:
+        except ConnectionClosed:
             raise Unknown from None
         finally:
             assert wire.transport is not None
@@ -282,7 +282,7 @@ class Client:
             address = self.world.nodes[node].host.address
             try:
                 wire = self._streams[node] = await StreamWire.connect(address, CLIENT_PORT, self._on_trouble)
-            except (OSError, Hung):
+            except (OSError, ConnectionClosed):
                 raise NotDone from None
         return wire
 
@@ -294,10 +294,10 @@ class Client:
             for _ in range(self.random.randint(1, 10)):
                 wire.ask(*NOTHING[operation.group], {})[1].add_done_callback(lambda answer: answer.exception())
         number, answer = wire.ask(operation.name, body, {"idempotency_key": key} if key else {})
-        self.tries.append(Try(node, self.now_us, wire.written_of(number)))
+        self.tries.append(Attempt(node, self.now_us, wire.written_of(number)))
         try:
             return await answer
-        except Hung:
+        except ConnectionClosed:
             raise Unknown from None
         except asyncio.CancelledError:
             if self.random.random() < 0.5:

@@ -1,6 +1,6 @@
 """Coverage counters for faults, client behaviours and rare situations. A long campaign fails if one stays at zero."""
 
-from tests.simulation.plan import FAULT_WEIGHTS, MANNERS, SPEED_FAULTS
+from tests.simulation.plan import BEHAVIOURS, FAULT_WEIGHTS, SPEED_FAULTS
 
 FAULTS: tuple[str, ...] = (
     *(f"fault: {kind}" for kind in (*FAULT_WEIGHTS, *SPEED_FAULTS)),
@@ -19,7 +19,7 @@ FAULTS: tuple[str, ...] = (
     "fault: unsynced sector torn",
 )
 SITUATIONS: tuple[str, ...] = (
-    *(f"client {manner}" for manner in MANNERS),
+    *(f"client {manner}" for manner in BEHAVIOURS),
     "a patient client had no answer",
     "a wait for cache was answered",
     "a wait for queue was answered",

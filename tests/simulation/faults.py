@@ -31,7 +31,7 @@ DESCRIPTORS_FEW = 20
 
 def waits_at(node: Node) -> int:
     """Returns the number of requests that wait for locks at the node."""
-    waits = node.here.parts.get(LockWaits) if node.here is not None else None
+    waits = node.context.parts.get(LockWaits) if node.context is not None else None
     return len(waits._waits) if waits is not None else 0
 
 

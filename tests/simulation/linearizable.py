@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from tests.simulation.order_search import Effort, Undecided, has_order
+from tests.simulation.linearization_search import StepBudget, Undecided, has_order
 from tests.simulation.register import Register
 
 #: Step limit for one attempt to shrink a counterexample.
@@ -39,7 +39,7 @@ class Operation:
 def contradiction_in(operations: Sequence[Operation], steps_max: int) -> list[Operation]:
     """Returns a small set of known operations that contradict each other, or [] if the history is linearizable.
     Raises `Undecided` if the search needs more than `steps_max` steps."""
-    if has_order(Register(operations), Effort(steps_max)):
+    if has_order(Register(operations), StepBudget(steps_max)):
         return []
     return [operations[position] for position in _thinned(operations)]
 
@@ -67,6 +67,6 @@ def _thinned(operations: Sequence[Operation]) -> list[int]:
 def _contradicts(operations: Sequence[Operation], kept: Collection[int]) -> bool:
     optional = set(range(len(operations))).difference(kept)
     try:
-        return not has_order(Register(operations, optional), Effort(ATTEMPT_STEPS_MAX))
+        return not has_order(Register(operations, optional), StepBudget(ATTEMPT_STEPS_MAX))
     except Undecided:
         return False

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 #: Range of the delay after which the simulated supervisor restarts a node that has exited.
 RESTART_S = (0.1, 0.8)
 #: Faults that excuse a late response. The excuse lasts `AFTER_US` longer, to allow for retransmission.
-HINDERING = frozenset({
+EXCUSE_LATE_RESPONSE = frozenset({
     "kill", "kill_leader", "stop", "stop_leader", "power_off", "power_off_all", "freeze", "freeze_leader", "suspend",
     "cut_clients", "reset_connections", "lossy", "clock_drifts", "clock_stops", "clock_jumps", "busy",
     "few_descriptors", "lost_disk", "other_lease",
 })  # fmt: skip
 AFTER_US = 3_000_000
 #: Faults that excuse a slow shutdown.
-DELAYING = frozenset({
+EXCUSE_SLOW_STOP = frozenset({
     "freeze", "freeze_leader", "suspend", "busy", "slow_disk", "worn_disk", "hang_disk", "thin_lines", "clock_stops",
     "clock_jumps",
 })  # fmt: skip
@@ -159,9 +159,9 @@ class Nemesis(Faults):
         """Records which nodes this fault may delay, and returns the new intervals."""
         now_us = self._world.loop.now_us
         for node in self._chosen:
-            if kind in DELAYING:
+            if kind in EXCUSE_SLOW_STOP:
                 self._delayed_us[node.name] = now_us + round(2 * self._plan.fault_length_s * 1_000_000) + AFTER_US
-        if kind not in HINDERING:
+        if kind not in EXCUSE_LATE_RESPONSE:
             return []
         nodes = self._chosen or tuple(self._world.nodes.values())
         spans: list[list[int | None]] = [[now_us, None] for _ in nodes]
@@ -169,6 +169,6 @@ class Nemesis(Faults):
             self._met[node.name].append(span)
         return spans
 
-    def was_met(self, node: str, since_us: int) -> bool:
+    def was_affected(self, node: str, since_us: int) -> bool:
         """Returns True if a fault may have delayed the node's response to a request sent at `since_us`."""
         return any(ended_us is None or ended_us + AFTER_US >= since_us for _, ended_us in self._met[node])

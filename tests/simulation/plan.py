@@ -48,7 +48,7 @@ SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
 #: With these settings, a follower needs a snapshot even after a short absence.
 SMALL_SNAPSHOTS = {"MUFAKAT_SNAPSHOT_ENTRIES": "10", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
 #: Client behaviours, each with its probability per request in permille if it is enabled.
-MANNERS = {
+BEHAVIOURS = {
     "vanishes": 120,
     "impatient": 120,
     "dawdles_writing": 60,
@@ -174,7 +174,7 @@ def draw_plan(seed: int, group: str = "") -> Plan:
             if random.random() < 0.4
         },
         manners={
-            kind: permille * random.choice((1, 1, 3)) for kind, permille in MANNERS.items() if random.random() < 0.6
+            kind: permille * random.choice((1, 1, 3)) for kind, permille in BEHAVIOURS.items() if random.random() < 0.6
         },
     )
     random = Random(f"plan {seed}, the rest")
@@ -187,7 +187,7 @@ def draw_plan(seed: int, group: str = "") -> Plan:
     speeds = Random(f"plan {seed}, speeds")
     plan.faults |= {kind: 20 for kind, permille in SPEED_FAULTS.items() if speeds.random() * 1000 < permille}
     if "thin_lines" in plan.faults:
-        # Send buffers then hold 1,000 bytes (`tests.simulation.bounds`), so a 1 MB request would time out.
+        # Send buffers then hold 1,000 bytes (`tests.simulation.reduced_limits`), so a 1 MB request would time out.
         plan.manners.pop("sends_much", None)
     if "cache" in plan.groups:
         plan.settings["MUFAKAT_REDIS_PORT"] = str(REDIS_PORT)

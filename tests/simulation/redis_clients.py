@@ -5,7 +5,7 @@
     lock           SET key token NX PX ttl, released with the script of redis-py
 
 Taking a lock is recorded as a swap from None to the token, so two simultaneous holders make the history
-non-linearizable (`tests.simulation.cache_judge`).
+non-linearizable (`tests.simulation.cache_checker`).
 
 Every reply must make clear if the command was executed. Only a closed connection may leave the outcome unknown. An
 ambiguous error reply fails the run.
@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 from tests.services.redis.tools import RedisClient as RedisWire
 from tests.services.redis.tools import Refused, said
-from tests.simulation.cache_record import Deed
-from tests.simulation.caches import PAUSE_S, TTLS_S, CacheClient
+from tests.simulation.cache_clients import PAUSE_S, TTLS_S, CacheClient
+from tests.simulation.cache_history import CacheOperation
 from tests.simulation.client import PATIENCE_S, NotDone, Unknown
 from tests.simulation.plan import REDIS_PORT
 
@@ -41,7 +41,7 @@ LEAVES_S = (0.001, 0.01, 0.1, 0.5)
 EARLY_US = 900_000
 
 #: A command and the record of its effect on its key.
-Asked = tuple[tuple[Any, ...], Deed]
+RecordedCommand = tuple[tuple[Any, ...], CacheOperation]
 
 
 class RedisCacheClient(CacheClient):
@@ -115,15 +115,15 @@ class RedisCacheClient(CacheClient):
 
     # Commands
 
-    def _any_command(self) -> Asked:
-        choices: tuple[Callable[[], Asked], ...] = (self._any_get, self._any_swap, self._any_change)
+    def _any_command(self) -> RecordedCommand:
+        choices: tuple[Callable[[], RecordedCommand], ...] = (self._any_get, self._any_swap, self._any_change)
         (choose,) = self.random.choices(choices, (5, 2, 5))
         return choose()
 
-    def _any_get(self) -> Asked:
+    def _any_get(self) -> RecordedCommand:
         return self._get(self._key(self.random.choice(("key", "key", "tagged", "count", "ttl"))))
 
-    def _any_swap(self) -> Asked:
+    def _any_swap(self) -> RecordedCommand:
         """Returns a command that requires the last seen value, or an absent key if no value was seen."""
         key = self._key("key")
         before = self._last.get(key)
@@ -131,7 +131,7 @@ class RedisCacheClient(CacheClient):
             return self._give_back(key, before)
         return self._swap_for(key, before, self.new_value())
 
-    def _any_change(self) -> Asked:
+    def _any_change(self) -> RecordedCommand:
         """Returns an unconditional change. Tagged keys are only removed, because `SET` would drop their tags."""
         what = self.random.choice(("write", "write", "remove", "count", "expiring"))
         if what == "count":
@@ -147,31 +147,31 @@ class RedisCacheClient(CacheClient):
         key, ttl_s = self._key("ttl"), self.random.choice(TTLS_S)
         return ("SET", key, value, "PX", round(ttl_s * 1000)), self._deed("write", key, value, ttl_s=ttl_s)
 
-    def _get(self, key: str) -> Asked:
+    def _get(self, key: str) -> RecordedCommand:
         return ("GET", key), self._deed("read", key)
 
-    def _swap_for(self, key: str, before: Any, value: str, ttl_s: float | None = None) -> Asked:
+    def _swap_for(self, key: str, before: Any, value: str, ttl_s: float | None = None) -> RecordedCommand:
         condition = ("NX",) if before is None else ("IFEQ", before)
         expiry = () if ttl_s is None else ("PX", round(ttl_s * 1000))
         deed = self._deed("swap", key, value, expects=before, ttl_s=ttl_s)
         return ("SET", key, value, *condition, *expiry), deed
 
-    def _give_back(self, key: str, token: str) -> Asked:
+    def _give_back(self, key: str, token: str) -> RecordedCommand:
         return ("EVAL", RELEASE, 1, key, token), self._deed("swap", key, None, expects=token)
 
-    def _replace(self, key: str, before: str | int | None) -> Asked:
+    def _replace(self, key: str, before: str | int | None) -> RecordedCommand:
         """Returns a change for a transaction that watches the key. It is recorded as a swap."""
         if before is not None and self.random.random() < 0.3:
             return ("DEL", key), self._deed("swap", key, None, expects=before)
         value = self.new_value()
         return ("SET", key, value), self._deed("swap", key, value, expects=before)
 
-    def _deed(self, kind: Any, key: str, value: str | None = None, **more: Any) -> Deed:
+    def _deed(self, kind: Any, key: str, value: str | None = None, **more: Any) -> CacheOperation:
         return self._begin(kind, key, value, version=None, **more)
 
     # Requests
 
-    async def _ask(self, choose: Callable[[], list[Asked]], node: str = "") -> list[Any]:
+    async def _ask(self, choose: Callable[[], list[RecordedCommand]], node: str = "") -> list[Any]:
         """Sends the commands from `choose` as one pipeline and returns their replies.
 
         Raises:
@@ -238,7 +238,7 @@ class RedisCacheClient(CacheClient):
             await asyncio.sleep(self.random.random() * 0.3)
         wire.writer.write(data[cut:])
 
-    def _settle(self, deed: Deed, reply: Any) -> None:
+    def _settle(self, deed: CacheOperation, reply: Any) -> None:
         """Records the reply as the outcome of `deed`."""
         if isinstance(reply, Refused):
             deed.fate = "not done"

@@ -28,10 +28,10 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING
 
-from tests.simulation.order_search import (
+from tests.simulation.linearization_search import (
     Configuration,
-    Effort,
     Frontier,
+    StepBudget,
     Timeline,
     bits,
     lowest,
@@ -168,7 +168,7 @@ class Register:
         return Configuration((value, swapped & ~bit), spent & ~bit, owed)
 
     def options(
-        self, at: int, number: int, configuration: Configuration, effort: Effort
+        self, at: int, number: int, configuration: Configuration, effort: StepBudget
     ) -> list[Configuration]:
         """Returns all configurations in which the operation has happened by its return, with the most promising
         last.

@@ -26,26 +26,26 @@ from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, WorldFailed, logs_told_to
 from tests.sim import campaign
-from tests.simulation.bounds import planned_bounds
-from tests.simulation.cache_judge import check_caches
-from tests.simulation.cache_record import Record as CacheRecord
-from tests.simulation.cache_trials import TRIALS as CACHE_TRIALS
-from tests.simulation.caches import CacheProbe
+from tests.simulation.cache_checker import check_caches
+from tests.simulation.cache_clients import CacheProbe
+from tests.simulation.cache_history import Record as CacheRecord
+from tests.simulation.cache_scenarios import TRIALS as CACHE_TRIALS
 from tests.simulation.client import Client
-from tests.simulation.last_waits import BEGUN_S, begin_waits, check_waits
-from tests.simulation.lines import Lines
-from tests.simulation.locks import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
+from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
+from tests.simulation.lock_invariants import LockInvariants
 from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
+from tests.simulation.node_invariants import NodeInvariants
 from tests.simulation.operator import Operator
 from tests.simulation.plan import Plan, draw_plan
-from tests.simulation.queue_record import Record as QueueRecord
-from tests.simulation.queue_trials import trials_of
-from tests.simulation.queues import QueueClient, check_queues, queues_are_empty
+from tests.simulation.queue_clients import QueueClient, check_queues, queues_are_empty
+from tests.simulation.queue_history import Record as QueueRecord
+from tests.simulation.queue_scenarios import trials_of
 from tests.simulation.redis_clients import RedisCacheClient
+from tests.simulation.reduced_limits import planned_bounds
+from tests.simulation.resend_limit import entries_counted
 from tests.simulation.schedules import ScheduleClient
-from tests.simulation.sent_once import entries_counted
-from tests.simulation.turns import Turns
+from tests.simulation.shutdown_waits import BEGUN_S, begin_waits, check_waits
 
 START_S = 20.0
 #: Deadlines after healing: for the groups to serve, the clients to finish, leftovers to disappear, the replicas to
@@ -63,7 +63,7 @@ STORY_LINES = 20
 
 
 @dataclass(frozen=True, slots=True)
-class LeftOut:
+class Skipped:
     """The parts of a plan that a run skips. Used for shrinking."""
 
     #: Faults and clients are identified by their sequence numbers.
@@ -73,7 +73,7 @@ class LeftOut:
 
 @dataclass(slots=True)
 class Outcome(campaign.Outcome):
-    left_out: LeftOut = field(default_factory=LeftOut)
+    left_out: Skipped = field(default_factory=Skipped)
     story: list[str] = field(default_factory=list)
     #: Simulated time that the run took.
     seconds: float = 0.0
@@ -84,7 +84,7 @@ class Outcome(campaign.Outcome):
 
 
 class Run:
-    def __init__(self, plan: Plan, left_out: LeftOut) -> None:
+    def __init__(self, plan: Plan, left_out: Skipped) -> None:
         self.plan = plan
         self.left_out = left_out
         self.world = World(
@@ -104,8 +104,8 @@ class Run:
         self.detail: str = ""
         self.world.on_exit = self._on_exit
         self.world.on_log = self._on_log
-        self.turns = Turns(self)
-        self.lines = Lines(self)
+        self.turns = NodeInvariants(self)
+        self.lines = LockInvariants(self)
         self.world.loop.after_round = self.turns.after_round
         self.operator = Operator(self)
         self.nemesis = Nemesis(self, plan)
@@ -128,7 +128,7 @@ class Run:
     def on_slow(self, client: Client, node: str, path: str, asked_us: int) -> None:
         """Handles the timeout of a patient client. Fails the run unless a fault excuses the delay."""
         self.world.count("a patient client had no answer")
-        if not self.nemesis.was_met(node, asked_us):
+        if not self.nemesis.was_affected(node, asked_us):
             self.fail(f"{client.name} had no answer to {path}, asked of {node} at {asked_us}, which nothing hindered")
 
     def _on_exit(self, node: Node, process: Process, failure: BaseException | None) -> None:
@@ -225,7 +225,7 @@ class Run:
         self.world.heal()
         self._until(lambda: not self.operator.is_busy, MEMBERS_S, "all nodes are members")
         # A node that is still stopping has to end and start again first. `Nemesis.check_stop` limits its time.
-        replicas = [each for node in self.world.nodes.values() if node.here for each in node.here.nodes.values()]
+        replicas = [each for node in self.world.nodes.values() if node.context for each in node.context.nodes.values()]
         stop_s = STOP_US_MAX / 1_000_000 + max(RESTART_S) if any(each.closed for each in replicas) else 0
         self._until(self.world.all_serve, SERVE_S + stop_s, "all nodes serve again")
 
@@ -284,10 +284,10 @@ class Run:
     def _standing(self) -> str:
         shown = []
         for node in self.world.nodes.values():
-            if node.here is None:
+            if node.context is None:
                 shown.append(f"{node.name} down")
                 continue
-            for group, replica in node.here.nodes.items():
+            for group, replica in node.context.nodes.items():
                 shown.append(
                     f"{node.name} {group} {replica.core.state.role.name.lower()} term {replica.core.state.term} "
                     f"applied {replica.applier.applied_index} of {replica.core.log.last_index} {replica.hindrance}"
@@ -296,7 +296,7 @@ class Run:
 
     def _all_equal(self) -> bool:
         for group in self.plan.groups:
-            replicas = [node.here.nodes[group] for node in self.world.nodes.values() if node.here]
+            replicas = [node.context.nodes[group] for node in self.world.nodes.values() if node.context]
             if len({replica.applier.applied_index for replica in replicas}) != 1:
                 return False
             if replicas[0].applier.applied_index != replicas[0].core.log.last_index:
@@ -309,7 +309,7 @@ class Run:
     def _all_quiet(self) -> bool:
         """Returns True if no node has a pending proposal, read or lock wait. All clients have finished by now."""
         for node in self.world.nodes.values():
-            here = node.here
+            here = node.context
             for replica in here.nodes.values() if here else ():
                 if len(replica.proposals) or replica.proposals.memory_bytes or len(replica.reads):
                     return False
@@ -327,7 +327,7 @@ def may_end(node: Node, failure: BaseException) -> bool:
     return isinstance(failure, StorageError) or getattr(failure, "errno", None) in END_ERRNOS
 
 
-def run_seed(seed: int, left_out: LeftOut = LeftOut(), group: str = "") -> Outcome:
+def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outcome:
     """Runs one seed, and returns failures in the outcome instead of raising them. Call it in a throwaway process."""
     # Garbage collection costs time and would run finalizers at unpredictable moments.
     gc.disable()

@@ -70,9 +70,9 @@ class ScheduleClient(Client):
 
     def clock_spread_s(self) -> float:
         """Returns the spread of the wall clocks. A schedule created by the fastest clock starts that much later."""
-        latest_us = max(node.here.outside.wall_us() for node in self.world.nodes.values() if node.here)
+        latest_us = max(node.context.environment.wall_us() for node in self.world.nodes.values() if node.context)
         return latest_us / 1_000_000 - self._now_s()
 
     def _now_s(self) -> float:
         """Returns the time of the wall clock that is furthest behind."""
-        return min(node.here.outside.wall_us() for node in self.world.nodes.values() if node.here) / 1_000_000
+        return min(node.context.environment.wall_us() for node in self.world.nodes.values() if node.context) / 1_000_000

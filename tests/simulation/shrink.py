@@ -9,7 +9,7 @@ from textwrap import shorten
 
 from tests.simulation.forked import forked
 from tests.simulation.plan import draw_plan
-from tests.simulation.run import LeftOut, Outcome, run_seed
+from tests.simulation.run import Outcome, Skipped, run_seed
 
 KIND_LENGTH_MAX = 60
 _VARYING = re.compile(r"[0-9]+(\.[0-9]+)*|'[^']*'|\([^)]*\)")
@@ -37,12 +37,12 @@ def shrink(seed: int, tell: Callable[[str], None] = print) -> Outcome:
     return least
 
 
-def _candidates(clients: int, faults: int, left_out: LeftOut) -> Iterator[LeftOut]:
+def _candidates(clients: int, faults: int, left_out: Skipped) -> Iterator[Skipped]:
     """Yields smaller runs, which skip half of the faults or clients at first, and finally a single one."""
     for group in _groups([number for number in range(faults) if number not in left_out.faults]):
-        yield LeftOut(left_out.faults | group, left_out.clients)
+        yield Skipped(left_out.faults | group, left_out.clients)
     for group in _groups([number for number in range(clients) if number not in left_out.clients]):
-        yield LeftOut(left_out.faults, left_out.clients | group)
+        yield Skipped(left_out.faults, left_out.clients | group)
 
 
 def _groups(numbers: list[int]) -> Iterator[frozenset[int]]:

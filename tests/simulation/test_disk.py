@@ -16,7 +16,7 @@ from tests.storage import power_loss
 from tests.storage.builders import SEGMENT_BYTES, write_of
 from tests.storage.oracle import Oracle, check_recovered
 from tests.storage.power_loss import Image, PowerLossFiles
-from tests.storage.work import anything
+from tests.storage.workloads import anything
 
 DIRECTORY = Path("/machine/data")
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from tests.simulation.linearizable import Operation, contradiction_in
-from tests.simulation.linearizable_twin import has_order
-from tests.simulation.order_search import Undecided
+from tests.simulation.linearizable_brute_force import has_order
+from tests.simulation.linearization_search import Undecided
 
 STEPS_MAX = 100_000
 #: Number of tiny histories that are compared with the brute-force checker.

@@ -109,7 +109,7 @@ def test_scrape_can_select_queues_by_name(world: World) -> None:
 def test_number_of_series_is_bounded() -> None:
     """The bound holds with 10,000 queues and with every possible status of every operation."""
     with mufakat_world(seed=5, nodes=1) as world:
-        here = world.nodes["n1"].here
+        here = world.nodes["n1"].context
         assert here is not None
         machine = here.nodes["queue"].machine
         for number in range(10_000):

@@ -28,7 +28,7 @@ class Pair:
             process = self.loop.new_process(f"p{number}")
             self.network.place(process, self.network.new_host(f"h{number}", f"10.0.0.{number}"))
             self.processes.append(process)
-        self.here, self.there = (self.network.host_of(process) for process in self.processes)
+        self.context, self.there = (self.network.host_of(process) for process in self.processes)
         #: The "client" and "server" ends, once they are connected.
         self._ends: dict[str, Recorder] = {}
 
@@ -66,13 +66,13 @@ def pair(request: pytest.FixtureRequest) -> Pair:
 
 def test_data_sent_over_a_cut_link_arrives_in_order_after_repair(pair: Pair) -> None:
     client, server = pair.ends
-    pair.network.cut(pair.here, pair.there)
+    pair.network.cut(pair.context, pair.there)
     client.transport.write(b"one ")
     pair.loop.run_for(5_000_000)
     client.transport.write(b"two")
     pair.loop.run_for(1_000_000)
     assert server.received == b"" and not server.lost.done()
-    pair.network.mend(pair.here, pair.there)
+    pair.network.mend(pair.context, pair.there)
     pair.loop.run_for(6_000_000)
     assert server.received == b"one two"
 
@@ -80,14 +80,14 @@ def test_data_sent_over_a_cut_link_arrives_in_order_after_repair(pair: Pair) -> 
 def test_data_after_a_lost_segment_never_arrives(pair: Pair) -> None:
     client, server = pair.ends
     pair.set_option(socket.TCP_USER_TIMEOUT, 500)
-    pair.network.link(pair.here, pair.there).delay_us = (100_000, 100_000)
-    pair.network.cut(pair.here, pair.there)
+    pair.network.link(pair.context, pair.there).delay_us = (100_000, 100_000)
+    pair.network.cut(pair.context, pair.there)
     client.transport.write(b"lost")
     pair.loop.run_for(599_000)
     client.transport.write(b"behind it")
     pair.loop.run_for(50_000)
     assert isinstance(client.lost.result(), OSError)
-    pair.network.mend(pair.here, pair.there)
+    pair.network.mend(pair.context, pair.there)
     pair.loop.run_for(5_000_000)
     assert server.received == b""
 
@@ -97,7 +97,7 @@ def test_keepalive_breaks_a_connection_over_a_cut_link(pair: Pair) -> None:
     pair.set_option(socket.SO_KEEPALIVE, 1, socket.SOL_SOCKET)
     for option, seconds in ((socket.TCP_KEEPIDLE, 1), (socket.TCP_KEEPINTVL, 1), (socket.TCP_KEEPCNT, 2)):
         pair.set_option(option, seconds)
-    pair.network.cut(pair.there, pair.here)
+    pair.network.cut(pair.there, pair.context)
     pair.loop.run_for(2_900_000)
     assert not client.lost.done() and not server.lost.done()
     pair.loop.run_for(200_000)
@@ -106,7 +106,7 @@ def test_keepalive_breaks_a_connection_over_a_cut_link(pair: Pair) -> None:
 
 def test_idle_connection_without_keepalive_survives_a_cut_link(pair: Pair) -> None:
     client, server = pair.ends
-    pair.network.cut(pair.there, pair.here)
+    pair.network.cut(pair.there, pair.context)
     pair.loop.run_for(3_000_000_000)
     assert not client.lost.done() and not server.lost.done()
 
@@ -150,10 +150,10 @@ def test_connect_is_retried_until_the_link_is_repaired() -> None:
     pair = Pair(1)
     serving = pair.processes[1].start(pair.serve(), "serve")
     pair.loop.run_while(lambda: not serving.done())
-    pair.network.cut(pair.here, pair.there)
+    pair.network.cut(pair.context, pair.there)
     asking = pair.processes[0].start(pair.ask(), "ask")
     pair.loop.run_for(2_000_000)
-    pair.network.mend(pair.here, pair.there)
+    pair.network.mend(pair.context, pair.there)
     assert not asking.done()
     pair.loop.run_for(4_000_000)
     assert asking.done() and asking.exception() is None
@@ -161,7 +161,7 @@ def test_connect_is_retried_until_the_link_is_repaired() -> None:
 
 def test_lost_bytes_are_retransmitted(pair: Pair) -> None:
     client, server = pair.ends
-    pair.network.link(pair.here, pair.there).loss_permille = 200
+    pair.network.link(pair.context, pair.there).loss_permille = 200
     sent = bytes(range(250)) * 40
     for start in range(0, len(sent), 100):
         client.transport.write(sent[start : start + 100])
@@ -172,10 +172,10 @@ def test_lost_bytes_are_retransmitted(pair: Pair) -> None:
 
 def test_connections_share_the_bandwidth_of_a_link(pair: Pair) -> None:
     client, server = pair.ends
-    pair.network.link(pair.here, pair.there).bytes_per_s = 10_000
+    pair.network.link(pair.context, pair.there).bytes_per_s = 10_000
     began_us = pair.loop.now_us
 
-    pair.network.delay_us(pair.here, pair.there, 10_000)  # traffic of another connection
+    pair.network.delay_us(pair.context, pair.there, 10_000)  # traffic of another connection
     client.transport.write(bytes(20_000))
     pair.loop.run_while(lambda: len(server.received) < 20_000)
 

@@ -44,7 +44,7 @@ def test_key_missing_from_a_listing_is_not_served_by_another_node(world, listing
 
 def test_listings_need_one_log_entry_after_a_removal_and_none_otherwise(world):
     leader = world.leader("cache")
-    log = leader.here.nodes["cache"].core.log
+    log = leader.context.nodes["cache"].core.log
 
     async def count_entries():
         client = await connect(leader)
@@ -81,7 +81,7 @@ def test_a_stopped_node_leaves_no_task_for_a_client_that_does_not_read(world):
 
 async def wait_applied(leader, key):
     """Returns after the leader has written the key, but before its reply can reach a follower."""
-    machine = leader.here.nodes["cache"].machine.inner
+    machine = leader.context.nodes["cache"].machine.inner
     while machine.line(key) is None:  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
         await asyncio.sleep(0.00002)
 

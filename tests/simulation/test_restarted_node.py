@@ -63,7 +63,7 @@ def sqs(world, node, action, **body):
 def take_snapshots(world):
     for number in range(25):
         ask(world, "n1", "/queue/push", {"queue": "other", "payload": number})
-    world.until(lambda: world.nodes["n3"].here.nodes["queue"].snapshotter.taken, 10, "n3 has a snapshot")
+    world.until(lambda: world.nodes["n3"].context.nodes["queue"].snapshotter.taken, 10, "n3 has a snapshot")
 
 
 def restart(world):

@@ -78,7 +78,7 @@ def test_new_node_joins_and_node_with_a_lost_disk_rejoins() -> None:
         asked = f"{world.url('n1')}/admin/members"
         joined = world.run(ask(asked, {"add": {"id": "n4", "address": world.address("n4")}}), within_s=60)
         assert "n4" in [member["id"] for member in joined["groups"]["lock"]["members"]]
-        world.until(lambda: node.here is not None and node.here.nodes["lock"].core.is_voter, 20, "n4 votes")
+        world.until(lambda: node.context is not None and node.context.nodes["lock"].core.is_voter, 20, "n4 votes")
 
         world.nodes["n2"].lose_disk()
         world.nodes["n2"].start()

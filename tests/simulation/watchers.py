@@ -1,7 +1,7 @@
 """Clients that watch a key prefix of the cache and reconnect to random nodes.
 
 A connection ends when it breaks, when it is silent for too long, or when the watcher closes it. The watcher then
-reconnects, usually with the id of its last event. `tests.simulation.cache_judge` checks the received events.
+reconnects, usually with the id of its last event. `tests.simulation.cache_checker` checks the received events.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
 from mufakat_server.services.simulation.world import CLIENT_PORT
-from tests.simulation.cache_record import Notice, Watch
+from tests.simulation.cache_history import Watch, WatchEvent
 from tests.simulation.client import PATIENCE_S, RETRY_S, Client
-from tests.simulation.wire import Hung, Wire
+from tests.simulation.http_connection import ConnectionClosed, Wire
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run
@@ -42,19 +42,19 @@ class Watcher(Client):
         while self.run.phase not in LATE:
             try:
                 await self._watch_once()
-            except (OSError, Hung):
+            except (OSError, ConnectionClosed):
                 self.world.count("cache: a watcher's stream broke")
             self.watch.is_current = False
             await asyncio.sleep(self.random.uniform(*RETRY_S))
 
     async def _watch_once(self) -> None:
-        """Watches over one connection. Raises `OSError` (including `TimeoutError`) or `Hung` if it breaks."""
+        """Watches over one connection. Raises `OSError` (including `TimeoutError`) or `ConnectionClosed` if it breaks."""
         node = self.world.nodes[self.any_node()]
         if self._last_id and self.random.random() < ANEW:
             self._last_id = ""
         if not self._last_id:
             self.watch.last.clear()
-            self.watch.told.append(Notice("lost", self.now_us))
+            self.watch.told.append(WatchEvent("lost", self.now_us))
         async with asyncio.timeout(PATIENCE_S):
             wire = await Wire.connect(node.host.address, CLIENT_PORT)
         try:
@@ -103,7 +103,7 @@ class Watcher(Client):
             index, _, number = told_id.partition("-")
             position = int(index), int(number)
         known = {field: data[field] for field in ("key", "version", "previous_version", "reason") if field in data}
-        watch.told.append(Notice(name, self.now_us, position, **known))
+        watch.told.append(WatchEvent(name, self.now_us, position, **known))
         self.world.count(f"cache: told {name} {data.get('reason', '')}")
         if name == "ready":
             watch.is_current = True

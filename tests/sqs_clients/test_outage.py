@@ -4,7 +4,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
-from tests.services.sqs.hosting import serving_sqs
+from tests.services.sqs.server import serving_sqs
 
 
 async def test_long_poll_survives_the_loss_of_the_leader():

@@ -60,7 +60,7 @@ class Inode:
 
 
 @dataclass(frozen=True, slots=True)
-class Naming:
+class DirectoryChange:
     """One unsynced directory change: `name` points to `inode` (None removes it). `gone` is a rename's old name."""
 
     name: str
@@ -86,7 +86,7 @@ class PowerLossFiles:
     pretends: Callable[[str], bool] = lambda operation: False
     names_cached: dict[str, Inode] = field(default_factory=dict)
     names_durable: dict[str, Inode] = field(default_factory=dict)
-    namings: list[Naming] = field(default_factory=list)
+    namings: list[DirectoryChange] = field(default_factory=list)
     operations: list[str] = field(default_factory=list)
     locked: bool = False
 
@@ -119,7 +119,7 @@ class PowerLossFiles:
         inode = self.names_cached.get(path.name)
         if inode is None:
             inode = Inode()
-            self._name(Naming(path.name, inode))
+            self._name(DirectoryChange(path.name, inode))
         inode.change(Change(0, None))
         return PowerLossFile(self, inode, path.name)
 
@@ -131,12 +131,12 @@ class PowerLossFiles:
 
     def rename(self, old: Path, new: Path) -> None:
         self.do(f"rename {new.name}")
-        self._name(Naming(new.name, self._inode(old), gone=old.name))
+        self._name(DirectoryChange(new.name, self._inode(old), gone=old.name))
 
     def remove(self, path: Path) -> None:
         self._inode(path)
         self.do(f"remove {path.name}")
-        self._name(Naming(path.name, None))
+        self._name(DirectoryChange(path.name, None))
 
     def sync_directory(self, directory: Path) -> None:
         self.do("sync_directory")
@@ -151,7 +151,7 @@ class PowerLossFiles:
         self.locked = True
         return PowerLossLock(self)
 
-    def _name(self, naming: Naming) -> None:
+    def _name(self, naming: DirectoryChange) -> None:
         naming.apply(self.names_cached)
         self.namings.append(naming)
 
@@ -256,7 +256,7 @@ class Moment:
     """The durable state and the unsynced changes at one moment."""
 
     durable: dict[str, FrozenInode]
-    namings: list[tuple[Naming, FrozenInode | None]]
+    namings: list[tuple[DirectoryChange, FrozenInode | None]]
 
     def images(self) -> Iterator[Image]:
         """Yields every disk image that a power loss at this moment may leave."""

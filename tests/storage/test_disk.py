@@ -15,7 +15,7 @@ from mufakat_server.raft.disk import DiskClosed, DiskQueue
 from mufakat_server.raft.storage import DiskFull, Storage
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.storage.builders import indexes, meta, recover, reopen, write_of
-from tests.storage.work import snapshot_file
+from tests.storage.workloads import snapshot_file
 
 EMPTY = Persist(None, ())
 

@@ -15,8 +15,8 @@ from tests.storage.builders import SEGMENT_BYTES, indexes, meta, write_of
 from tests.storage.memory import MEMORY_DIRECTORY
 from tests.storage.oracle import Oracle, check_recovered
 from tests.storage.power_loss import PowerLossFiles
-from tests.storage.work import EVERY_WORK, Work, append
-from tests.storage.work import snapshot_file as snapshot_of
+from tests.storage.workloads import EVERY_WORK, Work, append
+from tests.storage.workloads import snapshot_file as snapshot_of
 
 #: The operations that can fail with ENOSPC.
 NEED_SPACE = ("create", "write", "preallocate")

@@ -20,7 +20,7 @@ from tests.storage.builders import SEGMENT_BYTES, write_of
 from tests.storage.memory import MEMORY_DIRECTORY
 from tests.storage.oracle import Oracle, State, check_recovered
 from tests.storage.power_loss import Image, Moment, PowerLossFiles
-from tests.storage.work import (
+from tests.storage.workloads import (
     EVERY_WORK,
     Work,
     anything,

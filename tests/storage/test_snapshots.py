@@ -10,7 +10,7 @@ from mufakat_server.raft.core.types import Configuration, SnapshotMeta
 from mufakat_server.raft.storage import CorruptSnapshot, RejectedChunk, Storage, UnknownFormat, snapshot_file
 from tests.storage.builders import crash, indexes, meta, recover, reopen, segments, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
-from tests.storage.work import snapshot_file as file_of
+from tests.storage.workloads import snapshot_file as file_of
 
 
 def with_snapshots(directory: Path, *places: int) -> Storage:

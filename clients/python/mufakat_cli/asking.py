@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from mufakat_cli.errors import TOKEN_WANTED, Ended, InTheWay, NoCluster, NotKnown, Wrong
+from mufakat_cli.errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
 from mufakat_cli.showing import Number, note, print_json
 
 if TYPE_CHECKING:
@@ -126,7 +126,7 @@ class Cluster:
         """What comes of work with the library.
 
         Raises:
-            Ended: a `MufakatError`, in the words of commands.
+            CommandFailed: a `MufakatError`, in the words of commands.
             click.UsageError: the library does not take what the user gave.
         """
         client = self.client
@@ -160,7 +160,7 @@ class Cluster:
         """The answer to an operation, whose `ok` may be false. Fields that are None are left out.
 
         Raises:
-            Ended: there is none.
+            CommandFailed: there is none.
         """
         body = {name: value for name, value in fields.items() if value is not None}
         if wait:
@@ -237,7 +237,7 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
         cluster.is_json = is_json
         try:
             command(cluster, *passed, **given)
-        except Ended as ended:
+        except CommandFailed as ended:
             if is_json:
                 print_json(ended.answer)
             raise
@@ -245,19 +245,19 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
     return call
 
 
-def ended_by(error: "MufakatError") -> Ended:
+def ended_by(error: "MufakatError") -> CommandFailed:
     """How a command ends for which the library raised this."""
     from mufakat import Deadlock, Fenced, OutcomeUnknown, Unavailable, VersionMismatch
 
     answer = {"ok": False, "reason": error.reason, "detail": error.detail, **error.facts}
-    kinds: tuple[tuple[tuple[type[MufakatError], ...], type[Ended]], ...] = (
-        ((Deadlock, Fenced, VersionMismatch), InTheWay),
+    kinds: tuple[tuple[tuple[type[MufakatError], ...], type[CommandFailed]], ...] = (
+        ((Deadlock, Fenced, VersionMismatch), Conflict),
         ((Unavailable,), NoCluster),
-        ((OutcomeUnknown,), NotKnown),
+        ((OutcomeUnknown,), UnknownOutcome),
     )
     if error.reason in ("bad_request", "too_large"):
-        return Wrong(error.detail, answer)
+        return BadUsage(error.detail, answer)
     for kind, ended in kinds:
         if isinstance(error, kind):
             return ended(error.detail, answer)
-    return Ended(TOKEN_WANTED if error.reason == "unauthenticated" else error.detail, answer)
+    return CommandFailed(TOKEN_WANTED if error.reason == "unauthenticated" else error.detail, answer)

@@ -6,7 +6,7 @@ import click
 
 from mufakat_cli.asking import Cluster, asks
 from mufakat_cli.commands import Verbs
-from mufakat_cli.errors import Nothing
+from mufakat_cli.errors import NotFound
 from mufakat_cli.showing import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
 from mufakat_cli.values import HELP, Seconds, value_of
 
@@ -29,7 +29,7 @@ def get_command(cluster: Cluster, key: str) -> None:
     """Print the value of KEY: text as it is, all else as JSON. Exit code 5 means that there is none."""
     answer = cluster.ask("cache.get", changes=False, key=key)
     if not answer["ok"]:
-        raise Nothing(f"There is no value for `{key}`.", answer)
+        raise NotFound(f"There is no value for `{key}`.", answer)
     cluster.tell(answer, lambda: print_value(answer["val"]))
 
 
@@ -68,7 +68,7 @@ def delete_command(cluster: Cluster, key: str, if_version: int | None) -> None:
     """Remove the value of KEY. Exit code 5 means that there was none."""
     answer = cluster.ask("cache.delete", key=key, if_version=if_version)
     if not answer["deleted"]:
-        raise Nothing(f"There is no value for `{key}`.", answer)
+        raise NotFound(f"There is no value for `{key}`.", answer)
     cluster.tell(answer, lambda: None)
 
 
@@ -79,7 +79,7 @@ def invalidate_command(cluster: Cluster, tag: str) -> None:
     """Remove all values that were put with --tag TAG, and print how many. Exit code 5 means that there was none."""
     answer = cluster.ask("cache.invalidate", tag=tag)
     if not answer["invalidated"]:
-        raise Nothing(f"No value has the tag `{tag}`.", answer)
+        raise NotFound(f"No value has the tag `{tag}`.", answer)
     cluster.tell(answer, lambda: click.echo(answer["invalidated"]))
 
 
@@ -104,7 +104,7 @@ def line_command(cluster: Cluster, key: str) -> None:
     """
     answer = cluster.read("cache.line", key=key)
     if not answer["ok"]:
-        raise Nothing(f"There is no value for `{key}`.", answer)
+        raise NotFound(f"There is no value for `{key}`.", answer)
     cluster.tell(answer, lambda: _print_lines([answer]))
 
 

@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, cast
 import click
 
 from mufakat_cli import COMMANDS
-from mufakat_cli.errors import Ended
+from mufakat_cli.errors import CommandFailed
 
 #: The entry points in which another distribution registers its commands, a click group. There is one: the server's.
 GROUP = "mufakat.commands"
@@ -123,7 +123,7 @@ class Data(click.Group):
             # Who read the output has seen enough: click ends this in silence.
             raise
         except OSError as error:
-            raise Ended(f"{error.filename or 'The output'}: {error.strerror or error}.") from error
+            raise CommandFailed(f"{error.filename or 'The output'}: {error.strerror or error}.") from error
 
 
 class All(click.CommandCollection):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mufakat_cli.asking import GROUP, Cluster, asks
-from mufakat_cli.errors import Ended
+from mufakat_cli.errors import CommandFailed
 from mufakat_cli.showing import visible
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ def _look(cluster: Cluster) -> "tuple[list[Finding], str]":
     (status, elections), groups = cluster.finish(ask())
     try:
         queues: list[Mapping[str, Any]] = cluster.listed("queue.list", "queues", QUEUES_MAX)["queues"]
-    except Ended:
+    except CommandFailed:
         # Why nobody answers for the queues is among the findings.
         queues = []
     found = findings_of(status, elections, queues, cluster.where.addresses, groups)
@@ -76,4 +76,4 @@ def _examine() -> "Callable[[Path], list[Finding]]":
     for each in entry_points(group=GROUP, name="examine"):
         found: Callable[[Path], list[Finding]] = each.load()
         return found
-    raise Ended("Data directories are the server's. To look at one: pip install mufakat-server")
+    raise CommandFailed("Data directories are the server's. To look at one: pip install mufakat-server")

@@ -2,10 +2,10 @@
 
     Ended              exit 1: the cluster refused, or could not
     ├── Wrong          exit 2: the cluster does not take what the user gave
-    ├── InTheWay       exit 3: something is in the way (somebody else's lock, another version of the value)
+    ├── Conflict       exit 3: something is in the way (somebody else's lock, another version of the value)
     ├── NoCluster      exit 4: no cluster was reached, or it has no leader
     ├── Nothing        exit 5: there is nothing (an empty queue, an absent key, a lock that is not held)
-    └── NotKnown       exit 6: it may or may not have been done
+    └── UnknownOutcome       exit 6: it may or may not have been done
 
 0 is done, 2 wrong arguments, 130 Ctrl-C. Commands that run a cluster have the same numbers up to 4.
 """
@@ -20,7 +20,7 @@ from mufakat_cli.showing import visible
 TOKEN_WANTED = "The cluster wants a token that it knows: --token, or MUFAKAT_TOKEN."
 
 
-class Ended(click.ClickException):
+class CommandFailed(click.ClickException):
     """The command was not done.
 
     Args:
@@ -39,36 +39,36 @@ class Ended(click.ClickException):
         click.echo(visible(self.message), file=file, err=True)
 
 
-class Wrong(Ended):
+class BadUsage(CommandFailed):
     """What the user gave cannot be meant."""
 
     exit_code = 2
 
 
-class InTheWay(Ended):
+class Conflict(CommandFailed):
     """Somebody else was there first."""
 
     exit_code = 3
 
 
-class NoCluster(Ended):
+class NoCluster(CommandFailed):
     """Nobody could be asked."""
 
     exit_code = 4
 
 
-class Nothing(Ended):
+class NotFound(CommandFailed):
     """What was asked for is not there."""
 
     exit_code = 5
 
 
-class NotKnown(Ended):
+class UnknownOutcome(CommandFailed):
     """Nobody can say what became of it."""
 
     exit_code = 6
 
 
-def paused(queue: str, answer: Mapping[str, Any] | None = None) -> InTheWay:
+def paused(queue: str, answer: Mapping[str, Any] | None = None) -> Conflict:
     """Nobody gets the messages that a queue has."""
-    return InTheWay(f"`{queue}` is paused, and messages wait there. `mufakat queue resume` lets it go on.", answer)
+    return Conflict(f"`{queue}` is paused, and messages wait there. `mufakat queue resume` lets it go on.", answer)

@@ -59,7 +59,7 @@ def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: floa
     """Show a view of all nodes until somebody ends it.
 
     Raises:
-        Ended: the first look failed.
+        CommandFailed: the first look failed.
     """
     # Imported here: it takes a moment, and help needs none of it.
     from mufakat_cli.site import Site
@@ -76,7 +76,7 @@ async def _show(view: View[Any], every_s: float, *, is_json: bool) -> None:
     until the reader has gone.
 
     Raises:
-        Ended: the first look failed. Later ones say so in the picture, and are tried again.
+        CommandFailed: the first look failed. Later ones say so in the picture, and are tried again.
     """
     import asyncio
 

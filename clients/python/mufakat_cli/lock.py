@@ -20,7 +20,7 @@ import click
 
 from mufakat_cli.asking import PAGE_MAX, Cluster, asks, reaches
 from mufakat_cli.commands import Verbs
-from mufakat_cli.errors import Ended, InTheWay, NoCluster, Nothing
+from mufakat_cli.errors import CommandFailed, Conflict, NoCluster, NotFound
 from mufakat_cli.periods import Period, period_of
 from mufakat_cli.showing import NONE, draw, note, print_table, seconds, visible
 from mufakat_cli.values import Seconds, command_of
@@ -108,11 +108,11 @@ def acquire_command(
     answer = cluster.run(lambda client: _take(client, asked, wait, once, tell))
     if not answer["ok"]:
         if answer["reason"] == "not_held":
-            raise Ended(f"`{key}` was granted, and has ended already.", answer)
+            raise CommandFailed(f"`{key}` was granted, and has ended already.", answer)
         if answer["reason"] == "done" and once is not None:
             unusual = cluster.run(partial(once.explain_skip, key=key))
-            raise InTheWay(unusual or f"`{key}` was done for {once.name} already.", answer)
-        raise InTheWay(f"`{key}` is held by {_holders(answer)}.", answer)
+            raise Conflict(unusual or f"`{key}` was done for {once.name} already.", answer)
+        raise Conflict(f"`{key}` is held by {_holders(answer)}.", answer)
     if not cluster.is_json:
         until = f"for {seconds(ttl)}, or until" if ttl else "until"
         note(f"{name} has `{key}` {until} you call `mufakat lock release {key} {answer['token']}`.")
@@ -133,7 +133,7 @@ def release_command(cluster: Cluster, key: str, token: int | None, owner: str | 
     owner, token = _hold(cluster, key, token, owner)
     answer = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
     if not answer["ok"]:
-        raise Nothing(f"{owner} does not hold `{key}`.", answer)
+        raise NotFound(f"{owner} does not hold `{key}`.", answer)
     cluster.tell(answer, lambda: note(f"`{key}` is no longer held by {owner}."))
 
 
@@ -148,7 +148,7 @@ def renew_command(cluster: Cluster, key: str, token: int | None, ttl: float, own
     owner, token = _hold(cluster, key, token, owner)
     answer = cluster.ask("lock.renew", key=key, client_id=owner, token=token, ttl=ttl)
     if not answer["ok"]:
-        raise Nothing(f"{owner} does not hold `{key}`.", answer)
+        raise NotFound(f"{owner} does not hold `{key}`.", answer)
     cluster.tell(answer, lambda: note(f"{owner} has `{key}` for {seconds(answer['expires_in_s'])}."))
 
 
@@ -242,7 +242,7 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None
     """
     answer = cluster.ask("lock.force_release", key=key, client_id=owner)
     if not answer["ok"]:
-        raise Nothing(f"Nobody holds `{key}`." if owner is None else f"{owner} does not hold `{key}`.", answer)
+        raise NotFound(f"Nobody holds `{key}`." if owner is None else f"{owner} does not hold `{key}`.", answer)
 
     def show() -> None:
         rows = [(each["owner"], each["mode"], each["token"]) for each in answer["released"]]
@@ -427,7 +427,7 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
     """The owner and the token of the hold that is meant.
 
     Raises:
-        Nothing: there is none.
+        NotFound: there is none.
         click.UsageError: nobody said which one.
     """
     if owner is not None:
@@ -439,7 +439,7 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
         )
     answer = cluster.read("lock.validate", key=key, token=token)
     if not answer["ok"]:
-        raise Nothing(f"The hold of `{key}` with the token {token} has ended.", answer)
+        raise NotFound(f"The hold of `{key}` with the token {token} has ended.", answer)
     return answer["owner"], token
 
 

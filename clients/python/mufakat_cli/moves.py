@@ -3,7 +3,7 @@
 import click
 
 from mufakat_cli.asking import Cluster, asks
-from mufakat_cli.errors import InTheWay, Nothing
+from mufakat_cli.errors import Conflict, NotFound
 from mufakat_cli.showing import NONE, print_table
 
 
@@ -20,7 +20,7 @@ def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: in
     """
     answer = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second)
     if not answer["ok"]:
-        raise InTheWay(f"The move {answer['move_id']} takes from `{queue}`: `mufakat queue moves {queue}`.", answer)
+        raise Conflict(f"The move {answer['move_id']} takes from `{queue}`: `mufakat queue moves {queue}`.", answer)
     cluster.tell(answer, lambda: click.echo(answer["move_id"]))
 
 
@@ -52,7 +52,7 @@ def cancel_move_command(cluster: Cluster, id: str) -> None:
     """End the move ID. What was moved stays where it is."""
     answer = cluster.ask("queue.cancel_move", move_id=id)
     if not answer["ok"]:
-        raise Nothing(f"The move {id} does not run.", answer)
+        raise NotFound(f"The move {id} does not run.", answer)
     cluster.tell(answer, lambda: None)
 
 

@@ -15,7 +15,7 @@ import click
 
 from mufakat_cli.asking import Cluster, asks, reaches
 from mufakat_cli.commands import Verbs
-from mufakat_cli.errors import Ended, InTheWay, Nothing, paused
+from mufakat_cli.errors import CommandFailed, Conflict, NotFound, paused
 from mufakat_cli.moves import MOVES
 from mufakat_cli.schedules import COMMANDS
 from mufakat_cli.showing import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible
@@ -145,8 +145,8 @@ def receive_command(
         if stats["settings"]["paused"] and stats["ready"]:
             raise paused(queue, answer)
         if stats.get("held_up"):
-            raise Nothing(f"`{queue}` has messages, and each waits until another one of its group is done.", answer)
-        raise Nothing(f"`{queue}` has no message that is ready.", answer)
+            raise NotFound(f"`{queue}` has messages, and each waits until another one of its group is done.", answer)
+        raise NotFound(f"`{queue}` has no message that is ready.", answer)
     messages = answer["messages"] if count > 1 else [answer]
     names = [f"{each['msg_id']}:{each['receipt']}" for each in messages]
 
@@ -235,7 +235,7 @@ def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
     states = [each["state"] for each in answer["results"]]
     left = [f"{id}: {NOT_CANCELLED[state]}" for id, state in zip(ids, states, strict=True) if state in NOT_CANCELLED]
     if left:
-        raise (InTheWay if "in_flight" in states else Nothing)(f"{'; '.join(left)}.", answer)
+        raise (Conflict if "in_flight" in states else NotFound)(f"{'; '.join(left)}.", answer)
     cluster.tell(answer, lambda: None)
 
 
@@ -254,7 +254,7 @@ def peek_command(
     asked = {"queue": queue, "state": state, "contains": contains, "msg_id": message, "after": after}
     answer = cluster.listed("queue.peek", "messages", limit, page_max=PEEK_MAX, **asked)
     if message and not answer["messages"]:
-        raise Nothing(f"There is no message {message}.")
+        raise NotFound(f"There is no message {message}.")
 
     def show() -> None:
         headings = ["ID", "AGE", "DELIVERIES", "PRIORITY", "VALUE"]
@@ -390,7 +390,7 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
     answer = cluster.ask("queue.delete", queue=queue, force=is_forced)
     if not answer["ok"]:
         taken = answer["in_flight"]
-        raise InTheWay(f"Somebody has messages of `{queue}`: {taken}. --force drops these, too.", answer)
+        raise Conflict(f"Somebody has messages of `{queue}`: {taken}. --force drops these, too.", answer)
     cluster.tell(answer, lambda: click.echo(answer["purged"]))
 
 
@@ -425,7 +425,7 @@ def _stats_of(cluster: Cluster, queue: str, answer: Mapping[str, Any] | None = N
     """Raises: Nothing: there is no such queue, which goes with the `answer` that the command got."""
     stats = cluster.read("queue.stats", queue=queue)
     if not stats["exists"]:
-        raise Nothing(_absent(queue), answer)
+        raise NotFound(_absent(queue), answer)
     return stats
 
 
@@ -438,7 +438,7 @@ def _ask_to_lose(count: int) -> None:
     if not sys.stdin.isatty():
         raise click.UsageError(f"Messages that would be lost: {count}. Nobody can be asked here; --yes goes on.")
     if not _is_agreed(f"Messages that will be lost: {count}. Go on?"):
-        raise Ended("Nothing was changed.")
+        raise CommandFailed("Nothing was changed.")
 
 
 def _is_agreed(question: str) -> bool:
@@ -464,11 +464,11 @@ def _delivery(text: str) -> dict[str, Any]:
 
 
 def _check_delivered(messages: Sequence[str], answer: dict[str, Any]) -> None:
-    """Raises: Nothing: a message is not in flight; InTheWay: somebody else has it."""
+    """Raises: Nothing: a message is not in flight; Conflict: somebody else has it."""
     if answer["ok"]:
         return
     results = answer.get("results") or [{"ok": False, "reason": answer["reason"]}]
     wrong = [text for text, result in zip(messages, results, strict=True) if not result["ok"]]
     if answer["reason"] == "stale_receipt":
-        raise InTheWay(f"{', '.join(wrong)}: it came back, and was delivered again.", answer)
-    raise Nothing(f"{', '.join(wrong)}: it is done already, or came back.", answer)
+        raise Conflict(f"{', '.join(wrong)}: it came back, and was delivered again.", answer)
+    raise NotFound(f"{', '.join(wrong)}: it is done already, or came back.", answer)

@@ -40,7 +40,7 @@ from mufakat import (
 )
 from mufakat.messages import END_SECONDS, RETRY
 from mufakat_cli.asking import ended_by
-from mufakat_cli.errors import Ended, Wrong, paused
+from mufakat_cli.errors import BadUsage, CommandFailed, paused
 from mufakat_cli.guard import HANDED_ON
 from mufakat_cli.guarded import Guarded
 from mufakat_cli.periods import Period
@@ -188,11 +188,11 @@ class Locked:
 def _tell(error: MufakatError, key: str) -> int:
     """Say why the command did not run, or not to its end. The exit code."""
     if isinstance(error, LockLost):
-        Ended(f"The lock `{key}` ended before the command did; somebody else may have it.").show()
+        CommandFailed(f"The lock `{key}` ended before the command did; somebody else may have it.").show()
         return LOST
     ended = ended_by(error)
     ended.show()
-    return NOT_FREE if isinstance(error, LockTimeout) else ended.exit_code if isinstance(ended, Wrong) else NOT_ASKED
+    return NOT_FREE if isinstance(error, LockTimeout) else ended.exit_code if isinstance(ended, BadUsage) else NOT_ASKED
 
 
 def _is_in_foreground() -> bool:
@@ -234,7 +234,7 @@ class Worker:
 
         Raises:
             MufakatError: messages may not be taken, or no node could be reached at the beginning or while idle.
-            Ended: there is nothing to do, but the queue is paused, or the command failed for some.
+            CommandFailed: there is nothing to do, but the queue is paused, or the command failed for some.
             OSError: the command cannot be run.
         """
         self._end_by_signals()
@@ -350,4 +350,4 @@ class Worker:
         if stats["ready"] and stats["settings"]["paused"]:
             raise paused(queue.name)
         if self._failed:
-            raise Ended(f"Messages that failed here, and were not done later: {len(self._failed)}.")
+            raise CommandFailed(f"Messages that failed here, and were not done later: {len(self._failed)}.")

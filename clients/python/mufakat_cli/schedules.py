@@ -5,7 +5,7 @@ from typing import Any
 import click
 
 from mufakat_cli.asking import Cluster, asks
-from mufakat_cli.errors import Nothing
+from mufakat_cli.errors import NotFound
 from mufakat_cli.showing import NONE, print_table, seconds
 from mufakat_cli.values import HELP, Seconds, value_of
 
@@ -49,7 +49,7 @@ def unschedule_command(cluster: Cluster, name: str) -> None:
     """End the schedule NAME. Messages that it sent stay."""
     answer = cluster.ask("queue.unschedule", name=name)
     if not answer["deleted"]:
-        raise Nothing(f"There is no schedule `{name}`: `mufakat queue schedules` shows all.", answer)
+        raise NotFound(f"There is no schedule `{name}`: `mufakat queue schedules` shows all.", answer)
     cluster.tell(answer, lambda: None)
 
 

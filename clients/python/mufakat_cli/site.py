@@ -19,7 +19,7 @@ from mufakat._link import NodeLost, Unreachable
 from mufakat._nodes import open_session
 from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
 from mufakat_cli.asking import Here
-from mufakat_cli.errors import TOKEN_WANTED, Ended, NoCluster
+from mufakat_cli.errors import TOKEN_WANTED, CommandFailed, NoCluster
 
 #: A node that takes longer is shown as away.
 ANSWER_SECONDS = 2.0
@@ -75,7 +75,7 @@ class Site:
 
         Raises:
             NoCluster: no node can be reached.
-            Ended: the token is not in order, or may not ask this.
+            CommandFailed: the token is not in order, or may not ask this.
         """
         answers: dict[str, list[dict[str, Any] | Away]] = {}
         for _ in range(DOORS_MAX):
@@ -105,7 +105,7 @@ class Site:
             return [Away("does not answer")] * len(operations)
         for answer in answers:
             if answer.status in (401, 403):
-                raise Ended(str(answer.body["detail"]), answer.body)
+                raise CommandFailed(str(answer.body["detail"]), answer.body)
         return [
             answer.body if answer.status == 200 else Away(f"answers: {answer.body['detail']}") for answer in answers
         ]
@@ -122,7 +122,7 @@ class Site:
     async def _first_of(self, addresses: Iterable[str]) -> WebSocketLink:
         """A stream to the first that answers; all are tried at the same time."""
         trying = [asyncio.create_task(open_websocket(self._session, each, self._headers)) for each in addresses]
-        trouble: Ended | None = None
+        trouble: CommandFailed | None = None
         found: WebSocketLink | None = None
         try:
             for each in asyncio.as_completed(trying):
@@ -130,7 +130,7 @@ class Site:
                     found = await each
                     break
                 except WSServerHandshakeError as error:
-                    trouble = Ended(_HANDSHAKE[error.status])
+                    trouble = CommandFailed(_HANDSHAKE[error.status])
                 except Unreachable as error:
                     trouble = trouble or NoCluster(f"No node can be reached ({error}).")
                 except NoWebSocket as error:

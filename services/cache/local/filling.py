@@ -28,7 +28,7 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, ReturnLeases
 from mufakat_server.services.cache.replicated.fill_leases import FillLease
 from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, LEASE_TOLD_TOPIC
-from mufakat_server.services.replicated.cancellations import Withdrawals
+from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.envelope import propose
 
 #: Callers that may wait at one node, for all keys together.
@@ -118,7 +118,7 @@ class FillLines:
         self._given: dict[str, Given] = {}
         #: Leases that were told to this node and that nobody has.
         # In a log of version 0, who deletes an absent key with its lease ends that.
-        self._owed: Withdrawals[Told] = Withdrawals(
+        self._owed: Cancellations[Told] = Cancellations(
             node, ReturnLeases, lambda told: Delete(told[0], lease=told[1]), background
         )
         #: Questions under way.
@@ -139,7 +139,7 @@ class FillLines:
 
     async def read(self, key: str, *, lease_ms: int, wait_s: float, claim: str = "") -> dict[str, Any]:
         """The machine's answer to a fill of `key` that takes a lease: a hit, `lease`, or `filling` once the time is
-        over. Where it is `lease` and the client cannot be told, say so with `take_back`.
+        over. Where it is `lease` and the client cannot be told, say so with `undo`.
 
         Raises:
             ApiError: 429, too many wait at this node or too many leases run.
@@ -176,7 +176,7 @@ class FillLines:
         if not line.callers and not line.asking and self._lines.get(key) is line:
             del self._lines[key]
 
-    def take_back(self, key: str, token: int) -> None:
+    def undo(self, key: str, token: int) -> None:
         """A caller that got the lease of that token has gone before it could be told."""
         given = self._given.get(key)
         if given is None or given.token != token:
@@ -192,7 +192,7 @@ class FillLines:
         if outcome.done() and not outcome.cancelled() and outcome.exception() is None:
             token = outcome.result().get("lease")
             if token is not None:
-                self.take_back(key, token)
+                self.undo(key, token)
 
     def _maybe_owe(self, key: str) -> None:
         """Give the lease of `key` back where it was told to this node and nobody here has it, or is about to."""

@@ -184,5 +184,5 @@ async def pending_of(node: RaftNode, keys: Iterable[str]) -> list[list[str] | No
     keys = tuple(keys)
     if not keys:
         return []
-    answered = await node.inquiries.ask(pack(keys))
+    answered = await node.leader_queries.ask(pack(keys))
     return unpack(answered) if answered else [None] * len(keys)

@@ -50,11 +50,11 @@ class Outbox:
         #: Somebody waits for room.
         self._has_room: asyncio.Future[None] | None = None
 
-    def tell(self, answer: bytes, take_back: TakeBack | None = None) -> None:
+    def tell(self, answer: bytes, undo: TakeBack | None = None) -> None:
         """Send this with what else is told in this turn."""
         if self._bytes > UNREAD_BYTES_MAX:
             self._let_go()
-        self._answers.append((answer, take_back))
+        self._answers.append((answer, undo))
         self._bytes += len(answer)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
@@ -80,9 +80,9 @@ class Outbox:
         """The client has gone: take back what it has not got."""
         dropped, self._answers = self._answers, []
         self._bytes = 0
-        for _, take_back in dropped:
-            if take_back is not None:
-                take_back()
+        for _, undo in dropped:
+            if undo is not None:
+                undo()
 
     async def _write(self, first: Callable[[], Awaitable[None]] | None = None) -> None:
         try:
@@ -104,7 +104,7 @@ class Outbox:
                 break
             answers.append(answer)
             size += len(answer)
-        take_backs = [take_back for _, take_back in self._answers[: len(answers)] if take_back is not None]
+        take_backs = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
         is_told = False
         # Looked at before: who has the answers may hang up at once.
@@ -117,8 +117,8 @@ class Outbox:
             if self._has_room is not None and not self._has_room.done() and self._bytes <= ROOM_BYTES:
                 self._has_room.set_result(None)
             if not is_told:
-                for take_back in take_backs:
-                    take_back()
+                for undo in take_backs:
+                    undo()
 
 
 class Credit:

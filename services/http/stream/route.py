@@ -20,7 +20,7 @@ from mufakat_server.services.http.guard import check_right, role_of
 from mufakat_server.services.http.stream.outbox import UNREAD_BYTES_MAX
 from mufakat_server.services.http.stream.relay import Relays, vouched_for
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.version import VERSION
 
 PATH = "/stream"
@@ -60,25 +60,25 @@ class Greeting(Struct):
 class Streams:
     """All streams of one node."""
 
-    def __init__(self, here: Host, table: Table, relays_max: int) -> None:
-        self._here = here
+    def __init__(self, context: NodeContext, table: Table, relays_max: int) -> None:
+        self._context = context
         self._table = table
-        self._carried = {each.name: each for each in table.carried(here.settings.groups)}
+        self._carried = {each.name: each for each in table.carried(context.settings.groups)}
         #: Kept in the order of their coming, so that a stop is the same each time.
         self._streams: dict[Stream, None] = {}
-        settings = here.settings
+        settings = context.settings
         self._relays = Relays(
-            relays_max, settings.cluster_secret, here.encryption.clients, is_tls_optional=settings.tls_optional
+            relays_max, settings.cluster_secret, context.encryption.clients, is_tls_optional=settings.tls_optional
         )
         frame_bytes_max = settings.body_bytes_max + ENVELOPE_BYTES_MAX
         self._limits = StreamLimits(REQUESTS_MAX, frame_bytes_max, UNREAD_BYTES_MAX)
-        here.metrics.mufakat_streams.watch(lambda: [((), len(self._streams))])
+        context.metrics.mufakat_streams.watch(lambda: [((), len(self._streams))])
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """One stream, from its handshake to its end."""
-        node_id = request.query.get("node", self._here.node_id)
-        if node_id != self._here.node_id:
-            address = nodes_of(self._here).get(node_id)
+        node_id = request.query.get("node", self._context.node_id)
+        if node_id != self._context.node_id:
+            address = nodes_of(self._context).get(node_id)
             if address is None:
                 raise refused("no_such_route", f"This node knows no node `{node_id[:60]}`; it is told of others by "
                               "MUFAKAT_SITE_NODES.")
@@ -87,9 +87,9 @@ class Streams:
             return socket
         socket = self._socket(request)
         await socket.prepare(request)
-        role = role_of(request.headers, self._here.settings)
-        asked_from = vouched_for(request, self._here.settings.cluster_secret) or request.remote
-        stream = Stream(self._here, request, socket, role, self._find, asked_from)
+        role = role_of(request.headers, self._context.settings)
+        asked_from = vouched_for(request, self._context.settings.cluster_secret) or request.remote
+        stream = Stream(self._context, request, socket, role, self._find, asked_from)
         self._streams[stream] = None
         try:
             await stream.run(self._greeting(role))
@@ -98,8 +98,8 @@ class Streams:
         return socket
 
     def _greeting(self, role: str | None) -> Greeting:
-        settings = self._here.settings
-        nodes = tuple(nodes_of(self._here))
+        settings = self._context.settings
+        nodes = tuple(nodes_of(self._context))
         return Greeting(settings.node_id, settings.groups, VERSION, site_of(settings), nodes, role, self._limits)
 
     def _socket(self, request: web.Request, *, autoping: bool = True) -> web.WebSocketResponse:
@@ -133,7 +133,7 @@ class Streams:
         operation = self._carried.get(name)
         if operation is None:
             raise self._not_carried(name)
-        if self._here.settings.auth_tokens:
+        if self._context.settings.auth_tokens:
             check_right(role or "", operation.right)
         if operation.kind is Kind.FILE:
             where = f"{operation.at.method} {operation.at.path}"
@@ -144,7 +144,7 @@ class Streams:
         """There is no such operation, or it is another group's."""
         names = self._table.by_name
         if name in names:
-            return elsewhere(self._here, names[name], f"`{name}` is an operation")
+            return elsewhere(self._context, names[name], f"`{name}` is an operation")
         family = name.partition(".")[0]
         known = [each for each in names if each.startswith(f"{family}.")] or ["lock.acquire", "queue.enq"]
         return refused("no_such_route", f"There is no operation `{name[:60]}`; there is {', '.join(known)}.")

@@ -40,7 +40,7 @@ from mufakat_server.services.http.stream.frames import (
     requests_in,
 )
 from mufakat_server.services.http.stream.outbox import Credit, Outbox
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
 #: Requests of one stream that may be under way.
@@ -86,7 +86,7 @@ class StreamCall(Call):
     stays_connected: ClassVar[bool] = True
 
     def __init__(self, stream: "Stream", group: str, asked: Asked) -> None:
-        super().__init__(stream.here, group)
+        super().__init__(stream.context, group)
         self._stream = stream
         self._asked = asked
         #: Of an operation that goes on.
@@ -166,10 +166,10 @@ class Stream:
     """
 
     def __init__(
-        self, here: Host, request: web.Request, socket: web.WebSocketResponse, role: str | None, find: Find,
+        self, context: NodeContext, request: web.Request, socket: web.WebSocketResponse, role: str | None, find: Find,
         asked_from: str | None,
     ) -> None:  # fmt: skip
-        self.here = here
+        self.context = context
         self.role = role
         self.asked_from = asked_from
         self._request = request
@@ -191,7 +191,7 @@ class Stream:
         self._pinging: asyncio.TimerHandle
 
     def has_gone(self) -> bool:
-        return has_hung_up(self._request, self.here.outside.is_hung_up)
+        return has_hung_up(self._request, self.context.environment.is_hung_up)
 
     def when_gone(self, do: Callable[[], None]) -> None:
         self._when_gone.append(do)
@@ -199,7 +199,7 @@ class Stream:
     def share_of(self, group: str) -> Share:
         share = self._shares.get(group)
         if share is None:
-            share = self._shares[group] = Share(self.here.sharing, self._asker)
+            share = self._shares[group] = Share(self.context.sharing, self._asker)
         return share
 
     async def run(self, greeting: Any) -> None:
@@ -219,7 +219,7 @@ class Stream:
         finally:
             self._pinging.cancel()
             # A task of its own: this one is cancelled when the connection is lost, in the middle of it, too.
-            await asyncio.shield(self.here.background.start("end a stream", self._end()))
+            await asyncio.shield(self.context.background.start("end a stream", self._end()))
 
     def _ping_later(self) -> None:
         self._pinging = asyncio.get_running_loop().call_later(PING_SECONDS, self._ping)
@@ -340,25 +340,25 @@ class Stream:
             answer = await work(call, operation, asked)
             told = answer_to(asked.id, status, answer)
             if not getattr(answer, "ok", True):
-                self.here.metrics.declined[operation.name] += 1
+                self.context.metrics.declined[operation.name] += 1
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
             # Whatever went wrong behind the decision: its caller does not hear of it.
-            if call.take_back is not None:
-                call.take_back()
-                call.take_back = None
+            if call.undo is not None:
+                call.undo()
+                call.undo = None
             refusal = self._refusal(error, operation)
             status, told = refusal.status, refusal_to(asked.id, refusal)
         finally:
             del self._under_way[asked.id]
-        self._outbox.tell(told, call.take_back)
-        seconds = self.here.metrics.mufakat_stream_request_seconds.labels(operation.name, str(status))
+        self._outbox.tell(told, call.undo)
+        seconds = self.context.metrics.mufakat_stream_request_seconds.labels(operation.name, str(status))
         seconds.observe(perf_counter() - began)
 
     async def _carry_out(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
         body = decode_body(bytes(asked.body), operation.body)
-        if self.here.starting:
-            await self.here.wait_started(operation.group)
+        if self.context.starting:
+            await self.context.wait_started(operation.group)
         answer = await operation.carry_out(call, body)
         return answer.body.decode() if type(answer) is Text else answer
 
@@ -367,7 +367,7 @@ class Stream:
         body = decode_body(bytes(asked.body), operation.body)
         credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
         try:
-            await self.here.wait_started(operation.group)
+            await self.context.wait_started(operation.group)
             async with aclosing(operation.carry_out(call, body)) as events:
                 async for told in events:
                     for event in told:

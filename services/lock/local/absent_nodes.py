@@ -12,7 +12,7 @@ from contextlib import suppress
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.lock.replicated.commands import DropWaiters
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
 #: How often a leader looks whose node is silent.
@@ -21,12 +21,12 @@ LOOK_S = 0.5
 RETRY_S = 0.5
 
 
-async def clear_lines(here: Host, node: RaftNode) -> None:
+async def clear_lines(context: NodeContext, node: RaftNode) -> None:
     """Runs as long as the node does."""
-    await _drop_own(node, DropWaiters(here.node_id, here.boot))
+    await _drop_own(node, DropWaiters(context.node_id, context.boot))
     while True:
         await asyncio.sleep(LOOK_S)
-        for absent in absent_nodes(node, here.settings.waiter_gone_ms):
+        for absent in absent_nodes(node, context.settings.waiter_gone_ms):
             # Where it fails, look again before the next try: the node may be back by then.
             with suppress(RaftError):
                 await _drop(node, DropWaiters(absent))

@@ -19,14 +19,14 @@ from mufakat_server.common.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.yielding import in_turns
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
-from mufakat_server.services.replicated.cancellations import Withdrawals
+from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.envelope import propose
 from mufakat_server.services.replicated.idempotency import CANCELLED
 from mufakat_server.services.replicated.machine import machine_of
@@ -110,7 +110,7 @@ class LockWaits:
         self._prefix = prefix
         self._background = background
         self._waits: dict[str, Wait] = {}
-        self._withdrawals: Withdrawals[Withdrawn] = Withdrawals(
+        self._withdrawals: Cancellations[Withdrawn] = Cancellations(
             node, _cancel_all, _cancel_one, background, size_of=lambda request: len(request.keys)
         )
         node.subscribe(TOLD_TOPIC, self._on_told)
@@ -145,7 +145,7 @@ class LockWaits:
         except (asyncio.CancelledError, OutcomeUnknown):
             self._withdraw(command)
             raise
-        call.take_back = partial(self._withdraw, command)
+        call.undo = partial(self._withdraw, command)
         return answer
 
     async def _acquire(self, call: Call, asked: Acquire | AcquireMany) -> dict[str, Any]:
@@ -204,7 +204,7 @@ class LockWaits:
     def _was_withdrawn(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
         """By the rules of version 0, a request is told again that it was granted the lock, also if an earlier try has
         given that back."""
-        if machine_of(self._node).version > EARLIEST_VERSION or "token" not in answer:
+        if machine_of(self._node).version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]
 

@@ -34,8 +34,7 @@ from typing import Any
 
 from mufakat_server.common.large_dict import PART_MASK
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.lock.replicated import graph_view as drawing
-from mufakat_server.services.lock.replicated import queries
+from mufakat_server.services.lock.replicated import graph_view, queries
 from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
@@ -287,7 +286,7 @@ class LockMachine(SeveralLocks):
         if hold is None or waiter not in hold.unheard:
             return None
         holds = self._granted_with(hold, waiter) if context.version >= WITHDRAWN_TOGETHER_SINCE else [hold]
-        ended = [each for each in holds if self._take_back(each, waiter)]
+        ended = [each for each in holds if self._undo(each, waiter)]
         if not ended:
             return None
         first, *others = ended
@@ -306,7 +305,7 @@ class LockMachine(SeveralLocks):
         holds = [tables.holds[token] for token in (held if len(held) == 1 else near) if token in held]
         return [each for each in holds if each.waiter == hold.waiter and waiter in each.unheard]
 
-    def _take_back(self, hold: Hold, waiter: str) -> bool:
+    def _undo(self, hold: Hold, waiter: str) -> bool:
         """Remove a request from a hold. Returns True if it was the last one: the hold has ended, and the caller
         serves its lock."""
         unheard = tuple(id for id in hold.unheard if id != waiter)
@@ -391,11 +390,11 @@ class LockMachine(SeveralLocks):
 
     def waited_for(self, after: str, edges_max: int) -> Answer:
         """A page of the wait-for graph; see `drawing.page`."""
-        return drawing.page(self._tables, after, edges_max)
+        return graph_view.page(self._tables, after, edges_max)
 
     def around(self, key: str, owner: str, edges_max: int) -> Answer:
         """The wait-for graph around a lock or an owner; see `drawing.around`."""
-        return drawing.around(self._tables, key, owner, edges_max)
+        return graph_view.around(self._tables, key, owner, edges_max)
 
     def validate(self, key: str, token: int) -> Answer:
         """Whether `token` belongs to a hold of `key` that has not ended; see `queries.verdict`."""

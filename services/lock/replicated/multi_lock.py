@@ -11,12 +11,12 @@ from mufakat_server.services.lock.replicated.commands import AcquireMany
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
 from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted_all
-from mufakat_server.services.lock.replicated.waiters import LockPlaces, new_place, refuse_deadlock
+from mufakat_server.services.lock.replicated.waiters import Waiters, new_place, refuse_deadlock
 
 OWN_LOCK = "You hold one of these locks yourself; release it before you ask for several."
 
 
-class SeveralLocks(LockPlaces):
+class SeveralLocks(Waiters):
     """What `AcquireMany` does."""
 
     def _acquire_many(self, context: ApplyContext, command: AcquireMany) -> Answer:

@@ -51,7 +51,7 @@ class Told(NamedTuple):
     answer: Answer
 
 
-class LockLines:
+class WaitLists:
     """The tables, and the steps that commands share."""
 
     def __init__(self) -> None:

@@ -23,7 +23,7 @@ from mufakat_server.services.lock.replicated.limits import LIMITS
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Waiter
 from mufakat_server.services.lock.replicated.reordering import Passing, is_of_holders
-from mufakat_server.services.lock.replicated.wait_lists import LockLines, granted, granted_all
+from mufakat_server.services.lock.replicated.wait_lists import WaitLists, granted, granted_all
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
@@ -36,7 +36,7 @@ PASSING_SINCE = 8
 STEPS_PER_WORK = 8
 
 
-class LockPlaces(LockLines):
+class Waiters(WaitLists):
     """The lines, and the ways into them."""
 
     def __init__(self) -> None:

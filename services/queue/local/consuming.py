@@ -24,7 +24,7 @@ from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import Dequeue, GiveBack, Nack, Pop
 from mufakat_server.services.queue.replicated.delivery_results import nothing_for
 from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.replicated.cancellations import Withdrawals
+from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
 #: A waiting consumer looks by itself this often: a snapshot that replaces the machine brings no events.
@@ -45,7 +45,7 @@ def named_in(call: Call, consumer: str | None) -> dict[str, Any]:
     name = consumer or call.asked_from
     if name is None or machine_of(call.node()).version < Dequeue.FIELDS_SINCE["consumer"]:
         return {}
-    return {"consumer": name, "node": call.host.node_id}
+    return {"consumer": name, "node": call.context.node_id}
 
 
 async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str, Any]:
@@ -60,7 +60,7 @@ async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str
         return await look(call, command)
     node = call.node()
     give_up = asyncio.get_running_loop().time() + wait_s
-    with call.host.parts[WaitingRoom].place(command.queue) as ticket:
+    with call.context.parts[WaitingRoom].place(command.queue) as ticket:
         result = await look(call, command)
         while "waiting" in result and await wait_ready(call, node, command.queue, ticket, give_up):
             result = await take(call, command)
@@ -126,13 +126,13 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, ticket: Ticket, giv
 
 
 async def ask(call: Call, command: Dequeue | Pop, asked: Dequeue | Pop | None = None) -> dict[str, Any]:
-    """Like `replicate_at`, but a delivery whose client goes away meanwhile is given back (`Call.take_back`)."""
+    """Like `replicate_at`, but a delivery whose client goes away meanwhile is given back (`Call.undo`)."""
     if isinstance(command, Pop) or call.given_key is not None:
         return await call.replicate_at(call.node(), command, asked)
-    unheard = call.host.parts[UnheardDeliveries]
-    call.unheard = unheard.give_back
+    unheard = call.context.parts[UndeliveredMessages]
+    call.on_undelivered = unheard.give_back
     result = await call.replicate(command)
-    call.take_back = partial(unheard.give_back, result)
+    call.undo = partial(unheard.give_back, result)
     return result
 
 
@@ -141,7 +141,7 @@ def unseen(delivery: tuple[int, str]) -> Nack:
     return Nack(*delivery, unseen=True)
 
 
-class UnheardDeliveries(Withdrawals[tuple[int, str]]):
+class UndeliveredMessages(Cancellations[tuple[int, str]]):
     """The deliveries of a node that reached nobody."""
 
     def __init__(self, node: RaftNode, background: Background) -> None:

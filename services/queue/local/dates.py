@@ -15,7 +15,7 @@ from mufakat_server.common.clock import since_1970_ms
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue.bodies import NewMessage
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.replicated.commands import AckThen, Enqueue, EnqueueBatch, ReachDate
@@ -40,7 +40,7 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
 
     Raises: as `Call.replicate`.
     """
-    node, now_ms = call.node(), call.host.outside.wall_ms()
+    node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
     # The time until a date differs between the tries of one request, so the fingerprint has the date itself.
     asked = _with_delays(command, dates_ms)
@@ -76,14 +76,14 @@ def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
     return replace(command, dates_ms=tuple(dates_ms))
 
 
-async def report_dates(here: Host, node: RaftNode) -> None:
+async def report_dates(context: NodeContext, node: RaftNode) -> None:
     """While this node leads, propose a `ReachDate` whenever a date has come. Runs as long as the node does."""
     changed = asyncio.Event()
     node.subscribe(DATES_TOPIC, lambda _: changed.set())
     while True:
         changed.clear()
         first = store_of(node).dates.first() if node.leads else None
-        now_ms = here.outside.wall_ms()
+        now_ms = context.environment.wall_ms()
         wait_s = POLL_S
         if first is not None and first[0] > now_ms:
             wait_s = min(wait_s, (first[0] - now_ms) / 1000)

@@ -3,12 +3,12 @@
 import asyncio
 
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue.local.dates import report_dates
 from mufakat_server.services.queue.moves.runner import carry_out_moves
 from mufakat_server.services.queue.schedules.runner import keep_schedules
 
 
-async def do_chores(here: Host, node: RaftNode) -> None:
+async def do_chores(context: NodeContext, node: RaftNode) -> None:
     """Runs as long as the node does."""
-    await asyncio.gather(keep_schedules(here, node), carry_out_moves(here, node), report_dates(here, node))
+    await asyncio.gather(keep_schedules(context, node), carry_out_moves(context, node), report_dates(context, node))

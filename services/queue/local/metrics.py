@@ -53,14 +53,14 @@ class Deliveries:
 
 def count_put(call: Call, count: int) -> None:
     """Count messages that were put in through this node."""
-    call.host.metrics.served.queue_push += count
+    call.context.metrics.served.queue_push += count
 
 
 def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
     """Count messages that this node hands out; each of `deliveries` is how often it was."""
-    metrics = call.host.metrics
+    metrics = call.context.metrics
     metrics.served.queue_pop += len(deliveries)
-    call.host.parts[Deliveries].add(queue, len(deliveries))
+    call.context.parts[Deliveries].add(queue, len(deliveries))
     metrics.queue_redelivered_total.add(sum(delivery > 1 for delivery in deliveries))
 
 

@@ -38,7 +38,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Reject,
 )
 from mufakat_server.services.queue.replicated.messages import IN_FLIGHT
-from mufakat_server.services.replicated.cancellations import Withdrawals
+from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
 #: Messages that one subscription is told at one time: those that consume beside it have theirs in between.
@@ -52,7 +52,7 @@ RETURN_SECONDS = 1.0
 Delivery = tuple[int, str, int]
 
 
-class AbandonedDeliveries(Withdrawals[Delivery]):
+class AbandonedDeliveries(Cancellations[Delivery]):
     """What the consumers of a node had when they went."""
 
     def __init__(self, node: RaftNode, background: Background) -> None:
@@ -172,7 +172,7 @@ def held_by(call: Call) -> Held:
     held: Held | None = call.kept_for_caller.get(Held)
     if held is None:
         held = Held(call.node())
-        call.when_gone(partial(call.host.parts[AbandonedDeliveries].await_return, held))
+        call.when_gone(partial(call.context.parts[AbandonedDeliveries].await_return, held))
         call.kept_for_caller[Held] = held
     return held
 
@@ -193,7 +193,7 @@ async def subscribe(
     while True:
         credit = await call.wait_credit()
         count = min(credit, await held.wait_room(), TOLD_MAX)
-        with call.host.parts[WaitingRoom].place(queue) as ticket:
+        with call.context.parts[WaitingRoom].place(queue) as ticket:
             messages: list[dict[str, Any]] = []
             while not messages:
                 # What this node has applied is enough to know: it hears of what comes after that.
@@ -211,5 +211,5 @@ async def _take(call: Call, command: Dequeue, held: Held) -> list[dict[str, Any]
     messages: list[dict[str, Any]] = result.get("messages", [])
     held.add(messages)
     # From here on they are the caller's, whatever becomes of this call.
-    call.take_back = None
+    call.undo = None
     return messages

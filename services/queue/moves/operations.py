@@ -3,7 +3,7 @@
 from msgspec import UNSET
 
 from mufakat_server.common.names import check_name
-from mufakat_server.services.api.answers import NotKept, told
+from mufakat_server.services.api.answers import NotKept, to_answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import LATER, READ, WRITE
 from mufakat_server.services.api.operation import get, post
@@ -25,15 +25,15 @@ async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotK
 
     The cluster goes on with it. What comes into the queue meanwhile stays.
     """
-    outside, name_bytes_max = call.host.outside, call.host.settings.name_bytes_max
-    command = bodies.move_of(body, outside.wall_ms(), store_of(call.node()).queues, name_bytes_max)
-    return told(await call.replicate(command), MoveBegun, UnderWay)
+    environment, name_bytes_max = call.context.environment, call.context.settings.name_bytes_max
+    command = bodies.move_of(body, environment.wall_ms(), store_of(call.node()).queues, name_bytes_max)
+    return to_answer(await call.replicate(command), MoveBegun, UnderWay)
 
 
 @queue.answers("queue.moves", get("/queue/moves"), refuses=READ, example={"queue": "letters"})
 async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
     """Show the last moves from a queue, and how far they came."""
-    check_name(body.queue, "queue", call.host.settings.name_bytes_max, is_new=False)
+    check_name(body.queue, "queue", call.context.settings.name_bytes_max, is_new=False)
     machine = await call.linearizable()
     return Moves(moves=[_shown(each) for each in machine.store.moves.of(body.queue)])
 
@@ -46,7 +46,7 @@ async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled 
 
     What was moved stays where it is.
     """
-    return told(await call.replicate(CancelMove(message_id_of(body.move_id))), MoveCancelled, NotRunning)
+    return to_answer(await call.replicate(CancelMove(message_id_of(body.move_id))), MoveCancelled, NotRunning)
 
 
 def _shown(known: Moving) -> Move:

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.queue.moves.state import Moving
@@ -24,7 +24,7 @@ STEP_S = 0.1
 LOOK_S = 0.5
 
 
-async def carry_out_moves(here: Host, node: RaftNode) -> None:
+async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
     """Runs as long as the node does."""
     pace = Pace()
     clock = asyncio.get_running_loop().time

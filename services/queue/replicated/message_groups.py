@@ -27,7 +27,7 @@ TUPLE_MAX = 64
 UNSORTED_MAX = 1024
 
 
-class Group(Struct, gc=False):
+class MessageGroup(Struct, gc=False):
     """The waiting messages of one group, as positions. The garbage collector can skip it: numbers form no cycle."""
 
     #: The message by which it stands in the order of the queue; 0: none.
@@ -43,7 +43,7 @@ class Group(Struct, gc=False):
         return ids.first()
 
 
-class Groups:
+class MessageGroups:
     """The groups of one queue. `enter` and `leave` are told of each of their messages."""
 
     __slots__ = ("_ids", "_ready", "_under_way", "_unsorted", "_waiting")
@@ -54,7 +54,7 @@ class Groups:
         #: Message ids by position, for the ready messages whose position is not their id.
         self._ids: NumberDict[int] = NumberDict()
         #: Only groups with messages that wait or are in line.
-        self._ready: SpreadTable[Group] = SpreadTable()
+        self._ready: SpreadTable[MessageGroup] = SpreadTable()
         #: The ready messages of all groups that wait, apart from the newest of them.
         self._waiting: SortedSet[int] = SortedSet()
         self._unsorted: set[int] = set()
@@ -97,7 +97,7 @@ class Groups:
     def enter_all(self, group: str, ids: Sequence[int]) -> None:
         """Let messages wait in a group that `note_waiting` knows, by rising id."""
         if group not in self._ready:
-            self._ready.set(group, Group(0, tuple(ids) if len(ids) <= TUPLE_MAX else SortedSet(ids)))
+            self._ready.set(group, MessageGroup(0, tuple(ids) if len(ids) <= TUPLE_MAX else SortedSet(ids)))
             return
         for message_id in ids:
             self._wait(group, message_id)
@@ -127,15 +127,15 @@ class Groups:
             self._ready.remove(group)
         return is_ready and not is_in_line
 
-    def ready_of(self, group: str) -> Group | None:
+    def ready_of(self, group: str) -> MessageGroup | None:
         """The messages of a group that wait or are in line; None if there are none."""
         return self._ready.get(group)
 
-    def is_free(self, group: str, ready: Group) -> bool:
+    def is_free(self, group: str, ready: MessageGroup) -> bool:
         """Whether one of its ready messages may come into line."""
         return group not in self._under_way and not ready.in_line
 
-    def line_up(self, ready: Group, position: int) -> None:
+    def line_up(self, ready: MessageGroup, position: int) -> None:
         """This one, which waits, stands for its group in the order of the queue."""
         self._stop_waiting(ready, position)
         ready.in_line = position
@@ -143,7 +143,7 @@ class Groups:
     def _wait(self, group: str, position: int) -> None:
         ready = self._ready.get(group)
         if ready is None:
-            self._ready.set(group, Group(0, (position,)))
+            self._ready.set(group, MessageGroup(0, (position,)))
             return
         positions = ready.waiting
         if not isinstance(positions, tuple):
@@ -157,7 +157,7 @@ class Groups:
             place = bisect_left(positions, position)
             ready.waiting = (*positions[:place], position, *positions[place:])
 
-    def _stop_waiting(self, ready: Group, position: int, *, is_ready: bool = True) -> None:
+    def _stop_waiting(self, ready: MessageGroup, position: int, *, is_ready: bool = True) -> None:
         if position in self._unsorted:
             self._unsorted.remove(position)
         elif is_ready:

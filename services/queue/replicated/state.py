@@ -30,7 +30,7 @@ from mufakat_server.services.queue.replicated.limits import (
     RETRY_MS_MAX_DEFAULT,
     VISIBILITY_MS_DEFAULT,
 )
-from mufakat_server.services.queue.replicated.message_groups import Groups
+from mufakat_server.services.queue.replicated.message_groups import MessageGroups
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from mufakat_server.services.replicated.limits import text_bytes
 
@@ -196,7 +196,7 @@ class Queue:
         #: Those among them that nobody can get before another one of their group is done.
         self.held_up = 0
         #: None as long as no message had one.
-        self.groups: Groups | None = None
+        self.groups: MessageGroups | None = None
         self.dedup: DedupIds | None = None
         #: Ids with consumers. Membership and counts; whoever lists them sorts.
         self.in_flight: set[int] = set()
@@ -280,10 +280,10 @@ class Queue:
         self._known_groups().enter(group, message_id, message)
         return True
 
-    def _known_groups(self) -> Groups:
+    def _known_groups(self) -> MessageGroups:
         """Its groups, a table that is made when the first comes."""
         if self.groups is None:
-            self.groups = Groups()
+            self.groups = MessageGroups()
         return self.groups
 
     def hold_up(self, ids: Sequence[int]) -> None:

@@ -26,10 +26,10 @@ async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept
     It takes the place of the schedule of that name. Where that is due at the same times, they go on; to say the same
     again changes nothing.
     """
-    settings = call.host.settings
+    settings = call.context.settings
     command = bodies.schedule_of(
         body,
-        call.host.outside.wall_ms(),
+        call.context.environment.wall_ms(),
         name_bytes_max=settings.name_bytes_max,
         value_bytes_max=settings.value_bytes_max,
     )
@@ -47,7 +47,7 @@ async def unschedule(call: Call, body: bodies.UnscheduleBody) -> Unscheduled | N
 
     Messages that it has put in stay.
     """
-    check_name(body.name, "name", call.host.settings.name_bytes_max, is_new=False)
+    check_name(body.name, "name", call.context.settings.name_bytes_max, is_new=False)
     return done_of(await call.replicate(Unschedule(body.name)), Unscheduled)
 
 

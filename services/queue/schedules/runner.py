@@ -17,7 +17,7 @@ from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.yielding import in_slices
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.schedules.commands import Fire, Firing
 from mufakat_server.services.queue.schedules.due_times import BadTimes, DueTimes, SharedTimes
@@ -47,9 +47,9 @@ REVIEWED_MAX, REVIEW_PAUSE_S = 250, 0.01
 log = SparseLog(get_logger("services.queue.node.firing"))
 
 
-async def keep_schedules(here: Host, node: RaftNode) -> None:
+async def keep_schedules(context: NodeContext, node: RaftNode) -> None:
     """Runs as long as the node does."""
-    await asyncio.gather(fire_schedules(here, node), review_schedules(here, node))
+    await asyncio.gather(fire_schedules(context, node), review_schedules(context, node))
 
 
 class Keeping:
@@ -69,13 +69,13 @@ class Keeping:
         return self._since_ms
 
 
-async def fire_schedules(here: Host, node: RaftNode) -> None:
+async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
     """Wait for the next due time, and look at the clock on the way."""
     keeping, times = Keeping(), SharedTimes()
     while True:
-        now_ms, next_ms = here.outside.wall_ms(), None
+        now_ms, next_ms = context.environment.wall_ms(), None
         if node.leads:
-            since_ms = keeping.since(now_ms, here.outside.clock_ms())
+            since_ms = keeping.since(now_ms, context.environment.clock_ms())
             if await _fire_due(node, now_ms, since_ms, times):
                 continue
             next_ms = store_of(node).schedules.next_ms()
@@ -163,24 +163,24 @@ def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
         due_ms = times.after(due_ms)
 
 
-async def review_schedules(here: Host, node: RaftNode) -> None:
+async def review_schedules(context: NodeContext, node: RaftNode) -> None:
     """Once this node leads, and when its clock was set, work out anew when schedules are next. Whoever did that
     before may have had another clock, or other rules for a zone."""
     known_ms: int | None = None
     while True:
-        ahead_ms = here.outside.wall_ms() - here.outside.clock_ms()
+        ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()
         if not node.leads:
             known_ms = None
         elif known_ms is None or abs(ahead_ms - known_ms) > CLOCK_SET_MS:
             known_ms = ahead_ms
-            await _review_all(here, node)
+            await _review_all(context, node)
         await asyncio.sleep(LOOK_S)
 
 
-async def _review_all(here: Host, node: RaftNode) -> None:
+async def _review_all(context: NodeContext, node: RaftNode) -> None:
     last, times = "", SharedTimes()
     while node.leads and (some := [*islice(store_of(node).schedules.named("", last), REVIEWED_MAX)]):
-        now_ms = here.outside.wall_ms()
+        now_ms = context.environment.wall_ms()
         reviewed = in_slices(put_right(schedule, now_ms, times) for schedule in some)
         wrong = tuple([each async for each in reviewed if each is not None])
         if not wrong or await _is_done(node, Fire(wrong, now_ms + AGAIN_MS)):

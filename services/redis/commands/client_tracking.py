@@ -17,7 +17,7 @@ PREFIXES_MAX = 100
 def track(session: Session, arguments: Arguments) -> Any:
     if not arguments:
         raise RedisError("ERR wrong number of arguments for 'client|tracking' command")
-    flags, prefixes = _options(arguments[1:], session.call.host.settings.name_bytes_max)
+    flags, prefixes = _options(arguments[1:], session.call.context.settings.name_bytes_max)
     switch = arguments[0].upper()
     if switch == b"OFF":
         forget(session)
@@ -31,7 +31,7 @@ def track(session: Session, arguments: Arguments) -> Any:
     _check(tracked if session.tracked else None, flags, choice, prefixes)
     if b"BCAST" in flags:
         prefixes = prefixes or [""]
-    session.call.host.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
+    session.call.context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
     tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
     session.tracked = tracked
     return OK
@@ -40,7 +40,7 @@ def track(session: Session, arguments: Arguments) -> Any:
 def forget(session: Session) -> None:
     """The client keeps nothing any more, or has gone."""
     if session.tracked is not None:
-        session.call.host.parts[Tracking].end(session.tracked)
+        session.call.context.parts[Tracking].end(session.tracked)
         session.tracked = None
 
 

@@ -33,7 +33,7 @@ def quit_now(session: Session, arguments: Arguments) -> Any:
 
 @connection("reset", 1, right="public")
 def reset(session: Session, arguments: Arguments) -> Any:
-    session.call.host.parts[Channels].leave(session)
+    session.call.context.parts[Channels].leave(session)
     forget(session)
     session.reset()
     return "RESET"
@@ -60,7 +60,7 @@ def auth(session: Session, arguments: Arguments) -> Any:
 
 
 def _show_token(session: Session, token: bytes) -> None:
-    role = role_of_token(token.decode("utf-8", "replace"), session.call.host.settings)
+    role = role_of_token(token.decode("utf-8", "replace"), session.call.context.settings)
     if role is None:
         raise RedisError("WRONGPASS invalid username-password pair or user is disabled.")
     session.call.token_role = role
@@ -100,7 +100,7 @@ def hello(session: Session, arguments: Arguments) -> Any:
         b"proto": protocol,
         b"id": session.id,
         b"mode": b"standalone",
-        b"role": b"master" if session.call.host.parts[Sentinel].serves() else b"replica",
+        b"role": b"master" if session.call.context.parts[Sentinel].serves() else b"replica",
         b"modules": [],
     }
 
@@ -172,25 +172,25 @@ def command(session: Session, arguments: Arguments) -> Any:
 
 
 def _row(each: Command) -> list[Any]:
-    flags = ["write" if each.right == "client" else "readonly"] if each.on_draft is not None else ["fast"]
+    flags = ["write" if each.right == "client" else "readonly"] if each.on_staged is not None else ["fast"]
     return [each.name.encode(), each.arity, flags, *each.keys, [], [], [], []]
 
 
 @connection("info", -1)
 def info(session: Session, arguments: Arguments) -> Any:
     """What monitors and clients look for: the version, the role, how much is there."""
-    here = session.call.host
-    clients = here.metrics.redis_connections.rows().get((), 0)
-    found = here.nodes[session.call.group].machine.inner.statistics()
-    sentinel = here.parts[Sentinel]
+    context = session.call.context
+    clients = context.metrics.redis_connections.rows().get((), 0)
+    found = context.nodes[session.call.group].machine.inner.statistics()
+    sentinel = context.parts[Sentinel]
     sections: dict[str, dict[str, Any]] = {
         "Server": {
             "redis_version": REDIS_VERSION,
             "redis_mode": "standalone",
-            "run_id": run_id(here.node_id).decode(),
+            "run_id": run_id(context.node_id).decode(),
             "mufakat_version": VERSION,
-            "mufakat_node": here.node_id,
-            "tcp_port": here.settings.redis_port,
+            "mufakat_node": context.node_id,
+            "tcp_port": context.settings.redis_port,
         },
         "Clients": {"connected_clients": int(clients)},
         "Memory": {"used_memory": found.bytes},
@@ -223,7 +223,7 @@ _CONFIG = {
 def config(session: Session, arguments: Arguments) -> Any:
     asked = arguments[1].upper()
     if asked == b"GET" and len(arguments) > 2:
-        machine = session.call.host.nodes[session.call.group].machine.inner
+        machine = session.call.context.nodes[session.call.group].machine.inner
         values = {**_CONFIG, "maxmemory": str(machine.limits.in_force["bytes_max"])}
         patterns = [glob(name.lower()) for name in arguments[2:]]
         return {

@@ -12,7 +12,7 @@ from mufakat_server.services.redis.table import Arguments, connection
 
 @connection("sentinel", -2, is_queued=False)
 def ask_sentinel(session: Session, arguments: Arguments) -> Any:
-    sentinel, reached = session.call.host.parts[Sentinel], session.reached
+    sentinel, reached = session.call.context.parts[Sentinel], session.reached
     sentinel.look()
     asked = arguments[1].upper()
     if len(arguments) == 2:
@@ -43,7 +43,7 @@ def ask_sentinel(session: Session, arguments: Arguments) -> Any:
 
 @connection("role", 1)
 def role(session: Session, arguments: Arguments) -> Any:
-    sentinel = session.call.host.parts[Sentinel]
+    sentinel = session.call.context.parts[Sentinel]
     offset = session.call.node().status().applied_index
     if sentinel.serves():
         return [b"master", offset, []]
@@ -56,14 +56,14 @@ def role(session: Session, arguments: Arguments) -> Any:
 @connection("subscribe", -2, is_queued=False)
 def subscribe(session: Session, arguments: Arguments) -> Any:
     check_channels(arguments[1:])
-    session.call.host.parts[Channels].join(session)
+    session.call.context.parts[Channels].join(session)
     return _each(session, arguments, session.channels.add)
 
 
 @connection("psubscribe", -2, is_queued=False)
 def psubscribe(session: Session, arguments: Arguments) -> Any:
     check_patterns([*session.patterns.union(arguments[1:])])
-    session.call.host.parts[Channels].join(session)
+    session.call.context.parts[Channels].join(session)
     return _each(session, arguments, session.patterns.add)
 
 
@@ -84,7 +84,7 @@ def _end(session: Session, arguments: Arguments, subscribed: set[bytes]) -> Seve
         return Several([Push([arguments[0].lower(), None, _count(session)])])
     told = _each(session, [arguments[0], *named], subscribed.discard)
     if not _count(session):
-        session.call.host.parts[Channels].leave(session)
+        session.call.context.parts[Channels].leave(session)
     return told
 
 

@@ -5,71 +5,71 @@ from typing import Any
 from mufakat_server.services.redis.expiries import LONGEST_MS
 from mufakat_server.services.redis.numbers import integer, options
 from mufakat_server.services.redis.replies import OK, RedisError
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
 
 
 @data("exists", -2, ALL_KEYS)
 @data("touch", -2, ALL_KEYS)
-def exists(draft: Draft, arguments: Arguments) -> Any:
-    return sum(draft.stored(key) is not None for key in arguments[1:])
+def exists(staged: StagedChanges, arguments: Arguments) -> Any:
+    return sum(staged.stored(key) is not None for key in arguments[1:])
 
 
 @data("type", 2)
-def type_of(draft: Draft, arguments: Arguments) -> Any:
-    return "none" if draft.stored(arguments[1]) is None else "string"
+def type_of(staged: StagedChanges, arguments: Arguments) -> Any:
+    return "none" if staged.stored(arguments[1]) is None else "string"
 
 
 @data("del", -2, ALL_KEYS, writes=True)
 @data("unlink", -2, ALL_KEYS, writes=True)
-def delete(draft: Draft, arguments: Arguments) -> Any:
+def delete(staged: StagedChanges, arguments: Arguments) -> Any:
     found = 0
     for key in arguments[1:]:
-        found += draft.stored(key) is not None
+        found += staged.stored(key) is not None
         # One that is absent, too: what somebody computes for it may be old by now.
-        draft.remove(key)
+        staged.remove(key)
     return found
 
 
-def _copy(draft: Draft, source: bytes, destination: bytes) -> None:
-    stored = draft.stored(source)
+def _copy(staged: StagedChanges, source: bytes, destination: bytes) -> None:
+    stored = staged.stored(source)
     assert stored is not None, "the caller looked"
-    draft.store(destination, stored, draft.ttl_ms(source))
+    staged.store(destination, stored, staged.ttl_ms(source))
 
 
 @data("rename", 3, (1, 2, 1), writes=True)
-def rename(draft: Draft, arguments: Arguments) -> Any:
+def rename(staged: StagedChanges, arguments: Arguments) -> Any:
     _, source, destination = arguments
-    if draft.stored(source) is None:
+    if staged.stored(source) is None:
         raise RedisError("ERR no such key")
     if source != destination:
-        _copy(draft, source, destination)
-        draft.remove(source)
+        _copy(staged, source, destination)
+        staged.remove(source)
     return OK
 
 
 @data("renamenx", 3, (1, 2, 1), writes=True)
-def renamenx(draft: Draft, arguments: Arguments) -> Any:
+def renamenx(staged: StagedChanges, arguments: Arguments) -> Any:
     _, source, destination = arguments
-    if draft.stored(source) is None:
+    if staged.stored(source) is None:
         raise RedisError("ERR no such key")
-    if draft.stored(destination) is not None:
+    if staged.stored(destination) is not None:
         return 0
-    rename(draft, arguments)
+    rename(staged, arguments)
     return 1
 
 
 @data("copy", -3, (1, 2, 1), writes=True)
-def copy(draft: Draft, arguments: Arguments) -> Any:
+def copy(staged: StagedChanges, arguments: Arguments) -> Any:
     _, source, destination = arguments[:3]
     given = options(arguments[3:], flags="REPLACE", valued="DB")
     if given.get("DB", b"0") != b"0":
         raise RedisError("ERR DB index is out of range")
     if source == destination:
         raise RedisError("ERR source and destination objects are the same")
-    if draft.stored(source) is None or ("REPLACE" not in given and draft.stored(destination) is not None):
+    if staged.stored(source) is None or ("REPLACE" not in given and staged.stored(destination) is not None):
         return 0
-    _copy(draft, source, destination)
+    _copy(staged, source, destination)
     return 1
 
 
@@ -80,20 +80,20 @@ def copy(draft: Draft, arguments: Arguments) -> Any:
 @data("pexpire", -3, writes=True)
 @data("expireat", -3, writes=True)
 @data("pexpireat", -3, writes=True)
-def expire(draft: Draft, arguments: Arguments) -> Any:
+def expire(staged: StagedChanges, arguments: Arguments) -> Any:
     name, key, number = arguments[0].upper(), arguments[1], integer(arguments[2])
     given = options(arguments[3:], flags="NX XX GT LT")
     if "NX" in given and len(given) > 1:
         raise RedisError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if "GT" in given and "LT" in given:
         raise RedisError("ERR GT and LT options at the same time are not compatible")
-    ttl_ms = number * (1 if name.startswith(b"P") else 1000) - (draft.wall_ms if name.endswith(b"AT") else 0)
+    ttl_ms = number * (1 if name.startswith(b"P") else 1000) - (staged.wall_ms if name.endswith(b"AT") else 0)
     if abs(ttl_ms) > LONGEST_MS:
         raise RedisError(f"ERR invalid expire time in '{name.decode().lower()}' command")
-    if draft.stored(key) is None:
+    if staged.stored(key) is None:
         return 0
     if given:
-        before_ms = draft.ttl_ms(key)
+        before_ms = staged.ttl_ms(key)
         # For GT and LT, a key that does not expire has an infinite time to live.
         has_reason = {
             "NX": before_ms is None,
@@ -103,15 +103,15 @@ def expire(draft: Draft, arguments: Arguments) -> Any:
         }
         if not all(has_reason[option] for option in given):
             return 0
-    draft.expire(key, ttl_ms)
+    staged.expire(key, ttl_ms)
     return 1
 
 
 @data("persist", 2, writes=True)
-def persist(draft: Draft, arguments: Arguments) -> Any:
-    if draft.stored(arguments[1]) is None or draft.ttl_ms(arguments[1]) is None:
+def persist(staged: StagedChanges, arguments: Arguments) -> Any:
+    if staged.stored(arguments[1]) is None or staged.ttl_ms(arguments[1]) is None:
         return 0
-    draft.expire(arguments[1], None)
+    staged.expire(arguments[1], None)
     return 1
 
 
@@ -119,14 +119,14 @@ def persist(draft: Draft, arguments: Arguments) -> Any:
 @data("pttl", 2)
 @data("expiretime", 2)
 @data("pexpiretime", 2)
-def ttl(draft: Draft, arguments: Arguments) -> Any:
+def ttl(staged: StagedChanges, arguments: Arguments) -> Any:
     """-2 if the key does not exist, -1 if it does not expire."""
     name, key = arguments[0].upper(), arguments[1]
-    if draft.stored(key) is None:
+    if staged.stored(key) is None:
         return -2
-    left_ms = draft.ttl_ms(key)
+    left_ms = staged.ttl_ms(key)
     if left_ms is None:
         return -1
     if name.endswith(b"TIME"):
-        left_ms += draft.wall_ms
+        left_ms += staged.wall_ms
     return left_ms if name.startswith(b"P") else (left_ms + 500) // 1000

@@ -18,7 +18,7 @@ from mufakat_server.services.redis.numbers import integer, one_of, options
 from mufakat_server.services.redis.patterns import beginning_of, glob
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, connection
 
 #: Maximum number of keys that `KEYS` returns.
@@ -51,7 +51,7 @@ class Cursors:
 async def _pages(session: Session, prefix: str = "") -> AsyncIterator[list[str]]:
     """All keys with this prefix, page by page."""
     await session.call.linearizable()
-    coherence: Coherence = session.call.host.parts[Coherence]
+    coherence: Coherence = session.call.context.parts[Coherence]
     after = ""
     while True:
         page = coherence.machine.page(prefix, after, KEYS_MAX)
@@ -84,7 +84,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
         raise RedisError("ERR syntax error")
     count = min(count, SCANNED_MAX)
     pattern = given.get("MATCH", b"*")
-    cursors = session.call.host.parts[Cursors]
+    cursors = session.call.context.parts[Cursors]
     machine = await session.call.linearizable()
     names = machine.page(beginning_of(pattern).decode("utf-8", "ignore"), cursors.take(cursor), count + 1)
     following = cursors.keep(names[count - 1]) if len(names) > count else 0
@@ -98,7 +98,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
 @connection("randomkey", 1, is_queued=False)
 async def randomkey(session: Session, arguments: Arguments) -> Any:
     machine = await session.call.linearizable()
-    random = session.call.host.outside.random
+    random = session.call.context.environment.random
     # Start at a random position. If no key follows it, start at the first key.
     for after in (chr(random.randrange(0x20, 0x7F)), ""):
         there = await existing_keys(session.call, machine.page("", after, KEYS_MAX))
@@ -113,9 +113,9 @@ async def dbsize(session: Session, arguments: Arguments) -> Any:
     return machine.statistics().lines
 
 
-def _remove(names: list[str], draft: Draft) -> None:
+def _remove(names: list[str], staged: StagedChanges) -> None:
     for name in names:
-        draft.remove(name.encode())
+        staged.remove(name.encode())
 
 
 @connection("flushdb", -1, right="client", is_queued=False)

@@ -6,7 +6,7 @@ from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.scripts.symfony import find_replaced
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
 _HELP = (
@@ -21,13 +21,13 @@ _HELP = (
 
 
 @data("time", 1, NO_KEYS)
-def time(draft: Draft, arguments: Arguments) -> Any:
-    seconds, ms = divmod(draft.wall_ms, 1000)
+def time(staged: StagedChanges, arguments: Arguments) -> Any:
+    seconds, ms = divmod(staged.wall_ms, 1000)
     return [b"%d" % seconds, b"%d" % (ms * 1000)]
 
 
 @data("echo", 2, NO_KEYS)
-def echo(draft: Draft, arguments: Arguments) -> Any:
+def echo(staged: StagedChanges, arguments: Arguments) -> Any:
     return arguments[1]
 
 
@@ -35,7 +35,7 @@ def echo(draft: Draft, arguments: Arguments) -> Any:
 @data("evalsha", -3, NO_KEYS, writes=True)
 @data("eval_ro", -3, NO_KEYS)
 @data("evalsha_ro", -3, NO_KEYS)
-def evaluate(draft: Draft, arguments: Arguments) -> Any:
+def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
     name = arguments[0].upper()
     is_read_only = name.endswith(b"_RO")
     text: bytes | None = None
@@ -44,7 +44,7 @@ def evaluate(draft: Draft, arguments: Arguments) -> Any:
     else:
         text = arguments[1]
         # A script that only reads is not loaded: that would change what all nodes store.
-        digest = digest_of(text) if is_read_only else draft.load_script(text)
+        digest = digest_of(text) if is_read_only else staged.load_script(text)
     keys_count = integer(arguments[2])
     rest = arguments[3:]
     if keys_count < 0:
@@ -54,40 +54,40 @@ def evaluate(draft: Draft, arguments: Arguments) -> Any:
     keys, others = rest[:keys_count], rest[keys_count:]
     replaced = find_replaced(digest)
     if replaced is None:
-        text = draft.script(digest) if text is None else text
+        text = staged.script(digest) if text is None else text
         if text is None:
             raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
         replaced = find_replaced(digest, text)
         if replaced is None:
-            return draft.interpreter.run(draft, text, digest, keys, others, is_read_only=is_read_only)
-    before = draft.mark()
-    reply = replaced(draft, keys, others)
-    if is_read_only and draft.mark() != before:
+            return staged.interpreter.run(staged, text, digest, keys, others, is_read_only=is_read_only)
+    before = staged.mark()
+    reply = replaced(staged, keys, others)
+    if is_read_only and staged.mark() != before:
         raise RedisError("ERR Write commands are not allowed from read-only scripts.")
     return reply
 
 
-def _is_there(draft: Draft, digest: str) -> bool:
-    return find_replaced(digest) is not None or draft.script(digest) is not None
+def _is_there(staged: StagedChanges, digest: str) -> bool:
+    return find_replaced(digest) is not None or staged.script(digest) is not None
 
 
-def _load(draft: Draft, text: bytes) -> bytes:
+def _load(staged: StagedChanges, text: bytes) -> bytes:
     if find_replaced(digest_of(text), text) is None:
-        draft.interpreter.check(text)
-    return draft.load_script(text).encode()
+        staged.interpreter.check(text)
+    return staged.load_script(text).encode()
 
 
 @data("script", -2, NO_KEYS, writes=True)
-def script(draft: Draft, arguments: Arguments) -> Any:
+def script(staged: StagedChanges, arguments: Arguments) -> Any:
     asked, rest = arguments[1].upper(), arguments[2:]
     if asked == b"LOAD" and len(rest) == 1:
-        return _load(draft, rest[0])
+        return _load(staged, rest[0])
     if asked == b"EXISTS" and rest:
-        return [int(_is_there(draft, digest.decode("latin-1").lower())) for digest in rest]
+        return [int(_is_there(staged, digest.decode("latin-1").lower())) for digest in rest]
     if asked == b"FLUSH" and len(rest) <= 1:
         if rest and rest[0].upper() not in (b"SYNC", b"ASYNC"):
             raise RedisError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-        draft.flush_scripts()
+        staged.flush_scripts()
         return OK
     if asked == b"KILL" and not rest:
         raise RedisError("NOTBUSY No scripts in execution right now.")

@@ -8,22 +8,22 @@ from mufakat_server.services.cache.reading import read_rows
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
 from mufakat_server.services.redis.session import Session, run_one
-from mufakat_server.services.redis.staging import Draft, name_of
+from mufakat_server.services.redis.staging import StagedChanges, name_of
 from mufakat_server.services.redis.table import Arguments, Command, connection
 from mufakat_server.services.redis.watches import Watch, Watches
 
 
-def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None, draft: Draft) -> Any:
+def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None, staged: StagedChanges) -> Any:
     """The replies to the commands of a transaction. A command that fails changes nothing, and the others continue."""
-    if watch is not None and not session.call.host.parts[Watches].is_unchanged(watch, draft):
+    if watch is not None and not session.call.context.parts[Watches].is_unchanged(watch, staged):
         return NO_ARRAY
     replies: list[Any] = []
     for command, arguments in queue:
-        mark = draft.mark()
+        mark = staged.mark()
         try:
-            replies.append(run_one(session, command, arguments, draft))
+            replies.append(run_one(session, command, arguments, staged))
         except RedisError as error:
-            draft.undo(mark)
+            staged.undo(mark)
             replies.append(error)
     return replies
 
@@ -58,20 +58,20 @@ async def execute(session: Session, arguments: Arguments) -> Any:
         return await session.run_alone(partial(_run, session, queue, watch), is_read=True)
     finally:
         if watch is not None:
-            session.call.host.parts[Watches].end(watch)
+            session.call.context.parts[Watches].end(watch)
 
 
 @connection("watch", -2)
 async def watch(session: Session, arguments: Arguments) -> Any:
     if session.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
-    here, watched = session.call.host, session.watch or Watch()
-    names = {name_of(key, here.settings.name_bytes_max) for key in arguments[1:]} - watched.versions.keys()
+    context, watched = session.call.context, session.watch or Watch()
+    names = {name_of(key, context.settings.name_bytes_max) for key in arguments[1:]} - watched.versions.keys()
     if len(names) + len(watched.versions) > KEYS_MAX:
         raise RedisError(f"ERR at most {KEYS_MAX} keys can be watched")
-    await here.wait_started(GROUP)
+    await context.wait_started(GROUP)
     for name, row in (await read_rows(session.call, names)).items():
-        here.parts[Watches].add(watched, name, 0 if row is None else row.version)
+        context.parts[Watches].add(watched, name, 0 if row is None else row.version)
     session.watch = watched
     return OK
 

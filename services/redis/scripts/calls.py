@@ -3,7 +3,7 @@
 from typing import Any
 
 from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
 from mufakat_server.services.redis.unsupported import sentence_for
 
@@ -14,7 +14,7 @@ SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"
 VALUES_BYTES_MAX = 1 << 20
 
 
-def call(draft: Draft, name: bytes, *arguments: bytes, is_read_only: bool = False) -> Any:
+def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bool = False) -> Any:
     """The reply to a command.
 
     Raises:
@@ -27,20 +27,20 @@ def call(draft: Draft, name: bytes, *arguments: bytes, is_read_only: bool = Fals
     if command is None:
         told = sentence_for(name.decode("utf-8", "replace"))
         raise RedisError(f"ERR {told or 'Unknown Redis command called from script'}")
-    if command.on_draft is None or name in SCRIPTING:
+    if command.on_staged is None or name in SCRIPTING:
         raise RedisError("ERR This Redis command is not allowed from script")
     words = [name, *arguments]
     if not command.takes(len(words)):
         raise RedisError("ERR Wrong number of args calling Redis command from script")
     if is_read_only and command.right != "reader":
         raise RedisError("ERR Write commands are not allowed from read-only scripts.")
-    if name == b"MGET" and sum(len(draft.stored(key) or b"") for key in arguments) > VALUES_BYTES_MAX:
+    if name == b"MGET" and sum(len(staged.stored(key) or b"") for key in arguments) > VALUES_BYTES_MAX:
         raise RedisError(f"ERR a script reads at most {VALUES_BYTES_MAX} bytes by one MGET; take fewer keys")
     if name in (b"MSET", b"MSETNX") and sum(map(len, arguments)) > VALUES_BYTES_MAX:
         raise RedisError(f"ERR a script writes at most {VALUES_BYTES_MAX} bytes by one MSET; take fewer keys")
-    before = draft.mark()
+    before = staged.mark()
     try:
-        return command.on_draft(draft, words)
+        return command.on_staged(staged, words)
     except RedisError:
-        draft.undo(before)
+        staged.undo(before)
         raise

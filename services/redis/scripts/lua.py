@@ -14,7 +14,7 @@ from lupa.lua51 import LuaError, LuaRuntime
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, encode
 from mufakat_server.services.redis.scripts.calls import call
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 
 #: Maximum processor time that the scripts of one command, or of one transaction, take together.
 TIME_MS_MAX = 15
@@ -54,7 +54,7 @@ class Interpreter:
         self._lua: LuaRuntime | None = None
         #: The functions of `sandbox.lua` to run and to check a script.
         self._functions: tuple[Any, Any]
-        self._draft: Draft | None = None
+        self._stage: StagedChanges | None = None
         self._is_read_only = False
         self._read_bytes = self._memory_max = 0
         #: The time that the present script has, and when it has used that up by the clock of its thread. None: the
@@ -66,7 +66,7 @@ class Interpreter:
 
     def run(
         self,
-        draft: Draft,
+        staged: StagedChanges,
         text: bytes,
         digest: str,
         keys: list[bytes],
@@ -81,7 +81,7 @@ class Interpreter:
         """
         if len(keys) + len(arguments) > ARGUMENTS_MAX:
             raise RedisError(f"ERR a script takes at most {ARGUMENTS_MAX} keys and arguments")
-        left_s = TIME_MS_MAX / 1000 - draft.script_steps * STEP_S
+        left_s = TIME_MS_MAX / 1000 - staged.script_steps * STEP_S
         if left_s <= 0:
             raise RedisError("ERR the scripts of this transaction take too long together; use several")
         flags = _flags(text)
@@ -89,7 +89,7 @@ class Interpreter:
             raise RedisError("ERR Can not execute a script with write flag using *_ro command.")
         lua = self._start()
         self._memory_max = lua.get_memory_used(total=True) + MEMORY_BYTES_MAX
-        self._draft, self._read_bytes, self._stopped = draft, 0, None
+        self._stage, self._read_bytes, self._stopped = staged, 0, None
         self._is_read_only = is_read_only or "no-writes" in (flags or ())
         self._given_s, self._end_s = left_s, None
         began_s = time.perf_counter()
@@ -102,11 +102,11 @@ class Interpreter:
             lua = run = None
             raise self._ended(error) from None
         finally:
-            self._draft = None
+            self._stage = None
             spent_s = min(time.perf_counter() - began_s, QUICK_SCRIPT_S)
             if self._end_s is not None:
                 spent_s += left_s - self._seconds_left()
-            draft.script_steps += int(spent_s / STEP_S)
+            staged.script_steps += int(spent_s / STEP_S)
         return _result(is_done, reply)
 
     def check(self, text: bytes) -> None:
@@ -179,10 +179,10 @@ class Interpreter:
     def _call(self, *words: bytes) -> Any:
         """The reply to a command: bytes or a number, or None and the reply in RESP2. None alone ends the script."""
         self._unlimit_memory()
-        assert self._draft is not None, "a script runs"
+        assert self._stage is not None, "a script runs"
         began_s = time.perf_counter()
         try:
-            reply = call(self._draft, *words, is_read_only=self._is_read_only)
+            reply = call(self._stage, *words, is_read_only=self._is_read_only)
         except RedisError as error:
             reply = error
         except Exception as error:

@@ -19,10 +19,10 @@ from mufakat_server.common.json import encode
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.expiries import ttl_ms_of
 from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.staging import Draft
+from mufakat_server.services.redis.staging import StagedChanges
 
 #: Gets the keys and the arguments of the script.
-Replaced = Callable[[Draft, list[bytes], list[bytes]], Any]
+Replaced = Callable[[StagedChanges, list[bytes], list[bytes]], Any]
 
 #: Longer scripts are not compared: none of these is as long.
 REPLACED_BYTES_MAX = 4096
@@ -46,83 +46,83 @@ class _Lock(msgspec.Struct, forbid_unknown_fields=True):
 _decode = msgspec.json.Decoder(_Lock).decode
 
 
-def _read(draft: Draft, key: bytes) -> _Lock | None:
+def _read(staged: StagedChanges, key: bytes) -> _Lock | None:
     """The lock with its present holders; None if the key has another value."""
-    stored = draft.stored(key)
+    stored = staged.stored(key)
     if stored is None:
         return _Lock()
     try:
         lock = _decode(stored)
     except msgspec.DecodeError:
         return None
-    left_ms = draft.ttl_ms(key) or 0
+    left_ms = staged.ttl_ms(key) or 0
     lock.holders = {token: left_ms - early_ms for token, early_ms in lock.holders.items() if early_ms < left_ms}
     return lock
 
 
-def _write(draft: Draft, key: bytes, lock: _Lock) -> int:
+def _write(staged: StagedChanges, key: bytes, lock: _Lock) -> int:
     if not lock.holders:
-        draft.remove(key)
+        staged.remove(key)
         return 1
     last_ms = max(lock.holders.values())
     early_ms = {token: last_ms - left_ms for token, left_ms in lock.holders.items()}
-    draft.store(key, encode(_Lock(lock.is_exclusive, early_ms)), last_ms, is_pinned=True)
+    staged.store(key, encode(_Lock(lock.is_exclusive, early_ms)), last_ms, is_pinned=True)
     return 1
 
 
-def _hold(draft: Draft, key: bytes, arguments: list[bytes], lock: _Lock) -> int:
-    ttl_ms = ttl_ms_of({"PX": arguments[2]}, draft.wall_ms, "set")
+def _hold(staged: StagedChanges, key: bytes, arguments: list[bytes], lock: _Lock) -> int:
+    ttl_ms = ttl_ms_of({"PX": arguments[2]}, staged.wall_ms, "set")
     assert ttl_ms is not None, "an option was given"
     lock.holders[_token(arguments[1])] = ttl_ms
-    return _write(draft, key, lock)
+    return _write(staged, key, lock)
 
 
 def _token(argument: bytes) -> str:
     return argument.decode("utf-8", "backslashreplace")
 
 
-def lock_to_write(draft: Draft, keys: list[bytes], arguments: list[bytes]) -> Any:
+def lock_to_write(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
     """Acquire the lock for writing. Returns None if another token holds it."""
-    lock = _read(draft, keys[0])
+    lock = _read(staged, keys[0])
     if lock is None or lock.holders.keys() - {_token(arguments[1])}:
         return None
     lock.is_exclusive = True
-    return _hold(draft, keys[0], arguments, lock)
+    return _hold(staged, keys[0], arguments, lock)
 
 
-def lock_to_read(draft: Draft, keys: list[bytes], arguments: list[bytes]) -> Any:
+def lock_to_read(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
     """Acquire the lock for reading. Returns None if another token holds it for writing."""
-    lock = _read(draft, keys[0])
+    lock = _read(staged, keys[0])
     if lock is None or (lock.is_exclusive and lock.holders.keys() - {_token(arguments[1])}):
         return None
     lock.is_exclusive = False
-    return _hold(draft, keys[0], arguments, lock)
+    return _hold(staged, keys[0], arguments, lock)
 
 
-def renew(draft: Draft, keys: list[bytes], arguments: list[bytes]) -> Any:
+def renew(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
     """Set the remaining time of a holder. Returns None if the token does not hold the lock."""
-    lock = _read(draft, keys[0])
+    lock = _read(staged, keys[0])
     if lock is None or _token(arguments[1]) not in lock.holders:
         return None
-    return _hold(draft, keys[0], arguments, lock)
+    return _hold(staged, keys[0], arguments, lock)
 
 
-def release(draft: Draft, keys: list[bytes], arguments: list[bytes]) -> Any:
+def release(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
     """Release the lock. Returns None if the token does not hold it."""
-    lock = _read(draft, keys[0])
+    lock = _read(staged, keys[0])
     if lock is None or lock.holders.pop(_token(arguments[0]), None) is None:
         return None
     lock.is_exclusive = False
-    return _write(draft, keys[0], lock)
+    return _write(staged, keys[0], lock)
 
 
-def is_held(draft: Draft, keys: list[bytes], arguments: list[bytes]) -> Any:
+def is_held(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
     """1 if the token holds the lock, else None."""
-    lock = _read(draft, keys[0])
+    lock = _read(staged, keys[0])
     return 1 if lock is not None and _token(arguments[1]) in lock.holders else None
 
 
-def has_time(draft: Draft, keys: list[bytes], arguments: list[bytes]) -> int:
+def has_time(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> int:
     """Whether a script can use `TIME`. Symfony tests it with a key that expires after a millisecond."""
     return 1
 
@@ -154,10 +154,10 @@ def find_replaced(digest: str, text: bytes | None = None) -> Replaced | None:
         return None
     run, keys_min, arguments_min = found
 
-    def check_and_run(draft: Draft, keys: list[bytes], arguments: list[bytes]) -> Any:
+    def check_and_run(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
         if len(keys) < keys_min or len(arguments) < arguments_min:
             raise RedisError(f"ERR this script takes {keys_min} key(s) and {arguments_min} other argument(s)")
-        return run(draft, keys, arguments)
+        return run(staged, keys, arguments)
 
     return check_and_run
 

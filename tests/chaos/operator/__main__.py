@@ -18,10 +18,10 @@ import time
 from pathlib import Path
 
 from tests.chaos.operator.actions import ACTIONS, Action
+from tests.chaos.operator.checker import check_command, check_world
 from tests.chaos.operator.disasters import DISASTERS, MORE_ACTIONS, make_small_disk
 from tests.chaos.operator.healing import heal
-from tests.chaos.operator.judge import check_command, check_world
-from tests.chaos.operator.world import TOPOLOGY, Fault, World, chance_of, wait
+from tests.chaos.operator.world import TOPOLOGY, Fault, World, rng_for_step, wait
 
 #: A run of at least this length must try every action.
 ALL_TRIED_SECONDS_MIN = 300.0
@@ -61,11 +61,11 @@ def _live(world: World, until: float, rounds_max: int) -> None:
     with world.clients:
         heal(world)
         for round_number in range(rounds_max):
-            chance = chance_of(world.seed, round_number)
-            first = [each for each in ACTIONS if each.needs_whole]
+            chance = rng_for_step(world.seed, round_number)
+            first = [each for each in ACTIONS if each.needs_healthy]
             if chance.random() < 0.85:
                 _do(world, chance, [*DISASTERS, *first])
-            rest = [each for each in (*ACTIONS, *MORE_ACTIONS) if not each.needs_whole]
+            rest = [each for each in (*ACTIONS, *MORE_ACTIONS) if not each.needs_healthy]
             for _ in range(chance.randint(ACTIONS_MIN, ACTIONS_MAX)):
                 _do(world, chance, rest)
             heal(world)
@@ -77,7 +77,7 @@ def _do(world: World, chance: random.Random, choice: list[Action]) -> None:
     # Prefer actions that ran less often, so that a run of a few minutes tries all of them.
     weights = [each.weight / (1 + world.counts[each.name]) for each in choice]
     action = chance.choices(choice, weights)[0]
-    world.is_whole = False
+    world.is_healthy = False
     world.note(f"--- {action.name}")
     if action.do(world, chance) is not False:
         world.counts[action.name] += 1

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from tests.chaos.operator.judge import is_ready, status_of
+from tests.chaos.operator.checker import is_ready, status_of
 from tests.chaos.operator.world import ADDED, GROUPS, TOPOLOGY, World, wait
 
 #: Maximum delay before a command is interrupted. `up` takes a few seconds for three nodes.
@@ -28,7 +28,7 @@ class Action:
     #: The relative probability of choosing this action.
     weight: int = 4
     #: If True, the action only runs on a fully healthy cluster.
-    needs_whole: bool = False
+    needs_healthy: bool = False
 
 
 def _any_node(world: World, chance: random.Random) -> str:
@@ -325,5 +325,5 @@ ACTIONS = (
     Action("several commands at once", several_at_once, 8),
     Action("a look around", look_around, 2),
     Action("calm", calm, 3),
-    Action("config set, rolling restart", config_and_rolling_restart, 2, needs_whole=True),
+    Action("config set, rolling restart", config_and_rolling_restart, 2, needs_healthy=True),
 )

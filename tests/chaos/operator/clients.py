@@ -72,7 +72,7 @@ class Clients:
         with self._lock:
             return {kind: set(keys) for kind, keys in self._acknowledged.items()}
 
-    def claim_only(self, ledger: Ledger) -> None:
+    def reset_ledger(self, ledger: Ledger) -> None:
         """Replaces the ledger, so that later writes are no longer expected to exist. Call it inside `quiet`."""
         with self._lock:
             self._acknowledged = {kind: set(keys) for kind, keys in ledger.items()}

@@ -14,8 +14,8 @@ import time
 from pathlib import Path
 
 from tests.chaos.operator.actions import Action
-from tests.chaos.operator.healing import check_kept, heal
-from tests.chaos.operator.judge import check_world, files_below, is_ready, status_of
+from tests.chaos.operator.checker import check_world, files_below, is_ready, status_of
+from tests.chaos.operator.healing import check_no_lost_writes, heal
 from tests.chaos.operator.world import ADDED, GROUPS, TOPOLOGY, World, wait
 
 #: A node must exit within this time after its data directory was deleted.
@@ -135,13 +135,13 @@ def restore_from_backups(world: World, chance: random.Random) -> bool | None:
         wiped = world.mufakat("down", "--wipe")
         if wiped.exit_code != 0:
             raise world.fault(f"rule 3: `down --wipe` failed: {wiped.text}")
-        world.clients.claim_only(kept)
+        world.clients.reset_ledger(kept)
         for group in chance.sample(GROUPS, len(GROUPS)):
             _restore(world, chance, files[group])
         up = world.up()
         if up.exit_code != 0:
             raise world.fault(f"rule 3: `up` after a restore failed: {up.text}")
-        check_kept(world)
+        check_no_lost_writes(world)
     return None
 
 

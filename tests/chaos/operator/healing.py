@@ -7,8 +7,8 @@ import re
 import time
 from typing import Any
 
+from tests.chaos.operator.checker import check_world, is_ready
 from tests.chaos.operator.clients import look, missing
-from tests.chaos.operator.judge import check_world, is_ready
 from tests.chaos.operator.world import ADDED, GROUPS, World
 
 #: Time limit for healing the cluster.
@@ -32,9 +32,9 @@ def heal(world: World) -> None:
         if time.monotonic() > until:
             raise world.fault(f"not healed within {HEAL_SECONDS_MAX:.0f} s: {_shown(world)}")
     check_world(world)
-    check_kept(world)
-    check_alike(world)
-    world.is_whole = True
+    check_no_lost_writes(world)
+    check_replicas_agree(world)
+    world.is_healthy = True
     world.spoilt.clear()
     world.counts["healings"] += 1
 
@@ -60,7 +60,7 @@ def _do_next(world: World) -> bool:
         if command:
             world.mufakat(*command)
             return False
-    if all(_is_whole(row) for row in rows if _is_wanted(row)):
+    if all(_is_healthy(row) for row in rows if _is_wanted(row)):
         return True
     time.sleep(PAUSE_SECONDS)
     return False
@@ -84,7 +84,7 @@ def _is_wanted(row: dict[str, Any]) -> bool:
     return row["id"] != ADDED or bool(_memberships(row) & {"voter", "learner"})
 
 
-def _is_whole(row: dict[str, Any]) -> bool:
+def _is_healthy(row: dict[str, Any]) -> bool:
     return row["state"] == "running" and _memberships(row) == {"voter"}
 
 
@@ -110,7 +110,7 @@ def _shown(world: World) -> list[str]:
     return [f"{row['id']} {row['state']} {_memberships(row)} {row['reasons']}" for row in rows]
 
 
-def check_kept(world: World) -> None:
+def check_no_lost_writes(world: World) -> None:
     """Raises `Fault` if an acknowledged write is lost (rule 1)."""
     ledger = world.clients.acknowledged()
     ready = [node_id for node_id in world.founders if is_ready(world.port(node_id))]
@@ -121,7 +121,7 @@ def check_kept(world: World) -> None:
         raise world.fault(f"rule 1: {len(lost)} acknowledged writes are gone, among them {lost[:5]}")
 
 
-def check_alike(world: World) -> None:
+def check_replicas_agree(world: World) -> None:
     """Raises `Fault` if replicas at the same applied index have different states."""
     for group in GROUPS:
         until = time.monotonic() + ALIKE_SECONDS_MAX

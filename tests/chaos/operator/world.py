@@ -74,7 +74,7 @@ class World:
     #: The current cluster settings, which are passed to `up`.
     settings: dict[str, str] = field(default_factory=lambda: dict(SETTINGS))
     #: True if no action has run since the cluster was last healed.
-    is_whole: bool = False
+    is_healthy: bool = False
     #: Nodes whose PROCESS file was corrupted since the cluster was last healed.
     spoilt: set[str] = field(default_factory=set)
     frozen: set[int] = field(default_factory=set)
@@ -240,6 +240,6 @@ def wait(condition: Callable[[], Any], seconds: float) -> Any:
     return value
 
 
-def chance_of(seed: int, step: int) -> random.Random:
+def rng_for_step(seed: int, step: int) -> random.Random:
     """Returns a random number generator that depends only on the seed and the step."""
     return random.Random(f"{seed}/{step}")

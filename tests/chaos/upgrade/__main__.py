@@ -25,18 +25,18 @@ from mufakat_server.common.runtime import Background
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import wait_ready
 from tests.chaos.upgrade import programs
+from tests.chaos.upgrade.checker import DEAD, UNDONE, Checker
 from tests.chaos.upgrade.jobs import JOURNAL_VARIABLE
-from tests.chaos.upgrade.judge import DEAD, UNDONE, Judge
 from tests.chaos.upgrade.programs import Run, keep
-from tests.chaos.upgrade.senders import COMMANDS, IN_PROCESS, Staffed, sends
+from tests.chaos.upgrade.senders import COMMANDS, IN_PROCESS, QueueSetup, sends
 from tests.cluster.tools import Cluster, running_cluster
 from tests.helpers import eventually
 from tests.library.adapters import addresses_of
 
 #: The programs that do not consume a queue, with one entry for each instance.
 OTHERS = (
-    *(programs.takes_in_vain,) * 3,
-    programs.waits_for_lock_in_vain,
+    *(programs.polls_empty_queue,) * 3,
+    programs.waits_for_held_lock,
     *(programs.waits_for_lock,) * 3,
     *(programs.holds_lock_long,) * 2,
     *(programs.tries_lock,) * 2,
@@ -51,7 +51,7 @@ BEGIN_SECONDS_MAX = 60.0
 DRAIN_SECONDS_MAX = 45.0
 
 
-async def disturb(run: Run, running: Cluster, rounds: int, queues: Sequence[Staffed]) -> None:
+async def disturb(run: Run, running: Cluster, rounds: int, queues: Sequence[QueueSetup]) -> None:
     """Restarts each node `rounds` times while all programs run."""
     chance, senders, others = run.chance(), Background(), Background()
     try:
@@ -63,13 +63,13 @@ async def disturb(run: Run, running: Cluster, rounds: int, queues: Sequence[Staf
                 told = await asyncio.to_thread(restart, running, node)
                 print(f"Round {number + 1}, {told}.", flush=True)
         await senders.stop()
-        await see_end(run)
+        await check_final_state(run)
     finally:
         await senders.stop()
         await others.stop()
 
 
-async def begin(run: Run, queues: Sequence[Staffed], senders: Background, others: Background) -> None:
+async def begin(run: Run, queues: Sequence[QueueSetup], senders: Background, others: Background) -> None:
     """Starts all programs and waits until every queue has an active consumer."""
     async with mufakat.connect(run.nodes) as client:
         # In this queue, a single lost delivery turns the message into a dead letter.
@@ -78,14 +78,14 @@ async def begin(run: Run, queues: Sequence[Staffed], senders: Background, others
     for program in OTHERS:
         others.start(program.__name__, keep(run, program.__name__, program))
     senders.start("writes", keep(run, "writes", programs.writes))
-    for staffed in queues:
-        name = staffed.queue
-        for program in staffed.consumers:
+    for setup in queues:
+        name = setup.queue
+        for program in setup.consumers:
             others.start(name, keep(run, name, program, name))
-        for seconds in staffed.seconds:
-            senders.start(name, keep(run, f"sender to {name}", sends(staffed, seconds)))
-    for staffed in queues:
-        await eventually(partial(run.judge.is_consumed, staffed.queue), BEGIN_SECONDS_MAX)
+        for seconds in setup.seconds:
+            senders.start(name, keep(run, f"sender to {name}", sends(setup, seconds)))
+    for setup in queues:
+        await eventually(partial(run.judge.is_consumed, setup.queue), BEGIN_SECONDS_MAX)
     run.judge.begin()
     print("All programs work.", flush=True)
 
@@ -100,7 +100,7 @@ def restart(running: Cluster, node: Node) -> str:
     return f"{node.id}: {how} in {stopped_s - began_s:.1f} s, ready {ready_s:.1f} s later"
 
 
-async def see_end(run: Run) -> None:
+async def check_final_state(run: Run) -> None:
     """Waits for the remaining jobs after the senders have stopped, and reports unfinished jobs and late watches."""
     with suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_SECONDS_MAX):
@@ -114,7 +114,7 @@ async def see_end(run: Run) -> None:
             run.judge.find(DEAD if is_dead else UNDONE, job.id)
 
 
-def campaign(folder: Path, seed: int, rounds: int, queues: Sequence[Staffed]) -> Judge:
+def campaign(folder: Path, seed: int, rounds: int, queues: Sequence[QueueSetup]) -> Checker:
     """Starts a cluster, performs one run, and returns the judge with the results."""
     with running_cluster(folder) as running:
         run = Run(addresses_of(running), folder, seed)

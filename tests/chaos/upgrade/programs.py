@@ -15,8 +15,8 @@ from typing import Any
 
 import mufakat
 import mufakat.sync
+from tests.chaos.upgrade.checker import CHANGE, ERRORS, MISSED, OVERLAPS, VALUE, Checker
 from tests.chaos.upgrade.jobs import noted
-from tests.chaos.upgrade.judge import CHANGE, ERRORS, MISSED, OVERLAPS, VALUE, Judge
 
 ROOT = Path(__file__).parents[3]
 #: The commands are installed next to the Python interpreter.
@@ -34,7 +34,7 @@ AGAIN_SECONDS = 1.0
 #: The grace period after SIGTERM.
 END_SECONDS = 10.0
 #: The timeout of calls that are expected to time out. It is long enough to span several restarts.
-IN_VAIN_SECONDS = 12.0
+EXPECTED_TIMEOUT_SECONDS = 12.0
 #: The allowed deviation from a requested wait time.
 INEXACT_SECONDS = 1.0
 #: The run time of the cached function.
@@ -53,7 +53,7 @@ class Run:
         self.nodes = nodes
         self.folder = folder
         self.journal = folder / "journal"
-        self.judge = Judge()
+        self.judge = Checker()
         self._random = random.Random(seed)
         #: The time at which each number was written. Watches must report these numbers.
         self.written_s: dict[int, float] = {}
@@ -147,9 +147,9 @@ async def idle_taker(run: Run) -> None:
     await taker(run, "idle", 60.0)
 
 
-async def takes_in_vain(run: Run) -> None:
+async def polls_empty_queue(run: Run) -> None:
     """Waits on a queue that stays empty."""
-    await taker(run, "empty", IN_VAIN_SECONDS)
+    await taker(run, "empty", EXPECTED_TIMEOUT_SECONDS)
 
 
 async def command(run: Run, *words: str, **environ: str) -> None:
@@ -190,12 +190,12 @@ async def queue_run(run: Run) -> None:
 
 
 async def celery_worker(run: Run) -> None:
-    words = ("-q", "-A", "tests.chaos.upgrade.tasks_of_celery", "worker", "--concurrency", "4", "-l", "warning")
+    words = ("-q", "-A", "tests.chaos.upgrade.celery_tasks", "worker", "--concurrency", "4", "-l", "warning")
     await command(run, "celery", *words, UPGRADE_BROKER=broker_of(run))
 
 
 async def taskiq_worker(run: Run) -> None:
-    words = ("tests.chaos.upgrade.tasks_of_taskiq:broker", "--workers", "1", "--log-level", "WARNING")
+    words = ("tests.chaos.upgrade.taskiq_tasks:broker", "--workers", "1", "--log-level", "WARNING")
     await command(run, "taskiq", "worker", *words)
 
 
@@ -233,16 +233,16 @@ async def tries_lock(run: Run) -> None:
     await _lock(run, f"tried {token_hex(3)}", 0.0, 0.3)
 
 
-async def waits_for_lock_in_vain(run: Run) -> None:
+async def waits_for_held_lock(run: Run) -> None:
     """Waits for a lock that another client of this program never releases."""
     connect = mufakat.connect
     async with connect(run.nodes) as other, connect(run.nodes) as client, other.lock("never free", ttl=3.0) as held:
         while True:
             asked_s = time.monotonic()
             with suppress(mufakat.LockTimeout):
-                async with client.lock(held.key, wait=IN_VAIN_SECONDS) as second:
+                async with client.lock(held.key, wait=EXPECTED_TIMEOUT_SECONDS) as second:
                     run.judge.find(OVERLAPS, f"{second} beside {held}")
-            _check_wait(run, "lock", IN_VAIN_SECONDS, asked_s)
+            _check_wait(run, "lock", EXPECTED_TIMEOUT_SECONDS, asked_s)
 
 
 # The cache

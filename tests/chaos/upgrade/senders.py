@@ -49,7 +49,7 @@ async def by_taskiq(run: Run, queue: str) -> AsyncIterator[Send]:
 
 
 @dataclass(frozen=True, slots=True)
-class Staffed:
+class QueueSetup:
     queue: str
     consumers: tuple[Program, ...]
     #: The durations of the jobs. Each entry has its own sender.
@@ -61,32 +61,32 @@ class Staffed:
 
 #: Queues with cheap consumers that run in this process.
 IN_PROCESS = (
-    Staffed("coroutines", (programs.coroutine_worker,) * 2),
-    Staffed("threads", (programs.thread_worker,) * 2),
-    Staffed("taken", (programs.busy_taker,) * 12, (*(SHORT_SECONDS,) * 6, LONG_SECONDS), 0.05),
-    Staffed("idle", (programs.idle_taker,) * 3, (SHORT_SECONDS,), 3.0),
+    QueueSetup("coroutines", (programs.coroutine_worker,) * 2),
+    QueueSetup("threads", (programs.thread_worker,) * 2),
+    QueueSetup("taken", (programs.busy_taker,) * 12, (*(SHORT_SECONDS,) * 6, LONG_SECONDS), 0.05),
+    QueueSetup("idle", (programs.idle_taker,) * 3, (SHORT_SECONDS,), 3.0),
 )
 #: Queues with consumers that run as subprocesses.
 COMMANDS = (
-    Staffed("command", (programs.queue_run,), pause_seconds=2.0),
-    Staffed("celery", (programs.celery_worker,), pause_seconds=1.0, sender=by_celery),
-    Staffed("taskiq", (programs.taskiq_worker,), pause_seconds=1.0, sender=by_taskiq),
+    QueueSetup("command", (programs.queue_run,), pause_seconds=2.0),
+    QueueSetup("celery", (programs.celery_worker,), pause_seconds=1.0, sender=by_celery),
+    QueueSetup("taskiq", (programs.taskiq_worker,), pause_seconds=1.0, sender=by_taskiq),
 )
 
 
-def sends(staffed: Staffed, seconds: float) -> Program:
+def sends(setup: QueueSetup, seconds: float) -> Program:
     """Returns a program that sends jobs of the given duration until it is cancelled."""
 
     async def send_jobs(run: Run) -> None:
         chance = run.chance()
-        async with staffed.sender(run, staffed.queue) as send:
+        async with setup.sender(run, setup.queue) as send:
             while True:
-                job = run.judge.new_job(staffed.queue)
+                job = run.judge.new_job(setup.queue)
                 await send({"id": job.id, "seconds": seconds})
                 job.sent_s = time.monotonic()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(seconds + PATIENCE_SECONDS):
                         await job.done.wait()
-                await asyncio.sleep(chance.random() * staffed.pause_seconds)
+                await asyncio.sleep(chance.random() * setup.pause_seconds)
 
     return send_jobs

@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 
 from mufakat_server.services.simulation.world import World, logs_told_to
-from mufakat_server.services.version0.detection import note_beginnings
+from mufakat_server.services.version0.detection import mark_version0_logs
 from tests.released.data.store import STATE
 
 ROOT = Path(__file__).parent
@@ -43,7 +43,7 @@ def opened(folder: Path) -> World:
                 file.sync()
                 file.close()
         if not (folder / name / "PROCESS").exists():
-            note_beginnings(data_dir, files=files)
+            mark_version0_logs(data_dir, files=files)
     return world
 
 
@@ -62,7 +62,7 @@ def asked(world: World, path: str, body: Any = None, idempotency_key: str = "", 
 
 def versions(world: World) -> set[int]:
     """Returns the active log versions of all groups on all running nodes."""
-    running = (node.here for node in world.nodes.values() if node.here is not None)
+    running = (node.context for node in world.nodes.values() if node.context is not None)
     return {replica.machine.version for here in running for replica in here.nodes.values()}
 
 

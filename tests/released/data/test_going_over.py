@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from mufakat_server.raft.state_machine import EARLIEST_VERSION
+from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.offline.restore import load_backup
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.replicated.versions import KNOWN
@@ -32,7 +32,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
 
 def states(world: World, group: str) -> set[tuple[int, tuple[bytes, ...]]]:
     """Returns the distinct pairs of applied index and snapshot among the running nodes."""
-    nodes = [node.here.nodes[group] for node in world.nodes.values() if node.here is not None]
+    nodes = [node.context.nodes[group] for node in world.nodes.values() if node.context is not None]
     return {(node.applier.applied_index, tuple(node.machine.snapshot())) for node in nodes}
 
 
@@ -54,7 +54,7 @@ def test_group_stays_at_log_version_0_while_a_member_is_down(world: World) -> No
     released = [asked(world, "/lock/release", held, "once") for _ in range(2)]
     read = asked(world, "/cache/read", key="absent", lease_ttl=5, wait=1)
 
-    assert versions(world) == {EARLIEST_VERSION}
+    assert versions(world) == {VERSION_0}
     assert asked(world, "/queue/stats", queue="bytes")["bytes"] == 16 * len('"' + 90 * "x" + '"')
     assert (full["reason"], full["detail"]) == ("quota", "this queue holds at most 8 messages; consume some first")
     assert (new["reason"], new["detail"]) == (
@@ -76,7 +76,7 @@ def test_log_contains_nothing_that_fc3f489_cannot_read(world: World) -> None:
     """The lease duration and the group identity are set only when no member can return with that release."""
 
     def configurations() -> set[tuple[str, int]]:
-        nodes = [node.here.nodes["cache"] for node in world.nodes.values() if node.here is not None]
+        nodes = [node.context.nodes["cache"] for node in world.nodes.values() if node.context is not None]
         return {(node.core.configuration.life, node.core.configuration.lease_ms) for node in nodes}
 
     before = configurations()
@@ -134,7 +134,7 @@ def test_node_that_joins_before_the_upgrade_uses_log_version_0(world: World) -> 
         assert asked(world, "/admin/members", {"add": member})["ok"]
 
     def has_joined() -> bool:
-        return new.here is not None and all(replica.admitted for replica in new.here.nodes.values())
+        return new.context is not None and all(replica.admitted for replica in new.context.nodes.values())
 
     new.start()
     world.until(has_joined, 20, "it joins")
@@ -145,5 +145,5 @@ def test_node_that_joins_before_the_upgrade_uses_log_version_0(world: World) -> 
     new.start()
     world.nodes["n3"].start()
 
-    assert joined == {EARLIEST_VERSION}
+    assert joined == {VERSION_0}
     check_gone_over(world)

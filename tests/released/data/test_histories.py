@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, FIRST_VERSION, ApplyContext
+from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.machine import ReplicatedMachine
@@ -40,7 +40,7 @@ def copy_of(group: str, machine: ReplicatedMachine) -> ReplicatedMachine:
 def test_version_0_entries_have_the_recorded_effect(group: str, restored_every: int) -> None:
     """Results and snapshot bytes must match, so that nodes of both releases can be in one group."""
     log, digests = history(group)
-    judged = Judged(SERVICES[group].replicated(EARLIEST_VERSION), ApplyContext, group)
+    judged = Judged(SERVICES[group].replicated(VERSION_0), ApplyContext, group)
 
     for number, (time_ms, command) in enumerate(log, 1):
         judged.carry_out(time_ms, command)
@@ -69,7 +69,7 @@ def test_replicas_agree_after_the_log_version_is_raised(group: str, raised_after
     """The replicas start from the full log, from a snapshot before the upgrade, and from a snapshot after it."""
     log, _ = history(group)
     raising = [(log[raised_after - 1][0], encode_command(RaiseVersion(KNOWN)))]
-    whole = SERVICES[group].replicated(EARLIEST_VERSION)
+    whole = SERVICES[group].replicated(VERSION_0)
     carried_out(whole, log[:raised_after])
     before = copy_of(group, whole)
     for machine in (whole, before):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.raft.state_machine import EARLIEST_VERSION, ApplyContext
+from mufakat_server.raft.state_machine import VERSION_0, ApplyContext
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
@@ -15,7 +15,7 @@ def test_moved_message_without_expiry_is_kept_from_version_8_on(
     version: int, is_delivered: bool
 ) -> None:
     """In `fc3f489`, `message_ttl` did not apply to existing messages. `34a1b20` drops them when they are moved."""
-    machine = SERVICES["queue"].replicated(EARLIEST_VERSION)
+    machine = SERVICES["queue"].replicated(VERSION_0)
     log = [
         Enqueue("old", b"1"),
         Configure("old", message_ttl_ms=60_000),

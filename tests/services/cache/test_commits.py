@@ -20,7 +20,7 @@ from mufakat_server.services.cache.replicated.machine import ANSWER_TOPIC, Cache
 from mufakat_server.services.cache.replicated.scripts import FLUSH, SCRIPTS_BYTES_MAX, Scripts, digest_of
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from tests.helpers import steps_of
+from tests.helpers import count_instructions
 from tests.services.cache.tools import Log, copy, observable
 from tests.services.log import Log as GroupLog
 
@@ -227,7 +227,7 @@ def test_eviction_cost_is_independent_of_the_number_of_pinned_lines():
             log.apply(commit(*(pin(f"p{number}") for number in range(start, min(start + 500, pinned)))))
         for number in range(pinned):
             log.apply(Put(f"l{number:05}", b"1", "node1"))
-        taken = steps_of(lambda: log.apply(Put("new", b"1", "node1")))
+        taken = count_instructions(lambda: log.apply(Put("new", b"1", "node1")))
         assert [each.key for each in log.transitions if each.cause == "evict"] == ["l00000"]
         return taken
 

@@ -18,7 +18,7 @@ from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.cache.local import filling
 from mufakat_server.services.cache.local.filling import FillLines
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put, ReturnLeases
-from mufakat_server.services.replicated import cancellations as withdrawals
+from mufakat_server.services.replicated import cancellations
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import eventually
 from tests.services.cache.tools import NODES
@@ -109,7 +109,7 @@ class Crowd:
             if "lease" in answer:
                 if chance.random() < 0.2:
                     self._count("lost")
-                    self.lines[node].take_back(key, answer["lease"])
+                    self.lines[node].undo(key, answer["lease"])
                     return
                 self.tokens.append((answer["lease"], claim))
                 having = getattr(self.log, "having", Counter())
@@ -148,7 +148,7 @@ class Crowd:
 @pytest.mark.parametrize("seed", range(6))
 async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed, version, monkeypatch):
     monkeypatch.setattr(filling, "RETRY_S", 0)
-    monkeypatch.setattr(withdrawals, "RETRY_S", 0)
+    monkeypatch.setattr(cancellations, "RETRY_S", 0)
     crowd = Crowd(seed, version)
     time = asyncio.create_task(crowd.time())
 

@@ -33,7 +33,7 @@ WALKS, STEPS = 150, 60
 
 
 @dataclass
-class TwinLine:
+class ReferenceLine:
     value: bytes
     version: int
     expires_at: int | None
@@ -43,11 +43,11 @@ class TwinLine:
     is_pinned: bool = False
 
 
-class Twin:
+class ReferenceCache:
     """Reference model of the cache. It uses linear scans and has no buckets or shared directories."""
 
     def __init__(self) -> None:
-        self.lines: dict[str, TwinLine] = {}
+        self.lines: dict[str, ReferenceLine] = {}
         #: key -> (token, expires_at, asker, claim, told)
         self.leases: dict[str, tuple[int, int, str, str, int]] = {}
         #: tag -> index of its last invalidation. The model never forgets a tag.
@@ -154,7 +154,7 @@ class Twin:
     def _write(
         self, index: int, key: str, value: bytes, node: str, expires_at: int | None, tags: tuple[str, ...]
     ) -> None:
-        self.lines[key] = TwinLine(value, index, expires_at, index, {node: "M"}, tags)
+        self.lines[key] = ReferenceLine(value, index, expires_at, index, {node: "M"}, tags)
         self.leases.pop(key, None)
 
     def _lease(self, index: int, now: int, asked: Fill) -> dict[str, Any]:
@@ -195,7 +195,7 @@ class Twin:
             del self.lines[min(evictable, key=lambda key: (self.lines[key].used, key))]
 
 
-def draw(chance: Random, twin: Twin, ttls: tuple[int | None, ...]) -> Any:
+def draw(chance: Random, twin: ReferenceCache, ttls: tuple[int | None, ...]) -> Any:
     """Returns a random command that often uses the key's current version or lease."""
 
     def item(key: str) -> tuple:
@@ -281,7 +281,7 @@ def walk(chance: Random, met: set[str]) -> None:
     line can cause an eviction or a rejected pin, so the run stops when that may have happened.
     """
     ttls = chance.choice(((None,), (None, 1, 15, 16, 100, 5000)))
-    log, twin = Log(CacheMachine(lines_max=LINES_MAX)), Twin()
+    log, twin = Log(CacheMachine(lines_max=LINES_MAX)), ReferenceCache()
     last_write: dict[str, int] = {}
     for number in range(STEPS):
         command, after_ms = draw(chance, twin, ttls), chance.choice((0, 0, 1, 20, 200))
@@ -325,7 +325,7 @@ def walk(chance: Random, met: set[str]) -> None:
 
 def digest(seed: int) -> str:
     """Returns a hash of all results and the final state of a long random run."""
-    chance, log, twin = Random(seed), Log(CacheMachine(lines_max=LINES_MAX)), Twin()
+    chance, log, twin = Random(seed), Log(CacheMachine(lines_max=LINES_MAX)), ReferenceCache()
     answers = []
     for _ in range(3_000):
         command, after_ms = draw(chance, twin, (None, 50, 4_000)), chance.randrange(30)

@@ -18,7 +18,7 @@ from mufakat_server.services.cache.local.changes import LAST_NUMBER, Change, Cha
 from mufakat_server.services.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.services.cluster import Cluster
-from tests.services.over_stream import Over, as_it_is
+from tests.services.over_stream import Over, over_http
 
 #: Socket buffer size for a client that does not read.
 SOCKET_BYTES = 4096
@@ -27,7 +27,7 @@ SOCKET_BYTES = 4096
 @pytest.fixture
 def over() -> Over:
     """Uses plain HTTP with server-sent events. The WebSocket stream has a separate test."""
-    return as_it_is
+    return over_http
 
 
 class Stream:

@@ -3,11 +3,10 @@ deadlock."""
 
 import pytest
 
-from mufakat_server.services.lock.replicated import graph
-from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated import graph, wait_lists
 from mufakat_server.services.lock.replicated.waiters import STEPS_PER_WORK
-from tests.helpers import steps_of
-from tests.services.lock.driving import Driver
+from tests.helpers import count_instructions
+from tests.services.lock.driver import Driver
 
 
 @pytest.fixture
@@ -110,7 +109,7 @@ def test_search_cost_is_independent_of_the_waits_of_the_requester():
             driver.acquire("holder", key=f"k{number}")
         for number in range(lines):
             driver.wait("w", key=f"k{number}")
-        return steps_of(lambda: driver.wait("w", key=f"k{lines}"))
+        return count_instructions(lambda: driver.wait("w", key=f"k{lines}"))
 
     assert steps(2_000) < steps(200) + 100
 
@@ -140,7 +139,7 @@ class CountingValues(dict):
 
 def test_expired_hold_causes_no_deadlock_before_it_is_swept(monkeypatch):
     """`c` waits for `k`, but the hold of `a` on `k` has expired. Each entry sweeps only one hold."""
-    monkeypatch.setattr(lines, "SWEPT_PER_COMMAND_MAX", 1)
+    monkeypatch.setattr(wait_lists, "SWEPT_PER_COMMAND_MAX", 1)
     driver = Driver()
     driver.acquire("early", key="another", ttl_ms=1_000)
     driver.acquire("a", ttl_ms=1_000)

@@ -7,8 +7,8 @@ import pytest
 from mufakat_server.services.lock import listing
 from mufakat_server.services.lock.bodies import ListQuery
 from mufakat_server.services.lock.replicated.commands import Acquire
-from tests.helpers import eventually, steps_of
-from tests.services.lock.driving import Driver
+from tests.helpers import count_instructions, eventually
+from tests.services.lock.driver import Driver
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ def test_cost_of_one_listing_step_is_independent_of_the_lock_count(sort):
                 driver.apply(Acquire(f"invoice-{number:05}", "other", True, None, 60_000, f"w{number}", "n", "b"))
         look = listing._keys if sort == "name" else listing._places
         slices = look(driver.machine, ListQuery(sort=sort, contains="9"))
-        return steps_of(lambda: next(slices))
+        return count_instructions(lambda: next(slices))
 
     few, many = steps(2_000), steps(20_000)
 

@@ -7,13 +7,13 @@ import pytest
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated import machine as machine_module
-from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated import wait_lists
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.machine import ReplicatedMachine
-from tests.services.lock.driving import Driver, copied
+from tests.services.lock.driver import Driver, copied
 
 NOT_HELD = {"ok": False, "reason": "not_held"}
 
@@ -187,7 +187,7 @@ class TestWorkPerEntry:
         command = encode_command(Acquire("another", "b"), idempotency_key=key, fingerprint=key and b"f")
         machine.apply(ApplyContext(1_001, 6_000), command)
 
-        assert machine.inner.statistics().holds == 1_001 - advances * lines.SWEPT_PER_COMMAND_MAX
+        assert machine.inner.statistics().holds == 1_001 - advances * wait_lists.SWEPT_PER_COMMAND_MAX
 
     def test_waiters_of_a_done_period_do_not_block_a_free_lock(self, driver):
         """1,200 owners wait for a period that is now done, and one entry notifies only 500 of them."""

@@ -10,8 +10,7 @@ import random
 import pytest
 from msgspec.structs import astuple, replace
 
-from mufakat_server.services.lock.replicated import periods
-from mufakat_server.services.lock.replicated import wait_lists as lines
+from mufakat_server.services.lock.replicated import periods, wait_lists
 from mufakat_server.services.lock.replicated.commands import (
     Acquire,
     AcquireMany,
@@ -23,8 +22,8 @@ from mufakat_server.services.lock.replicated.commands import (
     Renew,
 )
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
-from tests.services.lock.driving import Driver, copied, everything
-from tests.services.lock.twin import TwinLocks
+from tests.services.lock.driver import Driver, copied, everything
+from tests.services.lock.reference_model import ReferenceLocks
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +38,7 @@ class Comparison:
     def __init__(self, swept_max: int = 1_000, *, joins: bool = False) -> None:
         self.driver = Driver()
         self.driver.joins = joins
-        self.twin = TwinLocks(swept_max)
+        self.twin = ReferenceLocks(swept_max)
         #: Number of steps after which an expired hold or waiter was still unswept.
         self.behind = 0
         self.highest_token: dict[str, int] = {}
@@ -186,8 +185,8 @@ def test_state_machine_matches_the_reference_model(seed, joins):
 @pytest.mark.parametrize("seed", range(40))
 def test_expired_holds_and_waiters_have_no_effect_before_the_sweep(seed, monkeypatch):
     """Each entry sweeps only one hold or waiter, and most holds expire by TTL."""
-    monkeypatch.setattr(lines, "SWEPT_PER_ENTRY_MAX", 1)
-    monkeypatch.setattr(lines, "SWEPT_PER_COMMAND_MAX", 1)
+    monkeypatch.setattr(wait_lists, "SWEPT_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(wait_lists, "SWEPT_PER_COMMAND_MAX", 1)
     choose = random.Random(seed)
     comparison = Comparison(swept_max=1, joins=seed % 2 == 1)
 
@@ -210,7 +209,7 @@ def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
             command = replace(command, token=None)
         comparison.step(0, command)
         life.append((comparison.driver.time_ms, comparison.last, outcome(comparison.driver.machine)))
-    monkeypatch.setattr(lines, "STEPS_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1)
     driver, split = Driver(), 0
 
     for time_ms, command, expected in life:

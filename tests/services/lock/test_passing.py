@@ -11,9 +11,9 @@ from mufakat_server.services.lock.replicated import graph
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from tests.services.lock.driving import Driver, LockLog, copied, everything
+from tests.services.lock.driver import Driver, LockLog, copied, everything
+from tests.services.lock.test_acquire_many import held
 from tests.services.lock.test_machine_random import Comparison
-from tests.services.lock.test_several import held
 
 KEYS = "abcde"
 WAIT_MS = 60_000

@@ -7,7 +7,7 @@ from mufakat_server.services.lock.replicated.commands import Acquire, Release
 from mufakat_server.services.lock.replicated.limits import PERIODS_SHARE
 from mufakat_server.services.lock.replicated.periods import KEPT_MS
 from mufakat_server.services.replicated.envelope import encode_command
-from tests.services.lock.driving import Driver, LockLog, copied, everything
+from tests.services.lock.driver import Driver, LockLog, copied, everything
 
 DONE = {"ok": False, "reason": "done"}
 TODAY, TOMORROW = "2026-12-20", "2026-12-21"

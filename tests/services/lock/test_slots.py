@@ -5,7 +5,7 @@ import pytest
 from mufakat_server.common.wire import pack
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.replicated.envelope import encode_command
-from tests.services.lock.driving import Driver, copied
+from tests.services.lock.driver import Driver, copied
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.api.operation import GET
 from mufakat_server.services.http.openapi.document import document
 from mufakat_server.services.http.openapi.schemas import ref_to
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.web_app import application
 from tests.helpers import serving
@@ -114,7 +114,7 @@ def test_links_use_only_fields_of_the_target_operation():
 
 def app_of(groups: str) -> web.Application:
     settings = load_settings({}, {"groups": groups, "auth_tokens": "admin:a-token-of-an-operator"})
-    return application(Host(settings=settings, metrics=Metrics(), boot="b", nodes={}), OPERATIONS)
+    return application(NodeContext(settings=settings, metrics=Metrics(), boot="b", nodes={}), OPERATIONS)
 
 
 async def test_every_node_serves_the_same_document_with_an_etag_and_without_a_token():

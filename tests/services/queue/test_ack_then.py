@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest_asyncio
 
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.server import Queues, queues
 
 PAID = {"queue": "paid", "payload": {"order": 1}}
 

@@ -18,8 +18,8 @@ from mufakat_server.services.queue.replicated.commands import (
     Redrive,
     Reject,
 )
-from tests.services.queue.driving import Driver
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.driver import Driver
+from tests.services.queue.server import Queues, queues
 
 #: All ways in which a delivery can end without an ack.
 ENDS: dict[str, Callable[[Driver, int, str], Any]] = {

@@ -10,9 +10,9 @@ from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, 
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.helpers import eventually
-from tests.services.queue.driving import Driver
-from tests.services.queue.hosting import Queues, queues
-from tests.services.queue.test_subscribing import Consumer
+from tests.services.queue.driver import Driver
+from tests.services.queue.server import Queues, queues
+from tests.services.queue.test_subscriptions import Consumer
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, 
 from mufakat_server.services.replicated.machine import machine_of
 from mufakat_server.services.replicated.versions import KNOWN
 from mufakat_server.services.simulation.cluster import SimulatedCluster
-from tests.services.queue.driving import Driver
+from tests.services.queue.driver import Driver
 
 EVENING = datetime(2026, 12, 20, 20, tzinfo=UTC)
 MORNING = datetime(2026, 12, 21, 8, tzinfo=UTC)
@@ -72,7 +72,7 @@ def play(story: Callable[[SimulatedCluster], Awaitable[None]]) -> None:
         nodes = cluster.world.nodes.values()
 
         def is_upgraded() -> bool:
-            return all(node.here and machine_of(node.here.nodes["queue"]).version == KNOWN for node in nodes)
+            return all(node.context and machine_of(node.context.nodes["queue"]).version == KNOWN for node in nodes)
 
         cluster.world.until(is_upgraded, 60, "the newest version is in force")
         cluster.run(story(cluster))

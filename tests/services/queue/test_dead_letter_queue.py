@@ -3,7 +3,7 @@
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue, Redrive, Reject
 from mufakat_server.services.queue.replicated.limits import IDLE_MS
-from tests.services.queue.driving import Driver
+from tests.services.queue.driver import Driver
 
 
 def failing(queue: Driver, payload: bytes = b"1", **more: object) -> str:

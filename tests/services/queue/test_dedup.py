@@ -16,8 +16,8 @@ from mufakat_server.services.queue.replicated.commands import (
     Nack,
     Reject,
 )
-from tests.services.queue.driving import Driver
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.driver import Driver
+from tests.services.queue.server import Queues, queues
 
 
 @pytest_asyncio.fixture

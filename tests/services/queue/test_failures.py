@@ -8,8 +8,8 @@ import pytest_asyncio
 
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, GiveBack, Nack
 from mufakat_server.services.queue.replicated.state import QueueSettings
-from tests.services.queue.driving import Driver
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.driver import Driver
+from tests.services.queue.server import Queues, queues
 
 
 @pytest_asyncio.fixture

@@ -4,7 +4,7 @@ import pytest
 
 from mufakat_server.services.queue.replicated.arrivals import FIFO_SINCE
 from mufakat_server.services.queue.replicated.commands import Cancel, Dequeue, Enqueue, EnqueueBatch
-from tests.services.queue.driving import Driver
+from tests.services.queue.driver import Driver
 
 QUEUE = "orders.fifo"
 

@@ -7,10 +7,10 @@ import pytest
 from mufakat_server.services.queue import listing
 from mufakat_server.services.queue.answers import Totals
 from mufakat_server.services.queue.replicated.commands import Enqueue
-from tests.helpers import steps_of
+from tests.helpers import count_instructions
 from tests.services.over_stream import Over
-from tests.services.queue.driving import Driver
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.driver import Driver
+from tests.services.queue.server import Queues, queues
 
 
 @pytest.fixture
@@ -106,7 +106,7 @@ def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort: str) -
             driver(Enqueue(f"mail-{number:04}", b"1"))
         asked = listing.ListQuery(sort=sort, contains="mail", totals=True)
         slices = listing._places(driver.machine.store, asked, Totals())
-        return steps_of(lambda: next(slices))
+        return count_instructions(lambda: next(slices))
 
     few, many = steps(500), steps(5_000)
 

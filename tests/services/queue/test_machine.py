@@ -21,7 +21,7 @@ from mufakat_server.services.queue.replicated.limits import IDLE_MS
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
 from mufakat_server.services.queue.replicated.state import QueueSettings
-from tests.services.queue.driving import Driver
+from tests.services.queue.driver import Driver
 
 HOUR_MS = 3_600_000
 ALL_BUT_IN_FLIGHT = (READY, DELAYED, DEAD)

@@ -7,14 +7,11 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.queue.replicated import commands, queries
-from mufakat_server.services.queue.replicated import message_groups as groups
-from mufakat_server.services.queue.replicated import restoring as reinstating
-from mufakat_server.services.queue.replicated import sharded_table as spread
+from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring, sharded_table
 from mufakat_server.services.queue.replicated.delays import DATES_TOPIC
 from mufakat_server.services.queue.replicated.messages import State
-from tests.services.queue.driving import Driver
-from tests.services.queue.twin import TwinQueues
+from tests.services.queue.driver import Driver
+from tests.services.queue.reference_model import ReferenceQueues
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")
 #: This queue receives only dead letters. The test may give it small limits, so it can be full.
@@ -137,7 +134,7 @@ def note_deliveries(answer: dict[str, Any], delivered: list[tuple[int, str]]) ->
 
 
 def ids_in(driver: Driver, queue: str, state: State) -> list[int]:
-    """Returns the ids of the real messages in `state`, in the format of `TwinQueues.ids`."""
+    """Returns the ids of the real messages in `state`, in the format of `ReferenceQueues.ids`."""
     held = driver.machine.store.queues.get(queue)
     if held is None:
         return []
@@ -148,7 +145,7 @@ def ids_in(driver: Driver, queue: str, state: State) -> list[int]:
 
 
 def consumers_in(driver: Driver) -> dict[int, tuple[str, str] | None]:
-    """Returns the consumer of each message, in the format of `TwinQueues.consumers`."""
+    """Returns the consumer of each message, in the format of `ReferenceQueues.consumers`."""
     messages = driver.machine.store.messages.items()
     return {id: (each.consumer.name, each.consumer.node) if each.consumer else None for id, each in messages}
 
@@ -168,7 +165,7 @@ def assert_balanced(driver: Driver, queue: str) -> None:
         assert counters.enqueued == len(held) + ended
 
 
-def assert_groups_in_order(driver: Driver, twin: TwinQueues, queue: str) -> None:
+def assert_groups_in_order(driver: Driver, twin: ReferenceQueues, queue: str) -> None:
     """Asserts that the state machine and the model agree on the messages that are blocked by their message group."""
     held = driver.machine.store.queues.get(queue)
     waiting = [] if held is None or held.groups is None else list(held.groups.waiting)
@@ -182,12 +179,12 @@ def test_state_machine_matches_the_reference_model(seed: int, monkeypatch: pytes
     """All results and queue contents must be equal, also after time jumps and snapshot restores."""
     if seed % 3 == 0:
         # Use the code paths for large message groups and for many message groups.
-        monkeypatch.setattr(groups, "TUPLE_MAX", 1)
-        monkeypatch.setattr(groups, "UNSORTED_MAX", 1)
-        monkeypatch.setattr(spread, "SMALL_MAX", 1)
-        monkeypatch.setattr(reinstating, "GROUPS_MAX", 1)
+        monkeypatch.setattr(message_groups, "TUPLE_MAX", 1)
+        monkeypatch.setattr(message_groups, "UNSORTED_MAX", 1)
+        monkeypatch.setattr(sharded_table, "SMALL_MAX", 1)
+        monkeypatch.setattr(restoring, "GROUPS_MAX", 1)
     rng = random.Random(seed)
-    real, twin = Driver(), TwinQueues()
+    real, twin = Driver(), ReferenceQueues()
     real.joins = seed % 2 == 1
     delivered: list[tuple[int, str]] = []
     #: Number of messages announced to waiting consumers, by topic.

@@ -10,7 +10,7 @@ from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.moves.runner import COUNT_MAX, Pace
 from mufakat_server.services.queue.moves.state import Moving
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.server import Queues, queues
 
 
 @pytest_asyncio.fixture

@@ -7,9 +7,9 @@ import pytest
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, Nack
-from tests.services.queue.driving import Driver
+from tests.services.queue.driver import Driver
+from tests.services.queue.reference_model import ReferenceQueues
 from tests.services.queue.test_machine_random import QUEUES, note_deliveries, random_command
-from tests.services.queue.twin import TwinQueues
 
 COUNT = 3_000
 
@@ -32,7 +32,7 @@ def all_pages(driver: Driver, state: str, limit: int, contains: str = "", queue:
 def test_pages_show_every_message_once_and_in_order(seed: int) -> None:
     """Compares with the reference model, covering priorities, redeliveries, ended delays and expired messages."""
     rng = random.Random(seed)
-    real, twin = Driver(), TwinQueues()
+    real, twin = Driver(), ReferenceQueues()
     delivered: list[tuple[int, str]] = []
     for number in range(600):
         real.advance(rng.choice((0, 1, 200)))

@@ -15,8 +15,8 @@ from mufakat_server.services.queue.replicated.commands import (
     Reject,
 )
 from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
-from tests.services.queue.driving import Driver
-from tests.services.queue.test_moving import begin, go_on, put, ready
+from tests.services.queue.driver import Driver
+from tests.services.queue.test_move_commands import begin, go_on, put, ready
 
 ONCE = Enqueue("q", b"1", dedup_id="index", until_done=True)
 

@@ -10,7 +10,7 @@ from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Redrive
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.versions import RaiseVersion
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.server import Queues, queues
 
 NOTHING = {"ok": False, "reason": "empty", "msg_id": None, "payload": None}
 

@@ -18,8 +18,8 @@ from mufakat_server.services.queue.schedules.due_times import BadZone, SharedTim
 from mufakat_server.services.queue.schedules.runner import AGAIN_MS, MADE_UP_MAX, put_right, what_has_come
 from mufakat_server.services.queue.schedules.state import Schedules
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from tests.services.queue.driving import Driver
-from tests.services.queue.hosting import Queues, queues
+from tests.services.queue.driver import Driver
+from tests.services.queue.server import Queues, queues
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 #: Monday, 2026-12-21T07:30:00+01:00
@@ -32,7 +32,7 @@ HOURLY = {"name": "hourly", "queue": "jobs", "payload": 1, "cron": "0 * * * *"}
 @pytest_asyncio.fixture
 async def served(over: Any) -> AsyncIterator[Queues]:
     async with queues(over) as served:
-        served.host.outside = replace(SYSTEM, wall_us=lambda: NOW_MS * 1000)
+        served.host.environment = replace(SYSTEM, wall_us=lambda: NOW_MS * 1000)
         served.node.log.apply(RaiseVersion(KNOWN))
         yield served
 
@@ -187,7 +187,7 @@ async def test_interval_continues_after_a_backward_clock_jump(served: Queues):
 
 async def test_interval_created_with_a_wrong_clock_recovers(served: Queues):
     """The schedule is created while the clock is a year ahead. Then the clock is corrected."""
-    served.host.outside = replace(SYSTEM, wall_us=lambda: (NOW_MS + 365 * DAY) * 1000)
+    served.host.environment = replace(SYSTEM, wall_us=lambda: (NOW_MS + 365 * DAY) * 1000)
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
 
     assert reviewed(served, 0) == 1
@@ -265,7 +265,7 @@ async def test_page_ends_early_at_the_byte_limit(served: Queues, monkeypatch: py
 async def test_later_retry_of_a_schedule_request_is_replayed(served: Queues):
     key = {"headers": {"Idempotency-Key": "k"}}
     first = await served.ok("schedule", WEEKLY, **key)
-    served.host.outside = replace(SYSTEM, wall_us=lambda: (NOW_MS + 5 * MINUTE) * 1000)
+    served.host.environment = replace(SYSTEM, wall_us=lambda: (NOW_MS + 5 * MINUTE) * 1000)
 
     assert await served.ok("schedule", WEEKLY, **key) == {**first, "replayed": True}
 

@@ -5,7 +5,7 @@ import pytest
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import Message, MessageTable
-from tests.services.queue.driving import Driver
+from tests.services.queue.driver import Driver
 
 
 def test_records_are_small() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, GiveBack, Nack
 from mufakat_server.services.queue.replicated.store import UNANSWERED_SINCE
-from tests.services.queue.driving import Driver
+from tests.services.queue.driver import Driver
 
 
 def marks(queue: Driver, ends: list[str], **details: str) -> list[bool]:

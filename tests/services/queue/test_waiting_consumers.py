@@ -12,8 +12,8 @@ from mufakat_server.services.queue.local.consuming import RECHECK_S, consume
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue
 from mufakat_server.services.replicated.envelope import encode_command, fingerprint
 from tests.helpers import eventually
-from tests.services.calls import LoneCall
-from tests.services.queue.hosting import Queues, queues
+from tests.services.calls import FakeCall
+from tests.services.queue.server import Queues, queues
 
 EMPTY = {"ok": False, "reason": "empty"}
 
@@ -128,7 +128,7 @@ async def test_disconnected_consumer_leaves_the_wait_list(served: Queues) -> Non
 
 async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served: Queues) -> None:
     """The disconnect is noticed before the task is cancelled. The next consumer must not need its recheck."""
-    call = LoneCall(host=served.host, group="queue")
+    call = FakeCall(host=served.host, group="queue")
     gone = asyncio.create_task(consume(call, Dequeue("q", waits=True), 30.0))
     await eventually(lambda: served.room.waiting == 1)
     (stays,) = await waiting_consumers(served, 1)

@@ -11,7 +11,7 @@ import pytest_asyncio
 from mufakat_server.services.queue.local.waiting import WaitingRoom
 from mufakat_server.services.queue.replicated import delays
 from tests.helpers import eventually
-from tests.services.sqs.hosting import Sqs, serving_sqs
+from tests.services.sqs.server import Sqs, serving_sqs
 
 
 @pytest_asyncio.fixture

@@ -9,7 +9,7 @@ from botocore.model import OperationModel, ServiceModel
 
 from mufakat_server.services.sqs.errors import ERRORS
 from mufakat_server.services.sqs.table import OPERATIONS
-from tests.services.sqs.hosting import Sqs, ask, client_of, serving_sqs
+from tests.services.sqs.server import Sqs, ask, client_of, serving_sqs
 
 MODEL: ServiceModel = client_of(1).meta.service_model
 ACCOUNT = "000000000000"

@@ -13,7 +13,7 @@ from mufakat_server.services.queue.replicated.commands import Delete, EnqueueBat
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.sqs.attributes import CHOICES, NUMBERS, TEXTS
 from tests.helpers import eventually
-from tests.services.sqs.hosting import Sqs, ask, client_of, serving_sqs
+from tests.services.sqs.server import Sqs, ask, client_of, serving_sqs
 
 
 @pytest_asyncio.fixture

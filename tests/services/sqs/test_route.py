@@ -15,8 +15,8 @@ from mufakat_server.common.config import load_settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Overloaded
 from mufakat_server.services.api.errors import refused
-from mufakat_server.services.http.routes import DIRECT_WAY
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.http.routes import FAST_PATH
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS as ALL_OPERATIONS
 from mufakat_server.services.sqs import shapes
 from mufakat_server.services.sqs.errors import SqsError
@@ -35,9 +35,9 @@ class Node:
     def __init__(self, **settings):
         self.calls = []
         self.does = lambda call, asked: shapes.SendMessageResult(message_id="1")
-        self.here = Host(load_settings({"MUFAKAT_GROUPS": "queue"}, settings), Metrics(), "boot", {})
-        app = application(self.here, ALL_OPERATIONS)
-        self.client = TestClient(NodeServer(app, app[DIRECT_WAY]))
+        self.context = NodeContext(load_settings({"MUFAKAT_GROUPS": "queue"}, settings), Metrics(), "boot", {})
+        app = application(self.context, ALL_OPERATIONS)
+        self.client = TestClient(NodeServer(app, app[FAST_PATH]))
 
     async def send_message(self, call, asked):
         self.calls.append((call, asked))
@@ -252,7 +252,7 @@ async def test_result_for_a_disconnected_client_is_undone(serving):
     taken_back, may_answer = [], asyncio.Event()
 
     async def receive(call, asked):
-        call.take_back = lambda: taken_back.append(asked.message_body)
+        call.undo = lambda: taken_back.append(asked.message_body)
         await may_answer.wait()
         return shapes.SendMessageResult()
 
@@ -276,7 +276,7 @@ async def test_each_operation_is_counted_by_its_name(serving):
 
     def count(route, status):
         labels = {"route": route, "method": "POST", "status": status}
-        return node.here.metrics.registry.get_sample_value("http_request_seconds_count", labels)
+        return node.context.metrics.registry.get_sample_value("http_request_seconds_count", labels)
 
     assert count("/AmazonSQS.SendMessage", "200") == 1
     assert count("/{account}/{queue}", "400") == 1

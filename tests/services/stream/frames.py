@@ -31,14 +31,14 @@ from aiohttp.test_utils import TestClient
 from structlog.testing import capture_logs
 
 from mufakat_server.services.api.errors import ALWAYS, REFUSALS
-from mufakat_server.services.http.routes import HOST
+from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.http.stream import stream
 from mufakat_server.services.http.stream.frames import GOES_ON, ID_MAX, SOCKET_ID
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.queue.local.waiting import WaitingRoom
 from tests.helpers import eventually, serving
-from tests.services.stream import drawn
+from tests.services.stream import generators
 from tests.services.test_maintenance import node_app, ready
 
 #: Number of concurrent streams.
@@ -91,13 +91,13 @@ class Client:
         if self._random.random() < 0.002:
             id = next(self._ids)
             self._owed[id] = "cache.put"
-            await self._send(drawn.large(id, self._random.choice((1_000_000, self._frame_bytes))))
+            await self._send(generators.large(id, self._random.choice((1_000_000, self._frame_bytes))))
             return
         frame = self._frame()
         self._owed.update((id, operation) for id, operation, *_ in frame)
-        text = drawn.text_of(frame)
+        text = generators.text_of(frame)
         if self._random.random() < 0.1:
-            await self._write(drawn.in_pieces(self._random, text))
+            await self._write(generators.in_pieces(self._random, text))
         else:
             await self._send(text)
 
@@ -112,18 +112,18 @@ class Client:
         """Cancels all requests, waits for their final responses and closes the stream."""
         frame = [[next(self._ids), "$cancel", {"of": id}] for id in self._owed]
         self._owed.update((id, operation) for id, operation, _ in frame)
-        await self._send(drawn.text_of(frame))
+        await self._send(generators.text_of(frame))
         while self._owed:
             assert await self._hear() is None, f"closed without responses to {self._owed}"
         await self._socket.close()
 
     async def _vanish(self) -> None:
         """Aborts the connection in the middle of a frame."""
-        await self._write(drawn.raw(WSMsgType.TEXT, b'[[1, "lock', length=self._random.choice((11, 200, 70_000))))
+        await self._write(generators.raw(WSMsgType.TEXT, b'[[1, "lock', length=self._random.choice((11, 200, 70_000))))
         self._transport.abort()
 
     async def _break(self) -> None:
-        await self._write(self._random.choice(drawn.BROKEN))
+        await self._write(self._random.choice(generators.BROKEN))
         code = await self._hear_end()
         assert code in NO_WEBSOCKET, code
 
@@ -131,17 +131,17 @@ class Client:
         """Sends a malformed frame, sometimes after a corrupted frame that may still be valid."""
         if self._random.random() < 0.02:
             with suppress(ConnectionError):
-                await self._send(drawn.large(1, self._frame_bytes + 1))
+                await self._send(generators.large(1, self._frame_bytes + 1))
             code = await self._hear_end()
             assert code == 1009, code
             return
         if self._random.random() < 0.3:
             self._is_in_doubt = True
-            await self._send(drawn.doubtful(self._random, self._frame()))
+            await self._send(generators.doubtful(self._random, self._frame()))
         if self._random.random() < 0.1:
-            await self._send(drawn.text_of(self._frame()), WSMsgType.BINARY)
+            await self._send(generators.text_of(self._frame()), WSMsgType.BINARY)
         else:
-            await self._send(self._random.choice(drawn.SPOILT)(self._random, self._frame()))
+            await self._send(self._random.choice(generators.MALFORMED)(self._random, self._frame()))
         code = await self._hear_end()
         assert (self._refusal, code) == ((400, "bad_request"), 1008), (self._refusal, code)
 
@@ -149,7 +149,7 @@ class Client:
 
     def _frame(self) -> list[Any]:
         size = self._random.choice((1, 1, 1, 2, 3, 5, 10)) if self._random.random() < 0.995 else 300
-        frame = [drawn.request(self._random, next(self._ids), self._asked[-20:]) for _ in range(size)]
+        frame = [generators.request(self._random, next(self._ids), self._asked[-20:]) for _ in range(size)]
         self._asked += [id for id, *_ in frame]
         return frame
 
@@ -230,15 +230,15 @@ async def live_often(client: TestClient, random: Random, frames: int, told: Coun
         frames -= some
 
 
-def left(here: Host, tasks: int) -> dict[str, float]:
+def left(context: NodeContext, tasks: int) -> dict[str, float]:
     """Returns the nonzero counts of resources that clients left behind. `tasks` is the initial number of tasks."""
-    metrics = here.metrics
+    metrics = context.metrics
     gauges = (
         metrics.mufakat_streams, metrics.mufakat_withdrawals_waiting, metrics.lock_waiters,
         metrics.cache_fill_waiting, metrics.cache_watching,
     )  # fmt: skip
     found = {gauge.name: sum(gauge.rows().values()) for gauge in gauges}
-    found["consumers"] = here.parts[WaitingRoom].waiting
+    found["consumers"] = context.parts[WaitingRoom].waiting
     found["tasks"] = max(0, len(asyncio.all_tasks()) - tasks)
     return {name: number for name, number in found.items() if number}
 
@@ -281,8 +281,8 @@ async def run(seed: int, frames: int) -> Counter[str]:
                 share = frames // 4 // CLIENTS
                 await asyncio.gather(*(live_often(client, random, share, told) for random in randoms))
                 with suppress(AssertionError):
-                    await eventually(lambda: not left(app[HOST], tasks))
-                assert left(app[HOST], tasks) == {}
+                    await eventually(lambda: not left(app[CONTEXT], tasks))
+                assert left(app[CONTEXT], tasks) == {}
                 assert faults.lines + [line for line in lines if line["log_level"] in ("error", "critical")] == []
                 lines.clear()
                 gc.collect()

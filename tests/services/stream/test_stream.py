@@ -16,7 +16,7 @@ from mufakat_server.common.json import LEVELS_MAX
 from mufakat_server.services.http.guard import TOKEN_SUBPROTOCOL
 from mufakat_server.services.http.stream import outbox, stream
 from mufakat_server.services.http.stream.route import SUBPROTOCOL
-from tests.helpers import eventually, programs_of
+from tests.helpers import code_blocks, eventually
 from tests.services.stream.toys import toy_node
 
 
@@ -96,7 +96,7 @@ async def test_an_internal_error_hides_its_traceback_and_responses_are_counted(s
 
     def counted(operation: str, status: str) -> float | None:
         labels = {"operation": operation, "status": status}
-        return served.here.metrics.registry.get_sample_value("mufakat_stream_request_seconds_count", labels)
+        return served.context.metrics.registry.get_sample_value("mufakat_stream_request_seconds_count", labels)
 
     assert body["reason"] == "internal" and "ZeroDivision" not in json.dumps(body)
     assert [counted("lock.fail", "500"), counted("lock.echo", "200"), counted("lock.echo", "400")] == [1, 1, 1]
@@ -250,7 +250,7 @@ async def test_a_client_that_does_not_read_is_disconnected(served, monkeypatch):
         for number in range(1, 1_000):
             await ask(socket, [number, "lock.echo", {"text": text}])
 
-    await eventually(lambda: not served.here.metrics.mufakat_streams.rows()[()])
+    await eventually(lambda: not served.context.metrics.mufakat_streams.rows()[()])
     # The undo hooks of the undelivered responses have run.
     assert served.toys.taken_back
 
@@ -315,7 +315,7 @@ async def test_the_documented_javascript_encodes_a_token_correctly():
     page = f"""
         const token = "{token}", address = "";
         globalThis.WebSocket = class {{ constructor(_, offered) {{ console.log(offered.join(",")); }} }};
-        {programs_of("clients.md", "js")[2]}"""
+        {code_blocks("clients.md", "js")[2]}"""
     node = await asyncio.create_subprocess_exec("node", "--eval", page, stdout=asyncio.subprocess.PIPE)
     offered = (await node.communicate())[0].decode().strip()
 
@@ -399,5 +399,5 @@ async def test_a_client_that_does_not_read_does_not_keep_a_node_from_stopping(se
 
     await served.leave()
 
-    await eventually(lambda: not served.here.metrics.mufakat_streams.rows()[()], within_s=10)
+    await eventually(lambda: not served.context.metrics.mufakat_streams.rows()[()], within_s=10)
     transport.abort()

@@ -17,7 +17,7 @@ from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.operation import Event, Operations, get, post
 from mufakat_server.services.api.table import Table
-from mufakat_server.services.node.context import Host
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.web_app import STREAMS, application
 from tests.helpers import serving
 
@@ -58,14 +58,14 @@ class Toys:
 @toys.answers("lock.echo", post("/lock/echo"), example={"text": "a"})
 async def echo(call: Call, body: EchoBody) -> Echoed:
     """Echoes the text immediately."""
-    call.take_back = lambda: call.host.parts[Toys].taken_back.append(body.text)
+    call.undo = lambda: call.context.parts[Toys].taken_back.append(body.text)
     return Echoed(text=body.text)
 
 
 @toys.answers("lock.wait", post("/lock/wait"), example={"text": "a"})
 async def wait(call: Call, body: EchoBody) -> Echoed:
     """Echoes the text after the test sets the `open` event."""
-    toy = call.host.parts[Toys]
+    toy = call.context.parts[Toys]
     toy.waiting += 1
     try:
         await toy.open.wait()
@@ -86,7 +86,7 @@ async def fail(call: Call, body: Nothing) -> Answer:
 @toys.events("lock.numbers", get("/lock/numbers"), of={"number": Number}, example={"count": 3})
 async def numbers(call: Call, body: WatchBody) -> AsyncIterator[list[Event]]:
     """Emits numbers as events, ten at a time."""
-    toy = call.host.parts[Toys]
+    toy = call.context.parts[Toys]
     toy.waiting += 1
     try:
         for first in range(0, body.count, 10):
@@ -98,10 +98,10 @@ async def numbers(call: Call, body: WatchBody) -> AsyncIterator[list[Event]]:
 class Served:
     """A running node with the sample operations."""
 
-    def __init__(self, client: TestClient, here: Host) -> None:
+    def __init__(self, client: TestClient, context: NodeContext) -> None:
         self.client = client
-        self.toys: Toys = here.parts[Toys]
-        self.here = here
+        self.toys: Toys = context.parts[Toys]
+        self.context = context
 
     async def connect(self, **options: Any) -> ClientWebSocketResponse:
         """Opens a stream and reads its greeting."""
@@ -115,7 +115,7 @@ class Served:
 
 @asynccontextmanager
 async def toy_node(**settings: str) -> AsyncIterator[Served]:
-    here = Host(settings=load_settings({}, {"groups": "lock", **settings}), metrics=Metrics(), boot="b", nodes={})
-    here.parts[Toys] = Toys()
-    async with serving(application(here, Table([*toys]))) as client:
-        yield Served(client, here)
+    context = NodeContext(settings=load_settings({}, {"groups": "lock", **settings}), metrics=Metrics(), boot="b", nodes={})
+    context.parts[Toys] = Toys()
+    async with serving(application(context, Table([*toys]))) as client:
+        yield Served(client, context)

@@ -4,6 +4,6 @@ A check inspects only the changes (see tests/sim/observer.py), so all checks tog
 """
 
 from tests.sim.invariants import elections, logs, members, replication, snapshots, times
-from tests.sim.observer import watchers_in
+from tests.sim.observer import observers_in
 
-INVARIANTS = watchers_in(elections, logs, members, replication, snapshots, times)
+INVARIANTS = observers_in(elections, logs, members, replication, snapshots, times)

@@ -161,7 +161,7 @@ PLANTED = [
         "lease_to_nobody_counts_as_told",
         "nobody may fill a key until the lease of a client that has gone ends",
         "cache",
-        ((f"{_FILLING}.take_back", "        if given is None or given.token != token:\n", "        if True:\n"),),
+        ((f"{_FILLING}.undo", "        if given is None or given.token != token:\n", "        if True:\n"),),
     ),
     Planted(
         "write_leaves_the_lease",

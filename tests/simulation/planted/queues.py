@@ -31,13 +31,13 @@ PLANTED = [
         "delivery_to_nobody_stays_out",
         "a message that reached no consumer is hidden until its visibility ends",
         "queue",
-        ((f"{_CONSUMING}:ask", "    call.take_back = partial(unheard.give_back, result)\n", ""),),
+        ((f"{_CONSUMING}:ask", "    call.undo = partial(unheard.give_back, result)\n", ""),),
     ),
     Planted(
         "delivery_decided_for_nobody_stays_out",
         "a message that is delivered after its consumer has gone is hidden until its visibility ends",
         "queue",
-        ((f"{_CONSUMING}:ask", "    call.unheard = unheard.give_back\n", ""),),
+        ((f"{_CONSUMING}:ask", "    call.on_undelivered = unheard.give_back\n", ""),),
     ),
     Planted(
         "delivery_to_nobody_counts",
@@ -112,7 +112,7 @@ PLANTED = [
         "two_of_a_group_are_under_way",
         "a message is delivered while a consumer works on another one of its group",
         "queue",
-        ((f"{_GROUPS}:Groups.is_free", "group not in self._under_way and ", ""),),
+        ((f"{_GROUPS}:MessageGroups.is_free", "group not in self._under_way and ", ""),),
     ),
     Planted(
         "group_goes_on_without_what_failed",

@@ -11,7 +11,7 @@ PLANTED = [
         "a delivery stays out that was made to a stream which had closed",
         "queue",
         (
-            (f"{_OUTBOX}.drop", "if take_back is not None:", "if False:"),
+            (f"{_OUTBOX}.drop", "if undo is not None:", "if False:"),
             (f"{_OUTBOX}._write_one", "if not is_told:", "if False:"),
         ),
     ),
@@ -22,7 +22,7 @@ PLANTED = [
         (
             (
                 f"{_STREAM}.run",
-                'await asyncio.shield(self.here.background.start("end a stream", self._end()))',
+                'await asyncio.shield(self.context.background.start("end a stream", self._end()))',
                 "await self._end()",
             ),
         ),

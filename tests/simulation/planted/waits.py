@@ -4,7 +4,7 @@ from tests.simulation.planted import Planted
 
 _WAITING = "services.lock.local.waiting:LockWaits"
 _MACHINE = "services.lock.replicated.machine:LockMachine"
-_WITHDRAWALS = "services.replicated.cancellations:Withdrawals"
+_WITHDRAWALS = "services.replicated.cancellations:Cancellations"
 
 _IS_HELD = """\
         if hold is None or self._tables.has_expired(hold):
@@ -29,13 +29,13 @@ PLANTED = [
         "hold_goes_with_the_first_request",
         "a client that was told ok loses the lock",
         "lock",
-        ((f"{_MACHINE}._take_back", "        if unheard:\n", "        if False:\n"),),
+        ((f"{_MACHINE}._undo", "        if unheard:\n", "        if False:\n"),),
     ),
     Planted(
         "hold_is_never_taken_back",
         "a lock that no client knows stays for ever",
         "lock",
-        ((f"{_MACHINE}._take_back", "        self._tables.remove_hold(hold)\n", ""),),
+        ((f"{_MACHINE}._undo", "        self._tables.remove_hold(hold)\n", ""),),
     ),
     Planted(
         "withdrawal_is_tried_once",
@@ -116,13 +116,13 @@ PLANTED = [
         "no_request_passes",
         "a deadlock for a lock that no client holds",
         "lock",
-        (("services.lock.replicated.waiters:LockPlaces._pass_or_refuse", "if order is None:", "if True:"),),
+        (("services.lock.replicated.waiters:Waiters._pass_or_refuse", "if order is None:", "if True:"),),
     ),
     Planted(
         "who_waits_does_it_again",
         "what is to be done once in a period is done twice",
         "lock",
-        (("services.lock.replicated.wait_lists:LockLines._tell_done", "if place.period in periods]", "if False]"),),
+        (("services.lock.replicated.wait_lists:WaitLists._tell_done", "if place.period in periods]", "if False]"),),
     ),
     Planted(
         "who_waits_for_several_has_what_is_free",
@@ -171,7 +171,7 @@ PLANTED = [
         (
             (
                 "services.lock.local.absent_nodes:clear_lines",
-                "    await _drop_own(node, DropWaiters(here.node_id, here.boot))\n",
+                "    await _drop_own(node, DropWaiters(context.node_id, context.boot))\n",
                 "",
             ),
         ),
@@ -188,7 +188,7 @@ PLANTED = [
         "lock",
         (
             (
-                "services.lock.replicated.wait_lists:LockLines._grant",
+                "services.lock.replicated.wait_lists:WaitLists._grant",
                 "tuple(listener.id for listener in waiter.listeners)",
                 "(waiter.listeners[0].id,)",
             ),

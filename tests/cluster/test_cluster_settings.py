@@ -1,0 +1,228 @@
+"""Tests how a cluster stores, validates and changes its settings, independently of the caller's shell."""
+
+import json
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from mufakat_server.common.config import SETTINGS
+from mufakat_server.services.cli.main import main
+from mufakat_server.services.launcher.cluster_view import cluster_view_of
+from mufakat_server.services.launcher.configuring import set_settings, show_settings
+from mufakat_server.services.launcher.errors import Conflict, UsageError
+from mufakat_server.services.launcher.lifecycle import Surroundings, down, up
+from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from mufakat_server.services.launcher.settings import OWN_VARIABLES, SHARED
+from mufakat_server.services.launcher.status import status_text
+from tests.cluster.tools import STUB, cluster_in
+
+TOKENS = "admin:an-admin-token"
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+Shell = Callable[..., Surroundings]
+
+
+@pytest.fixture
+def shell(tmp_path: Path) -> Iterator[Shell]:
+    """A function that returns the surroundings of one home directory with extra environment variables."""
+    with cluster_in(tmp_path / "home", serve_command=STUB, detect=lambda: "this is a test") as made:
+        yield lambda **variables: replace(made, environ={**made.environ, **variables})
+
+
+def environ_of(shell: Surroundings, node_id: str) -> dict[str, str]:
+    """Returns the environment of a node's running process."""
+    pid = shell.require_backend().processes()[node_id].pid
+    pairs = Path(f"/proc/{pid}/environ").read_text().split("\0")
+    return dict(pair.split("=", 1) for pair in pairs if "=" in pair)
+
+
+def test_nodes_get_the_cluster_settings_from_any_shell(shell, request_combined):
+    """Otherwise a node could silently run without authentication."""
+    up(shell(MUFAKAT_AUTH_TOKENS=TOKENS, MUFAKAT_SNAPSHOT_ENTRIES="5000"), request_combined)
+    stop_nodes(shell(), ["node1"])
+
+    # Another spelling of the same value is not a conflict.
+    start_nodes(shell(MUFAKAT_SNAPSHOT_ENTRIES="5_000", MUFAKAT_LOG_LEVEL="INFO"), ["node1"])
+    started = environ_of(shell(), "node1")
+    down(shell(), wipe=False)
+    up(shell(), request_combined)
+
+    for environ in (started, environ_of(shell(), "node2")):
+        assert (environ["MUFAKAT_AUTH_TOKENS"], environ["MUFAKAT_SNAPSHOT_ENTRIES"]) == (TOKENS, "5000")
+
+
+def test_misspelt_variable_is_rejected(shell, request_combined):
+    with pytest.raises(UsageError, match=r"^mufakat_auth_tokens: .* perhaps you mean MUFAKAT_AUTH_TOKENS\.$"):
+        up(shell(mufakat_auth_tokens=TOKENS), request_combined)
+
+
+@pytest.mark.parametrize("command", ["up", "start", "up after down"])
+def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, request_combined, command):
+    up(shell(MUFAKAT_SNAPSHOT_ENTRIES="500"), request_combined)
+    other = shell(MUFAKAT_SNAPSHOT_ENTRIES="600", MUFAKAT_CACHE_LEASE_MS="700")
+    if command == "up after down":
+        down(shell(), wipe=False)
+    else:
+        stop_nodes(shell(), ["node1"])
+
+    with pytest.raises(Conflict) as raised:
+        start_nodes(other, ["node1"]) if command == "start" else up(other, request_combined)
+
+    here, path = "in this shell's environment", shell().home.cluster_path
+    text = str(raised.value)
+    assert f"MUFAKAT_SNAPSHOT_ENTRIES is 600 {here}, but 500 for this cluster, by {path}." in text
+    assert f"MUFAKAT_CACHE_LEASE_MS is 700 {here}, but 600 (the default) for this cluster, by {path}." in text
+    assert "`mufakat config set MUFAKAT_CACHE_LEASE_MS`" in text
+
+
+def test_secrets_are_hidden_in_errors_and_in_the_settings_list(shell, request_combined):
+    up(shell(MUFAKAT_AUTH_TOKENS=TOKENS), request_combined)
+
+    with pytest.raises(Conflict) as raised:
+        up(shell(MUFAKAT_AUTH_TOKENS="admin:another-token"), request_combined)
+
+    shown = show_settings(shell(), as_json=False) + show_settings(shell(), as_json=True)
+    for text in (str(raised.value), shown):
+        assert "an-admin-token" not in text
+        assert "another-token" not in text
+        assert shell().home.kept_secret() not in text
+    assert "MUFAKAT_AUTH_TOKENS is (set; not shown) in this shell's environment" in str(raised.value)
+
+
+def test_first_up_stores_the_secret_and_later_commands_cannot_replace_it(shell, request_combined):
+    """Per-node variables are not passed on. With MUFAKAT_JOIN, all nodes would wait for an existing cluster."""
+    secret = "the secret of the cluster"
+    up(shell(MUFAKAT_CLUSTER_SECRET=secret, MUFAKAT_JOIN="true", MUFAKAT_NODE_ID="node7"), request_combined)
+    stop_nodes(shell(), ["node1"])
+
+    with pytest.raises(Conflict, match=r"MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret"):
+        start_nodes(shell(MUFAKAT_CLUSTER_SECRET="another secret of the cluster"), ["node1"])
+    start_nodes(shell(), ["node1"])
+
+    for node_id in ("node1", "node2"):
+        environ = environ_of(shell(), node_id)
+        assert shell().home.kept_secret() == secret == environ["MUFAKAT_CLUSTER_SECRET"]
+        assert ("MUFAKAT_JOIN" in environ, environ["MUFAKAT_NODE_ID"]) == (False, node_id)
+
+
+def test_config_set_takes_effect_at_the_next_start_of_a_node(shell, request_combined, capsys):
+    up(shell(MUFAKAT_SNAPSHOT_ENTRIES="500"), request_combined)
+
+    set_settings(shell(MUFAKAT_AUTH_TOKENS=TOKENS), ["snapshot-entries=700", "MUFAKAT_AUTH_TOKENS"])
+
+    assert "from its next start on" in capsys.readouterr().out
+    assert environ_of(shell(), "node1")["MUFAKAT_SNAPSHOT_ENTRIES"] == "500"
+    stop_nodes(shell(), ["node1"])
+    start_nodes(shell(), ["node1"])
+    environ = environ_of(shell(), "node1")
+    assert (environ["MUFAKAT_SNAPSHOT_ENTRIES"], environ["MUFAKAT_AUTH_TOKENS"]) == ("700", TOKENS)
+
+
+def test_switching_peer_tls_advises_a_full_restart_unless_tls_is_optional(
+    shell, request_combined, capsys
+):
+    """In a rolling restart, the first node could not connect to its peers."""
+    up(shell(), request_combined)
+    names = [f"MUFAKAT_PEER_TLS_{each}" for each in ("CERT", "KEY", "CA")]
+    certificates = [f"{name}=/some/file" for name in names]
+
+    for assignments in (certificates, [f"{name}=" for name in names]):
+        set_settings(shell(), assignments)
+        assert "`mufakat down`, then `mufakat up`" in capsys.readouterr().out
+
+    set_settings(shell(), [*certificates, "TLS_OPTIONAL=true"])
+    assert "one after another" in capsys.readouterr().out
+
+
+def test_empty_value_restores_the_default(shell):
+    set_settings(shell(), ["SNAPSHOT_ENTRIES=700"])
+    set_settings(shell(), ["SNAPSHOT_ENTRIES="])
+
+    shown = {row["setting"]: row for row in json.loads(show_settings(shell(), as_json=True))}
+    assert (shown["MUFAKAT_SNAPSHOT_ENTRIES"]["value"], shown["MUFAKAT_SNAPSHOT_ENTRIES"]["from"]) == (
+        "100000",
+        "default",
+    )
+
+
+@pytest.mark.parametrize(
+    ("assignments", "sentence"),
+    [
+        (["SNAPSHOT_ENTRISE=5"], "no setting MUFAKAT_SNAPSHOT_ENTRISE. Do you mean MUFAKAT_SNAPSHOT_ENTRIES?"),
+        (["MAXMEMORY=5"], "no setting MUFAKAT_MAXMEMORY. `mufakat config show` lists them"),
+        (["SNAPSHOT_ENTRIES=many"], "MUFAKAT_SNAPSHOT_ENTRIES: 'many' is not a whole number"),
+        (["SNAPSHOT_ENTRIES=1"], "below the least allowed"),
+        (["NODE_ID=node9"], "MUFAKAT_NODE_ID cannot be set for a cluster"),
+        (["CLUSTER_ID=not an id"], "MUFAKAT_CLUSTER_ID: "),
+        (["HEARTBEAT_MS=300"], "MUFAKAT_ELECTION_TIMEOUT_MIN_MS"),
+        (["LOG_LEVEL"], "MUFAKAT_LOG_LEVEL is not in the environment"),
+        (["CLUSTER_SECRET=a secret of the cluster", "CLUSTER_ID=no id!"], "MUFAKAT_CLUSTER_ID: "),
+    ],
+)
+def test_invalid_settings_are_not_stored(shell, assignments, sentence):
+    with pytest.raises(UsageError, match=sentence):
+        set_settings(shell(), assignments)
+
+    assert (shell().home.cluster(), shell().home.kept_secret()) == (None, "")
+
+
+def test_secret_and_cluster_id_can_only_change_while_the_cluster_is_down(shell, request_combined):
+    """If the home is lost but container volumes remain, the nodes refuse to start without their old cluster id."""
+    up(shell(), request_combined)
+    for assignment in ("CLUSTER_SECRET=another secret of the cluster", "CLUSTER_ID=the-one-of-before"):
+        with pytest.raises(Conflict, match="mufakat down"):
+            set_settings(shell(), [assignment])
+    down(shell(), wipe=False)
+
+    given = shell(MUFAKAT_CLUSTER_SECRET="another secret of the cluster")
+    set_settings(given, ["CLUSTER_SECRET", "CLUSTER_ID=the-one-of-before"])
+    up(shell(), request_combined)
+
+    environ = environ_of(shell(), "node1")
+    assert environ["MUFAKAT_CLUSTER_SECRET"] == "another secret of the cluster"
+    assert environ["MUFAKAT_CLUSTER_ID"] == "the-one-of-before"
+
+
+def test_status_shows_the_authentication_of_the_running_nodes(shell, request_combined):
+    backend = up(shell(), request_combined)
+    set_settings(shell(), ["AUTH_TOKENS=admin:abcdefgh1"])
+
+    shown = status_text(shell().require_backend(), cluster_view_of(backend))
+
+    assert "authentication off (on once the nodes are started again)" in shown
+    assert "Whoever reaches a port may do anything" in shown
+
+
+def test_every_setting_is_either_per_node_or_cluster_wide():
+    """The test also finds listed names that are no longer settings."""
+    settings = {setting.variable for setting in SETTINGS}
+
+    assert settings >= OWN_VARIABLES
+    assert settings - OWN_VARIABLES - set(SHARED) == {"MUFAKAT_CLUSTER_ID", "MUFAKAT_CLUSTER_SECRET"}
+
+
+def test_suggested_command_quotes_a_path_with_a_space(tmp_path, monkeypatch):
+    program = tmp_path / "my programs" / "mufakat"
+    monkeypatch.setattr(sys, "argv", [str(program)])
+    monkeypatch.chdir(tmp_path)
+
+    result = CliRunner().invoke(main, ["status"], env={"MUFAKAT_HOME": str(tmp_path / "home")})
+
+    assert "`'my programs/mufakat' up`" in result.output
+    assert result.exit_code == 4
+
+
+def test_unusable_home_path_gives_a_short_error(tmp_path):
+    (tmp_path / "file").touch()
+
+    for path, exit_code in ((tmp_path / "file", 2), (tmp_path / "file" / "home", 1)):
+        result = CliRunner().invoke(main, ["up", "--mode", "local"], env={"MUFAKAT_HOME": str(path)})
+
+        assert str(path) in result.output
+        assert "MUFAKAT_HOME" in result.output
+        assert result.exit_code == exit_code

@@ -1,0 +1,153 @@
+"""Tests that nodes with the settings in docs/deployment.md form a cluster. Loopback addresses replace the hosts.
+
+These nodes require access tokens, so the examples of docs/security.md also run against them.
+"""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from mufakat_server.services.app import CANNOT_LISTEN_CODE
+from mufakat_server.services.cli.settings import take_env_file
+from mufakat_server.services.launcher.access import own_address
+from mufakat_server.services.launcher.containers import OTHER_VOLUMES
+from tests.cluster.doc_runner import DocRunner
+from tests.cluster.tools import free_node_port, is_ready, wait_until
+from tests.helpers import code_blocks
+
+pytestmark = pytest.mark.cluster
+
+ROOT = Path(__file__).parents[2]
+SETTINGS = "".join(code_blocks("deployment.md", "ini"))
+SYSTEMD = ROOT / "docker" / "systemd"
+UNIT = (SYSTEMD / "mufakat.service").read_text("utf-8")
+#: Limit for the `systemd-analyze security` score (0 to 10). An unrestricted service scores 9.6.
+EXPOSURE_MAX = 1.5
+
+
+def settings_of(number: int, port: int, folder: Path) -> Path:
+    """Writes the /etc/mufakat.env of one host into `folder` and returns its path."""
+    text = SETTINGS.replace("MUFAKAT_NODE_ID=node1", f"MUFAKAT_NODE_ID=node{number}")
+    text = text.replace("MUFAKAT_LISTEN_HOST=10.0.0.1", f"MUFAKAT_LISTEN_HOST=10.0.0.{number}")
+    file = folder / f"{number}.env"
+    # Keep the documented distance between the Redis port and the client port.
+    text = text.replace("6380", str(port - 8000 + 6380))
+    file.write_text(text.replace("10.0.0.", "127.0.0.").replace(":8000", f":{port}"))
+    return file
+
+
+def started_by_systemd(settings: Path) -> tuple[list[str], dict[str, str]]:
+    """Returns the command and the environment with which the systemd unit starts a node."""
+    assert "LoadCredential=settings:/etc/mufakat.env\n" in UNIT
+    unit = UNIT.replace("${CREDENTIALS_DIRECTORY}/settings", str(settings))
+    unit = unit.replace("/var/lib/mufakat", str(settings.with_suffix("")))
+    (arguments,) = re.findall(r"^ExecStart=\S+/mufakat (.*)$", unit, re.MULTILINE)
+    environ = dict(re.findall(r"^Environment=(\w+)=(.*)$", unit, re.MULTILINE))
+    return [sys.executable, "-m", "mufakat_server.services.cli", *arguments.split()], {"PATH": os.environ["PATH"], **environ}
+
+
+def back_up(settings: Path) -> None:
+    """Runs the nightly backup script with the settings of one host."""
+    script = (SYSTEMD / "mufakat-backup").read_text("utf-8")
+    for there, here in {
+        "/var/backups/mufakat": str(settings.with_name("backups")),
+        "/etc/mufakat.env": str(settings),
+        "/opt/mufakat/bin/mufakat": str(Path(sys.executable).with_name("mufakat")),
+    }.items():
+        assert there in script
+        script = script.replace(there, here)
+    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", ""), "cron sends a mail of what it says"
+
+
+def is_healthy(environ: dict[str, str]) -> bool:
+    """Runs the health check of the Dockerfile in the given environment."""
+    image = (ROOT / "docker" / "Dockerfile").read_text("utf-8")
+    (check,) = re.findall(r"^ +CMD (\[.*\])$", image, re.MULTILINE)
+    _, *arguments = json.loads(check)
+    return subprocess.run([sys.executable, *arguments], env=environ, capture_output=True, check=False).returncode == 0
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
+def test_systemd_unit_is_valid_and_has_a_low_exposure_score(tmp_path):
+    unit = tmp_path / "mufakat.service"
+    unit.write_text(UNIT.replace("/opt/mufakat/bin/mufakat", sys.executable).replace("User=mufakat", "User=daemon"))
+
+    verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    judged = subprocess.run(
+        ["systemd-analyze", "security", "--offline=true", f"--threshold={10 * EXPOSURE_MAX:.0f}", unit],
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+
+    assert (verified.returncode, verified.stderr) == (0, "")
+    assert judged.returncode == 0, judged.stdout
+
+
+def test_systemd_restarts_the_node_if_its_address_is_not_available():
+    """During boot, the address may be assigned after the service starts."""
+    assert f"RestartForceExitStatus={CANNOT_LISTEN_CODE}\n" in UNIT
+
+
+def test_settings_file_overrides_the_unit_environment(tmp_path, monkeypatch):
+    """`EnvironmentFile=` has the same precedence. Otherwise a node would ignore the data directory in the file."""
+    monkeypatch.setenv("MUFAKAT_DATA_DIR", "/var/lib/mufakat")
+    file = tmp_path / "mufakat.env"
+    file.write_text("MUFAKAT_DATA_DIR=/data\n")
+
+    take_env_file(file)
+
+    assert os.environ["MUFAKAT_DATA_DIR"] == "/data"
+
+
+@pytest.mark.parametrize(
+    ("environ", "address"),
+    [
+        ({"MUFAKAT_LISTEN_HOST": "10.0.0.1"}, "10.0.0.1:8000"),
+        ({"MUFAKAT_LISTEN_HOST": "0.0.0.0"}, "127.0.0.1:8000"),
+        ({"MUFAKAT_LISTEN_HOST": "10.0.0.1", "MUFAKAT_CLUSTER": "node1=db1:8001"}, "db1:8001"),
+    ],
+)
+def test_backup_connects_to_the_address_of_the_local_node(environ, address):
+    assert own_address(environ) == address
+
+
+def test_single_host_container_uses_documented_settings_and_few_privileges():
+    composed = yaml.safe_load((ROOT / "docker" / "docker-compose.host.yml").read_text("utf-8"))
+
+    (node,) = composed["services"].values()
+
+    assert f"`{node['env_file']}`" in (ROOT / "docs" / "deployment.md").read_text("utf-8")
+    assert (node["network_mode"], node["read_only"], node["cap_drop"]) == ("host", True, ["ALL"])
+    assert "environment" not in node, "it would listen elsewhere than the settings say"
+    assert composed["volumes"].keys() <= OTHER_VOLUMES, "`mufakat down --wipe` would delete it"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="this machine has one loopback address only")
+def test_documented_settings_form_a_cluster_that_requires_tokens(tmp_path):
+    port = free_node_port()
+    with contextlib.ExitStack() as nodes:
+        for number in (1, 2):  # According to the page, two nodes are enough to start.
+            command, environ = started_by_systemd(settings_of(number, port, tmp_path))
+            node = nodes.enter_context(subprocess.Popen(command, cwd=ROOT, env=environ, stderr=subprocess.DEVNULL))
+            nodes.callback(node.kill)
+
+        wait_until(lambda: is_ready(port))
+
+        assert is_healthy({"MUFAKAT_LISTEN_HOST": "127.0.0.1", "MUFAKAT_CLIENT_PORT": str(port)})
+        assert not is_healthy({"MUFAKAT_LISTEN_HOST": "127.0.0.3", "MUFAKAT_CLIENT_PORT": str(port)})
+
+        back_up(tmp_path / "1.env")
+        assert len(list((tmp_path / "backups").glob("lock.[1-7]"))) == 1
+
+        environ = {"PATH": os.environ["PATH"], "CLIENT_TOKEN": "and-this-as-well"}
+        with DocRunner(environ, {"8000": str(port)}) as reader:
+            # Skip the first block, which starts another cluster with tokens.
+            reader.read("security.md", begin=1)

@@ -1,0 +1,158 @@
+"""Tests how the core binds node ids to data directories and admits empty nodes (docs/membership.md)."""
+
+from dataclasses import replace
+
+import pytest
+
+from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
+from mufakat_server.raft.core.membership import described
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
+from mufakat_server.raft.core.types import Configuration, HardState, Role
+from tests.core.joining_walk import PLANTED, Broken, Walk
+from tests.core.replica import (
+    THREE,
+    Disk,
+    Replica,
+    acknowledge,
+    acknowledge_all,
+    entries,
+    heartbeat,
+    settled_leader,
+    vote_request,
+)
+
+# Binding
+
+
+def test_described_changes_only_the_given_fields() -> None:
+    bound = described(THREE, "b", address="host:8001", incarnation="b1", life="life")
+
+    moved = described(bound, "b", address="other:1", life="another")
+
+    assert (moved.address_of("b"), moved.incarnation_of("b"), moved.life) == ("other:1", "b1", "life")
+    assert (moved.address_of("c"), moved.incarnation_of("c")) == ("", "")
+
+
+def test_bound_incarnation_and_group_identity_never_change() -> None:
+    """Two data directories are two servers. The first must be removed before the second is added."""
+    leader = settled_leader()
+    leader.configure(described(THREE, "b", incarnation="b1", life="life"))
+    acknowledge_all(leader)
+    current = leader.core.configuration
+
+    changes = (described(current, "b", incarnation="b2"), replace(current, life="another"), replace(current, life=""))
+    for wanted in changes:
+        with pytest.raises(ConfigurationRefused) as refusal:
+            leader.configure(wanted)
+        assert not isinstance(refusal.value, ConfigurationBusy)
+
+
+def test_binding_an_id_discards_its_earlier_acknowledgements() -> None:
+    """Known bug 63: the acknowledging disk may be lost, and the newly bound disk may be empty. Binding also does
+    not count as contact, or an isolated leader could believe that it has a quorum."""
+    leader = settled_leader()
+    contact_ms = leader.core.progress["b"].acked_sent_ms
+    leader.pass_ms(100)
+
+    leader.configure(described(THREE, "b", incarnation="b2"))
+
+    assert leader.core.progress["b"].match_index == 0
+    assert leader.core.progress["b"].acked_sent_ms == contact_ms
+
+
+def test_empty_disk_under_a_bound_id_receives_the_whole_log() -> None:
+    """The leader must not ignore the node's rejections as stale."""
+    leader = settled_leader()
+    for number in range(5):
+        leader.propose(b"%d" % number)
+        acknowledge_all(leader)
+    leader.configure(described(THREE, "b", incarnation="b2"))
+    empty = Replica("b", Configuration())
+    empty.core.admit(leader.term, "a", empty.now_ms)
+    empty.drain()
+
+    for _ in range(5):
+        found = heartbeat(leader)
+        while found:
+            empty.receive(*(request for request in found if request.to == "b"))
+            leader.receive(*(acknowledge(request) for request in found if request.to == "c"))
+            leader.receive(*empty.sent(AppendEntriesReply, "a"))
+            found = leader.sent(AppendEntries)
+
+    assert leader.core.log.last_index == empty.core.log.last_index
+    assert leader.commands == empty.commands
+    assert empty.core.configuration.incarnation_of("b") == "b2"
+
+
+# Admission
+
+
+def test_admitted_node_grants_no_vote_up_to_the_term_of_its_admission() -> None:
+    """The previous node with this id may have voted in those terms."""
+    node = Replica("a")
+    node.core.admit(4, "b", node.now_ms)
+    node.drain()
+    node.pass_ms(1)
+
+    for term in (3, 4):
+        node.receive(vote_request("c", term, (9, 3)))
+        assert not any(reply.granted for reply in node.sent(RequestVoteReply))
+    node.receive(vote_request("c", 5, (9, 3)))
+
+    assert node.one_sent(RequestVoteReply).granted
+    assert node.disk.hard_state == HardState(5, "c")
+
+
+def test_admitted_node_sends_nothing_before_its_term_is_durable() -> None:
+    """A crash before the write completes would leave the node empty again."""
+    node = Replica("a")
+    node.disk_holds = True
+    node.core.admit(4, "b", node.now_ms)
+    node.drain()
+
+    node.receive(AppendEntries("b", "a", 4, 1, 0, 0, 0))
+    assert node.sent() == []
+    node.sync()
+
+    assert node.disk.hard_state == HardState(4, "b")
+    assert node.one_sent(AppendEntriesReply).success
+
+
+def test_node_admitted_to_a_new_group_campaigns() -> None:
+    """No node has voted or stored anything yet, so the node starts normally."""
+    node = Replica("a", Configuration(("a",)))
+    node.core.admit(0, "a", node.now_ms)
+
+    node.time_out()
+
+    assert node.role is Role.LEADER
+
+
+@pytest.mark.parametrize("disk", [Disk(HardState(1)), Disk(HardState(1), entries(1))])
+def test_only_an_empty_node_is_admitted(disk) -> None:
+    """A node with any stored state still knows its vote."""
+    node = Replica("a", disk=disk)
+
+    with pytest.raises(AssertionError):
+        node.core.admit(2, "b", node.now_ms)
+
+
+# Randomized tests
+
+
+def test_random_walks_with_wiped_disks_lose_no_entry_and_recover() -> None:
+    """Each term has at most one leader, and committed entries never change (docs/membership.md)."""
+    wipes = 0
+    for seed in range(1, 101):
+        walk = Walk(seed)
+        walk.run()
+        wipes += walk.wipes
+
+    assert wipes >= 100
+
+
+@pytest.mark.parametrize("planted", PLANTED)
+def test_random_walks_detect_each_planted_bug(planted) -> None:
+    with pytest.raises(Broken):
+        for seed in range(1, 1_001):
+            Walk(seed, planted).run()

@@ -1,0 +1,67 @@
+"""A `Group` in which a node with an empty disk must be admitted first, as in production."""
+
+import asyncio
+from functools import partial
+from typing import Any
+
+from mufakat_server.raft.joining import Joining
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.storage.incarnation import keep_life, kept_life, take_incarnation
+from mufakat_server.raft.storage.recovery import segment_sequences
+from tests.node.group import Group
+from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles
+
+
+class AdmittingGroup(Group):
+    """`ids` are the founding members. A node's address is `<id>:1`."""
+
+    def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
+        super().__init__(ids, **config)
+        self._admissions: dict[str, asyncio.Task] = {}
+        #: Nodes that act as an earlier release, which has no group identities.
+        self.earlier_version: set[str] = set()
+
+    async def __aenter__(self) -> "AdmittingGroup":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        for id in tuple(self._admissions):
+            await self._stop_admission(id)
+        await super().__aexit__()
+
+    def run(self, id: str, *, joins: bool = False, joins_itself: bool = False, **config: Any) -> RaftNode:
+        """Starts a node as `services.app` does. The node needs admission if its disk is empty."""
+        files = self.files.setdefault(id, MemoryFiles())
+        fresh = not segment_sequences(files.names(MEMORY_DIRECTORY))
+        life = kept_life(MEMORY_DIRECTORY, fresh=fresh, files=files)
+        incarnation = take_incarnation(MEMORY_DIRECTORY, fresh=fresh, files=files)
+        voters = () if joins else self.ids
+        node = self.start(
+            id, voters=voters, must_be_admitted=True, incarnation=incarnation, life=life, **config
+        )
+        admission = Joining(
+            node,
+            incarnation=incarnation,
+            address=f"{id}:1",
+            founders={founder: f"{founder}:1" for founder in self.ids},
+            joins=joins,
+            joins_itself=joins_itself,
+            ask=lambda _, address, request: self.network.ask(id, address.removesuffix(":1"), request),
+            knows_lives=lambda peer: peer in self.nodes and peer not in self.earlier_version,
+            keep_life=partial(keep_life, MEMORY_DIRECTORY, files=files),
+        )
+        self._admissions[id] = asyncio.create_task(admission.run())
+        return node
+
+    async def crash(self, id: str) -> None:
+        await self._stop_admission(id)
+        await super().crash(id)
+
+    def wipe(self, id: str) -> None:
+        """Replaces the node's disk with an empty disk."""
+        self.files[id] = MemoryFiles()
+
+    async def _stop_admission(self, id: str) -> None:
+        task = self._admissions.pop(id)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)

@@ -1,0 +1,366 @@
+"""Tests flow control for commands: the quota of each client and the limit on large commands (raft/flow_control.py)."""
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from mufakat_server.raft import flow_control
+from mufakat_server.raft.errors import NoLeader, NotDone, Overloaded, Stopping
+from mufakat_server.raft.flow_control import (
+    ALONE_MAX,
+    BESIDE_MAX,
+    LARGE_BYTES_MAX,
+    SMALL_BYTES_MAX,
+    Asker,
+    LargeCommands,
+    Share,
+    Sharing,
+)
+from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.replicated.envelope import encode_command
+from tests.helpers import eventually
+from tests.node.group import Group
+from tests.services.queue.server import Queues, queues
+
+#: The size of a command in bytes.
+SIZE = 100
+
+
+class FakeClient:
+    """A client with commands that stay in progress until the test calls `come_back`."""
+
+    def __init__(self, share: Share) -> None:
+        self._share = share
+        self._tasks: list[asyncio.Task[None]] = []
+        self.under_way = 0
+        self.done = 0
+        self.refused: list[Exception] = []
+        self._back = asyncio.Semaphore(0)
+
+    async def ask(self, count: int) -> None:
+        self._tasks += [asyncio.create_task(self._command()) for _ in range(count)]
+        await settled()
+
+    async def come_back(self, count: int) -> None:
+        for _ in range(count):
+            self._back.release()
+        await settled()
+
+    async def cancel(self, first: int, last: int) -> None:
+        for task in self._tasks[first:last]:
+            task.cancel()
+        await settled()
+
+    async def _command(self) -> None:
+        try:
+            if not self._share.may_begin():
+                await self._share.wait_turn(SIZE)
+        except NotDone as refused:
+            self.refused.append(refused)
+            return
+        self.under_way += 1
+        try:
+            await self._back.acquire()
+        finally:
+            self.under_way -= 1
+            self._share.leave()
+        self.done += 1
+
+
+async def settled() -> None:
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+@pytest.fixture
+def here() -> Sharing:
+    return Sharing(10_000, 1 << 20)
+
+
+def asking(here: Sharing) -> FakeClient:
+    return FakeClient(Share(here, Asker()))
+
+
+async def test_busy_client_has_a_small_quota_while_a_light_client_is_active(here: Sharing, monkeypatch):
+    """A single request must not wait behind thousands. The quota grows again when the light client is idle."""
+    busy, other = asking(here), asking(here)
+    await busy.ask(2 * ALONE_MAX)
+
+    await other.ask(1)
+    await other.come_back(1)
+    await busy.come_back(ALONE_MAX)
+    assert busy.under_way == BESIDE_MAX
+
+    monkeypatch.setattr(flow_control, "BESIDE_SECONDS", -1.0)
+    await busy.come_back(1)
+    assert busy.under_way == ALONE_MAX - 1
+
+
+async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another(here: Sharing):
+    """For example, a busy queue worker also renews locks on the same stream."""
+    client = Asker()
+    queue, lock, other = FakeClient(Share(here, client)), FakeClient(Share(here, client)), asking(here)
+    await queue.ask(2 * ALONE_MAX)
+    await other.ask(2 * ALONE_MAX)
+
+    await lock.ask(1)
+    await lock.come_back(1)
+    await other.come_back(ALONE_MAX)
+
+    assert other.under_way == ALONE_MAX
+
+
+async def test_busy_client_with_slow_commands_still_counts_as_busy(here: Sharing, monkeypatch):
+    monkeypatch.setattr(flow_control, "BESIDE_SECONDS", 0.001)
+    one, other = asking(here), asking(here)
+    await one.ask(2 * ALONE_MAX)
+    await other.ask(2 * ALONE_MAX)
+    await asyncio.sleep(0.01)
+
+    await one.come_back(1)
+    await other.come_back(1)
+
+    assert (one.under_way, other.under_way) == (ALONE_MAX, ALONE_MAX)
+
+
+async def test_new_command_does_not_overtake_a_command_that_was_just_woken(here: Sharing):
+    share = Share(here, Asker())
+    order: list[int] = []
+
+    async def ask(number: int) -> None:
+        if not share.may_begin():
+            await share.wait_turn(SIZE)
+        order.append(number)
+
+    for _ in range(ALONE_MAX):
+        assert share.may_begin()
+    waiting = asyncio.create_task(ask(1))
+    await settled()
+    # In one iteration of the event loop, a free slot goes to the first waiter and new commands arrive.
+    share.leave()
+    share.leave()
+    later = asyncio.create_task(ask(2))
+    later_still = asyncio.create_task(ask(3))
+    await settled()
+    share.leave()
+    await asyncio.gather(waiting, later, later_still)
+
+    assert order == [1, 2, 3]
+
+
+async def test_waiting_commands_of_one_client_are_limited():
+    """A client that overloads the group gets errors before the node runs out of memory."""
+    busy = asking(Sharing(10_000, 1_000 * SIZE))
+    await busy.ask(ALONE_MAX + 1_010)
+
+    assert len(busy.refused) == 10
+    assert all(isinstance(each, Overloaded) for each in busy.refused)
+
+    await busy.come_back(ALONE_MAX + 1_000)
+    assert busy.done == ALONE_MAX + 1_000
+
+
+async def test_command_that_waits_too_long_is_rejected(here: Sharing, monkeypatch):
+    """The client must get `Overloaded` before it concludes that the node is dead."""
+    monkeypatch.setattr(flow_control, "TURN_SECONDS_MAX", -1.0)
+    busy = asking(here)
+    await busy.ask(ALONE_MAX + flow_control.REFUSED_MAX + 1)
+
+    await busy.come_back(1)
+
+    assert busy.under_way == ALONE_MAX
+    assert [type(each) for each in busy.refused] == [Overloaded] * flow_control.REFUSED_MAX
+
+
+async def test_cancelled_waiter_leaks_no_slot(here: Sharing):
+    """This includes a waiter that is cancelled just as it gets a slot."""
+    busy = asking(here)
+    await busy.ask(ALONE_MAX + 30)
+
+    await busy.cancel(ALONE_MAX, ALONE_MAX + 10)
+    busy._back.release()
+    busy._back.release()
+    await busy.cancel(ALONE_MAX + 10, ALONE_MAX + 20)
+    await busy.come_back(ALONE_MAX + 30)
+
+    assert busy.under_way == 0
+    assert busy.done == ALONE_MAX + 10
+
+
+async def under_way(served: Queues, expected: int) -> int:
+    """Floods a stream with commands and returns how many are proposed at once. Waits for at least `expected`."""
+    socket = await served.client.ws_connect("/stream")
+    before = served.node.proposed
+    served.node.open.clear()
+    await socket.send_json([[number, "queue.enq", {"value": number}] for number in range(1, 2 * ALONE_MAX)])
+    await eventually(lambda: served.node.proposed - before >= expected)
+    await settled()
+    count = served.node.proposed - before
+    served.node.open.set()
+    await socket.close()
+    return count
+
+
+async def test_busy_stream_leaves_capacity_for_http_clients():
+    async with queues() as served:
+        alone = await under_way(served, ALONE_MAX)
+        await served.ok("enq", {"value": 1})
+        beside = await under_way(served, BESIDE_MAX)
+
+    assert (alone, beside) == (ALONE_MAX, BESIDE_MAX)
+
+
+async def test_waiting_commands_of_a_disconnected_client_are_dropped(monkeypatch):
+    """The node must not deliver messages to a disconnected client or do other work for it."""
+    monkeypatch.setattr(flow_control, "ALONE_MAX", 2)
+    async with queues() as served:
+        served.node.apply(encode_command(Enqueue("default", b"1")))
+        socket = await served.client.ws_connect("/stream")
+        served.node.open.clear()
+        await socket.send_json([[number, "queue.deq", {}] for number in range(1, 101)])
+        await eventually(lambda: served.node.proposed == 2)
+        await socket.close()
+        await eventually(lambda: not served.host.metrics.mufakat_streams.rows()[()])
+        queue = served.node.machine.inner.store.queues["default"]
+
+        served.node.open.set()
+        await eventually(lambda: queue.counters.delivered == 1 and queue.ready == 1)
+
+        # Two dequeues were already proposed. One of them got the message, so a third command requeued it.
+        assert served.node.proposed == 2 + 1
+        assert not served.host.sharing._count
+
+
+# Large commands, with a fake log
+
+MIB = 1 << 20
+
+
+class Log:
+    """A fake log with the pending commands by name. The test completes each command."""
+
+    def __init__(self) -> None:
+        self.under_way: dict[str, asyncio.Future[str]] = {}
+
+    async def propose(self, name: str) -> str:
+        self.under_way[name] = asyncio.get_running_loop().create_future()
+        try:
+            return await self.under_way[name]
+        finally:
+            del self.under_way[name]
+
+
+async def begun(large: LargeCommands, log: Log, sizes: dict[str, int]) -> dict[str, asyncio.Task[str]]:
+    tasks = {
+        name: asyncio.create_task(large.in_turn(size, partial(log.propose, name))) for name, size in sizes.items()
+    }
+    await settled()
+    return tasks
+
+
+async def test_large_commands_in_progress_are_limited_in_bytes_and_start_in_order() -> None:
+    large, log = LargeCommands(64 * MIB), Log()
+    tasks = await begun(large, log, {"a": MIB // 2, "b": MIB // 2, "c": MIB // 4, "d": 2 * MIB, "e": MIB // 4})
+    seen = [list(log.under_way)]
+    for name in ("b", "a", "c", "d"):
+        log.under_way[name].set_result(name)
+        await settled()
+        seen.append(list(log.under_way))
+
+    assert [["a", "b"], ["a", "c"], ["c"], ["d"], ["e"]] == seen
+    tasks["e"].cancel()
+
+
+async def test_large_command_that_waits_too_long_is_rejected_and_later_ones_proceed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    large, log = LargeCommands(64 * MIB), Log()
+    await begun(large, log, {"a": MIB})
+    monkeypatch.setattr(flow_control, "TURN_SECONDS_MAX", 0)
+    late = (await begun(large, log, {"b": MIB}))["b"]
+    with pytest.raises(Overloaded):
+        await late
+    monkeypatch.undo()
+    await begun(large, log, {"c": MIB})
+    log.under_way["a"].set_result("a")
+    await settled()
+
+    assert ["c"] == list(log.under_way)
+
+
+async def test_cancelled_large_command_still_counts_until_it_completes() -> None:
+    """Otherwise clients that time out and retry would fill the log."""
+    large, log = LargeCommands(64 * MIB), Log()
+    tasks = await begun(large, log, {"a": MIB, "b": MIB})
+
+    tasks["a"].cancel()
+    await settled()
+    assert ["a"] == list(log.under_way)
+
+    log.under_way["a"].set_result("a")
+    await settled()
+    assert ["b"] == list(log.under_way)
+
+
+async def test_waiter_that_is_cancelled_as_it_is_woken_wakes_the_next_waiter() -> None:
+    large, log = LargeCommands(64 * MIB), Log()
+    tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB})
+
+    turn = large._waiting[0][0]
+    log.under_way["a"].set_result("a")
+    while not turn.done():  # noqa: ASYNC110 - the test needs the exact iteration
+        await asyncio.sleep(0)
+    tasks["b"].cancel()
+    await settled()
+
+    assert ["c"] == list(log.under_way)
+
+
+async def test_all_waiting_large_commands_fail_at_once_without_a_leader() -> None:
+    large, log = LargeCommands(64 * MIB), Log()
+    tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB})
+
+    log.under_way["a"].set_exception(NoLeader("nobody leads"))
+    outcomes = await asyncio.gather(*tasks.values(), return_exceptions=True)
+
+    assert [NoLeader] * 3 == [type(each) for each in outcomes]
+
+
+async def test_waiting_large_commands_are_limited_in_bytes() -> None:
+    large, log = LargeCommands(3 * MIB), Log()
+    tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB, "d": MIB})
+
+    assert [False, False, False, True] == [task.done() for task in tasks.values()]
+    assert isinstance(tasks["d"].exception(), Overloaded)
+
+
+async def test_small_command_overtakes_waiting_large_commands() -> None:
+    async with Group() as group:
+        leader = await group.leader()
+        sizes = [LARGE_BYTES_MAX] * 5
+        large = [asyncio.create_task(leader.propose(b"x" * size)) for size in sizes]
+        await asyncio.sleep(0)
+        await leader.propose(b"x" * SMALL_BYTES_MAX)
+
+        assert not all(task.done() for task in large)
+        assert 6 == max(await asyncio.gather(*large))
+
+
+async def test_small_command_does_not_overtake_a_large_command_that_need_not_wait() -> None:
+    async with Group() as group:
+        leader = await group.leader()
+
+        assert [1, 2] == await asyncio.gather(leader.propose(b"x" * LARGE_BYTES_MAX), leader.propose(b"x"))
+
+
+async def test_stopping_node_fails_the_waiting_large_commands() -> None:
+    async with Group() as group:
+        leader = await group.leader()
+        group.network.isolate(leader.id)
+        tasks = [asyncio.create_task(leader.propose(b"x" * LARGE_BYTES_MAX)) for _ in range(3)]
+        await asyncio.sleep(0)
+        await leader.stop(handover_s=0)
+        _, *waited = await asyncio.gather(*tasks, return_exceptions=True)
+
+        assert [Stopping] * 2 == [type(each) for each in waited]

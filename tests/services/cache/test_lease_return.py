@@ -1,0 +1,134 @@
+"""Tests that a node returns a fill lease (the right to compute an absent value) if no caller receives it."""
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import Any
+
+from aiohttp import web
+
+from mufakat_server.common.web import has_hung_up
+from mufakat_server.raft.errors import NoLeader, Stopping
+from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.replicated.commands import Fill
+from mufakat_server.services.http import routes
+from mufakat_server.services.replicated import cancellations
+from tests.helpers import eventually
+from tests.services.cluster import Cluster
+
+
+def lines(cluster: Cluster, node: str = "node1") -> FillLines:
+    return cluster.hosts[node].parts[FillLines]
+
+
+def token(cluster: Cluster, key: str = "k") -> int | None:
+    """Returns the token of the key's current lease, or None."""
+    return cluster.replica().machine.inner.lease_token(key)
+
+
+async def test_lease_is_returned_if_the_connection_closes_before_the_response(cluster):
+    """Without handler cancellation, the handler must notice the disconnect, as when both events coincide."""
+    cluster.log.way = asyncio.Event()
+    server = cluster.clients["node1"].server
+    server.runner.server.handler_cancellation = False
+    _, writer = await asyncio.open_connection(server.host, server.port)
+    body = b'{"key":"k","wait":30}'
+    writer.write(
+        b"POST /cache/get HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+        b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
+    )
+    await eventually(lambda: token(cluster) == 1)
+    writer.close()
+    await eventually(lambda: all(each.transport is None for each in server.runner.server.connections))
+
+    cluster.log.way.set()
+
+    await eventually(lambda: cluster.log.index == 2)
+    assert token(cluster) is None
+    assert lines(cluster)._given == {}
+
+
+async def test_lease_is_returned_if_the_client_hangs_up_just_before_the_write(cluster, monkeypatch):
+    """Under load, the event loop may not have noticed the disconnect yet, so the write itself would succeed."""
+    server = cluster.clients["node1"].server
+    with socket.create_connection((server.host, server.port)) as client:
+
+        def hang_up_and_look(request: web.Request, ask: Callable[[Any], bool]) -> bool:
+            client.close()
+            return has_hung_up(request, ask)
+
+        monkeypatch.setattr(routes, "has_hung_up", hang_up_and_look)
+        client.sendall(b"GET /cache/read?key=k&wait=30 HTTP/1.1\r\nHost: localhost\r\n\r\n")
+
+        await eventually(lambda: cluster.log.index == 2)
+
+    assert token(cluster) is None
+
+
+async def test_lease_from_a_fill_that_is_applied_late_is_returned(cluster):
+    """After an unknown outcome, the entry may be applied when no caller is waiting any more."""
+    cluster.log.apply(Fill("k", "node1", 300_000, "node1:boot", ""))
+
+    assert token(cluster) == 1
+    await eventually(lambda: token(cluster) is None)
+
+
+async def test_leases_of_many_disconnected_callers_are_returned_in_few_entries(cluster):
+    """A mass disconnect must not cost one log entry per lease."""
+    cluster.log.way = asyncio.Event()
+    keys = [f"k{number}" for number in range(300)]
+    callers = [asyncio.create_task(lines(cluster).read(key, lease_ms=300_000, wait_s=30)) for key in keys]
+    await eventually(lambda: cluster.log.index == len(keys))
+    for caller in callers:
+        caller.cancel()
+    await asyncio.gather(*callers, return_exceptions=True)
+
+    cluster.log.way.set()
+
+    await eventually(lambda: cluster.metric("cache_fill_leases") == 0)
+    assert cluster.log.index <= len(keys) + 3
+
+
+async def test_leases_from_a_snapshot_are_returned_if_they_have_no_caller(cluster):
+    """The snapshot skips the entries that granted the leases to this node."""
+    kept = await cluster.post("/cache/get", {"key": "kept", "lease_ttl": 300})
+
+    with cluster.replica().behind_a_snapshot():
+        cluster.log.apply(Fill("lost", "node1", 300_000, "node1:boot", ""))
+        cluster.log.apply(Fill("others", "node2", 300_000, "node2:before", ""))
+
+    await eventually(lambda: token(cluster, "lost") is None)
+    assert (token(cluster, "kept"), token(cluster, "others")) == (kept["lease"], 3)
+
+
+async def test_closed_node_stops_retrying_to_return_a_lease(cluster):
+    answer = await lines(cluster).read("k", lease_ms=300_000, wait_s=0)
+    cluster.log.broken = Stopping("stopping")
+    cluster.replica().close(cluster.log.broken)
+
+    lines(cluster).undo("k", answer["lease"])
+
+    await eventually(lambda: not cluster.hosts["node1"].background)
+    assert token(cluster) == 1
+
+
+async def test_stopping_node_responds_at_once_and_returns_its_leases(cluster, monkeypatch):
+    """No lease is leaked, even if the leader changes while a `Fill` is in progress."""
+    monkeypatch.setattr(cancellations, "RETRY_S", 0.01)
+    cluster.log.way = asyncio.Event()
+    bodies = [{"key": key, "wait": 300} for key in ("k", "l")]
+    asked = [asyncio.create_task(cluster.post("/cache/get", body, status=503)) for body in bodies]
+    await eventually(lambda: cluster.metric("cache_fill_leases") == 2)
+
+    cluster.replica().close(Stopping("stopping"))
+    assert [(await each)["reason"] for each in asked] == ["stopping"] * 2
+    assert (await cluster.post("/cache/get", {"key": "late", "wait": 300}, status=503))["reason"] == "stopping"
+    leaving = cluster.replica().leave()
+    await asyncio.sleep(0)
+    cluster.log.broken = NoLeader("changing hands")
+    cluster.log.way.set()
+    await eventually(lambda: len(lines(cluster)._owed) == 2)
+    cluster.log.broken = None
+
+    await leaving
+    assert (token(cluster), token(cluster, "l")) == (None, None)

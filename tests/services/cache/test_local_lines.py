@@ -1,0 +1,129 @@
+"""Tests that a node's locally cached lines are bounded in number and in bytes under every eviction policy."""
+
+import sys
+from collections import OrderedDict
+from random import Random
+
+import pytest
+
+from mufakat_server.common.config import Settings, SettingsError
+from mufakat_server.common.metrics import Metrics
+from mufakat_server.common.parsers import CACHE_POLICIES
+from mufakat_server.services.cache import operations as routes
+from mufakat_server.services.cache.local.coherence import Coherence
+from mufakat_server.services.cache.local.held import HeldLine, HeldLines, make_held_lines
+from mufakat_server.services.cache.replicated.commands import Fill, Put
+from mufakat_server.services.node.context import NodeContext
+from tests.services.cluster import Replica, SharedLog
+
+
+def held_lines(policy: str, *, lines_max: int = 100, bytes_max: int = 1 << 30) -> HeldLines:
+    settings = Settings(cache_policy=policy, cache_lines_max=lines_max, cache_lines_bytes_max=bytes_max)
+    return make_held_lines(settings)
+
+
+def test_lru_matches_the_reference_model():
+    chance, held, twin = Random(3), held_lines("lru", lines_max=20, bytes_max=600), OrderedDict()
+
+    for _ in range(5_000):
+        key, size = f"k{chance.randrange(60)}", chance.randrange(1, 90)
+        what = chance.random()
+        if what < 0.2:
+            held.drop(key)
+            twin.pop(key, None)
+        elif what < 0.6 and key in twin:
+            held.touch(key)
+            twin.move_to_end(key)
+        else:
+            held.put(key, HeldLine(1, size))
+            twin.pop(key, None)
+            twin[key] = size
+            while len(twin) > 20 or sum(twin.values()) > 600:
+                twin.popitem(last=False)
+
+        assert {f"k{number}" for number in range(60) if held.find(f"k{number}")} == set(twin)
+        assert held.bytes == sum(twin.values())
+
+
+@pytest.mark.parametrize("policy", CACHE_POLICIES)
+def test_line_and_byte_limits_are_never_exceeded(policy):
+    """The byte count also matches the stored lines, and a dropped line is not found."""
+    chance, held = Random(4), held_lines(policy, lines_max=30, bytes_max=1_500)
+    keys = [f"k{number}" for number in range(200)]
+
+    for _ in range(20_000):
+        key = keys[int(chance.random() ** 3 * len(keys))]
+        granted = held.find(key)
+        if chance.random() < 0.05:
+            held.drop(key)
+            assert held.find(key) is None
+        elif granted is not None and chance.random() < 0.9:
+            held.touch(key)
+        else:
+            held.put(key, HeldLine(1, chance.randrange(1, 120)))
+
+        assert len(held) <= 30
+        assert held.bytes <= 1_500
+    assert len(held) > 10
+    assert held.bytes == sum(granted.size for granted in map(held.find, keys) if granted)
+
+
+@pytest.mark.parametrize("policy", CACHE_POLICIES)
+def test_oversized_line_is_not_cached_and_evicts_nothing(policy):
+    held = held_lines(policy, bytes_max=2_000)
+    held.put("small", HeldLine(1, 100))
+
+    held.put("large", HeldLine(2, 2_001))
+
+    assert held.find("large") is None
+    assert held.find("small") is not None
+
+
+def test_tinylfu_keeps_hot_keys_during_a_scan():
+    """LRU loses all hot keys in the same scan."""
+    left = {}
+    for policy in CACHE_POLICIES:
+        held = held_lines(policy, lines_max=100)
+        for _ in range(20):
+            for number in range(50):
+                if held.find(f"hot{number}"):
+                    held.touch(f"hot{number}")
+                else:
+                    held.put(f"hot{number}", HeldLine(1, 10))
+
+        for number in range(5_000):
+            held.put(f"scan{number}", HeldLine(1, 10))
+
+        left[policy] = sum(held.find(f"hot{number}") is not None for number in range(50))
+
+    assert left["lru"] == 0
+    assert left["w-tinylfu"] >= 45
+
+
+def test_missing_policy_package_raises_an_error_that_names_the_setting(monkeypatch):
+    """The error must not be a bare `ImportError`, and LRU must still work."""
+    monkeypatch.setitem(sys.modules, "theine_core", None)
+
+    with pytest.raises(SettingsError, match=r"MUFAKAT_CACHE_POLICY.*theine-core"):
+        held_lines("w-tinylfu")
+    held_lines("lru").put("a", HeldLine(1, 10))
+
+
+async def test_node_respects_cache_lines_max():
+    """An evicted line can be read again with an ordinary fill."""
+    log = SharedLog("cache")
+    node = Replica("node1", log)
+    context = NodeContext(Settings(cache_lines_max=1), Metrics(), "boot", {"cache": node})
+    routes.attach(context, node)
+    coherence = context.parts[Coherence]
+
+    for key in ("a", "b"):
+        written = log.apply(Put(key, b"1", "node1"))["node1"]
+        coherence.grant(key, written["version"])
+
+    assert coherence.may_serve("a") is None
+    assert coherence.may_serve("b") is not None
+    filled = log.apply(Fill("a", "node1"))["node1"]
+    coherence.grant("a", filled["version"])
+    assert filled["state"] == "M"
+    assert coherence.may_serve("a") is not None

@@ -1,0 +1,114 @@
+"""Tests that writes from the same iteration of the event loop share a log entry without visible side effects."""
+
+import asyncio
+from functools import partial
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from mufakat_server.raft import flow_control
+from mufakat_server.raft.errors import NoLeader
+from mufakat_server.raft.flow_control import ALONE_MAX
+from mufakat_server.services.cache.writing import SHARED_BYTES_MAX, WriteBatcher
+from tests.services.cache.tools import NODES
+from tests.services.over_stream import OverStream
+
+
+@pytest.fixture
+def write_batcher(cluster):
+    return cluster.hosts["node1"].parts[WriteBatcher]
+
+
+def item(key: str, value: bytes = b"1", ttl_ms: int | None = None) -> tuple[str, bytes, int | None, None]:
+    return key, value, ttl_ms, None
+
+
+async def test_batched_writes_are_one_entry_and_visible_on_every_node(cluster, write_batcher):
+    index = cluster.log.index
+
+    written = [write_batcher.write(item(key, ttl_ms=ttl_ms)) for key, ttl_ms in (("a", None), ("b", 5000))]
+    answers = await asyncio.gather(*written)
+
+    assert answers == [{"ok": True, "version": index + 1, "state": "M"}] * 2
+    assert cluster.log.index == index + 1
+    for node in NODES:
+        read = (await cluster.post("/cache/mget", {"keys": ["a", "b"]}, node))["items"]
+        assert [each["val"] for each in read] == [1, 1]
+
+
+async def test_writes_to_the_same_key_get_different_versions(cluster, write_batcher):
+    """Otherwise the first writer could use its version in a compare-and-set to overwrite the second value."""
+    items = [item("a", b"1"), item("b", b"2"), item("a", b"3")]
+    first, beside, second = [write_batcher.write(each) for each in items]
+
+    assert (await first)["version"] == (await beside)["version"] == (await second)["version"] - 1
+    assert (await cluster.post("/cache/get", {"key": "a"}))["val"] == 3
+
+
+async def test_a_large_value_has_an_entry_of_its_own(cluster, write_batcher):
+    index = cluster.log.index
+    large = b"1" * SHARED_BYTES_MAX
+
+    await asyncio.gather(*(write_batcher.write(item(key, value)) for key, value in (("a", b"1"), ("b", large))))
+
+    assert cluster.log.index == index + 2
+
+
+async def test_error_reaches_every_writer_in_the_batch(cluster, write_batcher):
+    cluster.replica().troubles = [NoLeader("nobody leads")]
+
+    written = [write_batcher.write(item(key)) for key in "ab"]
+
+    for each in written:
+        with pytest.raises(NoLeader):
+            await each
+
+
+@pytest.mark.parametrize("over", [OverStream])
+async def test_cancelled_writer_does_not_affect_the_rest_of_the_batch(cluster):
+    cluster.log.way, is_proposed = asyncio.Event(), asyncio.Event()
+    cluster.replica().before_append = is_proposed.set
+    leaving, staying = [
+        asyncio.ensure_future(cluster.post("/cache/put", {"key": key, "val": 1})) for key in ("a", "b")
+    ]
+    await is_proposed.wait()
+    leaving.cancel()
+    cluster.log.way.set()
+
+    assert (await staying)["ok"]
+    assert cluster.log.index == 1, "they shared an entry"
+
+
+@pytest.mark.parametrize("over", [OverStream])
+@pytest.mark.parametrize("under_way_max", [ALONE_MAX, 2])
+@pytest.mark.parametrize("seed", range(20))
+async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_way_max, monkeypatch):
+    """The order also holds if the stream sends more requests than flow control admits at once."""
+    monkeypatch.setattr(flow_control, "ALONE_MAX", under_way_max)
+    cluster.log.way = SimpleNamespace(wait=partial(asyncio.sleep, 0))
+    # The first request opens the stream.
+    await cluster.post("/cache/delete", {"key": "a"})
+    random, asked, values = Random(seed), [], {}
+    for number in range(random.choice((12, 100))):
+        key, way = random.choice("abc"), random.choice(("put", "put", "mput", "incr", "delete", "invalidate"))
+        if way == "put":
+            asked.append((way, {"key": key, "val": number, "tags": [key]}))
+            values[key] = number
+        elif way == "invalidate":
+            asked += [("put", {"key": key, "val": number, "tags": [key]}), (way, {"tag": key})]
+            values.pop(key, None)
+        elif way == "mput":
+            asked.append((way, {"items": [{"key": each, "val": number} for each in "ab"]}))
+            values |= dict.fromkeys("ab", number)
+        elif way == "incr":
+            asked.append((way, {"key": key}))
+            values[key] = values.get(key, 0) + 1
+        else:
+            asked.append((way, {"key": key}))
+            values.pop(key, None)
+
+    await asyncio.gather(*(cluster.post(f"/cache/{way}", body) for way, body in asked))
+
+    items = (await cluster.post("/cache/mget", {"keys": list("abc")}))["items"]
+    assert {each["key"]: each["val"] for each in items if each["hit"]} == values

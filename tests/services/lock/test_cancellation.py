@@ -1,0 +1,315 @@
+"""Tests waits that lose their client, node or quorum, in cases that the random disconnect test cannot distinguish.
+
+No lock may stay with a disconnected client, and a client that receives `ok` must hold the lock.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from mufakat_server.common.runtime import Background
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.state_machine import VERSION_0
+from mufakat_server.services.lock.local.absent_nodes import LOOK_S, RETRY_S, absent_nodes, clear_lines
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
+from mufakat_server.services.lock.replicated.machine import LockMachine
+from mufakat_server.services.operations.catalogue import SERVICES
+from mufakat_server.services.replicated import cancellations as withdrawals_module
+from mufakat_server.services.replicated.cancellations import Cancellations
+from mufakat_server.services.replicated.machine import ReplicatedMachine
+from mufakat_server.services.replicated.versions import RaiseVersion
+from tests.helpers import eventually
+
+BODY = {"key": "k", "client_id": "b", "wait": 60}
+STOPPING = Stopping("this node is stopping")
+
+
+async def in_line(cluster: Any, count: int) -> None:
+    await eventually(lambda: cluster.machine.status("k")["queue_length"] == count)
+
+
+class TestDisconnectedClients:
+    async def test_many_cancellations_share_an_entry(self, cluster):
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        waiting = [
+            asyncio.create_task(cluster.post("/lock/acquire", {**BODY, "client_id": f"b{number}"}))
+            for number in range(40)
+        ]
+        await in_line(cluster, 40)
+        before = cluster.log.index
+        cluster.replica().troubles = [NoLeader("none")]
+
+        for each in waiting:
+            each.cancel()
+
+        await in_line(cluster, 0)
+        assert cluster.log.index - before <= 3
+
+    async def test_all_keys_of_a_request_are_cancelled_in_one_entry(self, cluster, monkeypatch):
+        """Version 7 ends only the named holds, so a retry between two entries would find only some locks."""
+        monkeypatch.setattr(withdrawals_module, "WITHDRAWN_PER_ENTRY_MAX", 3)
+        cluster.log.apply(RaiseVersion(7))
+        host, replica, holds_seen = cluster.hosts["node1"], cluster.replica(), []
+
+        def count_holds() -> None:
+            holds_seen.append(cluster.machine.statistics().holds)
+            replica.before_append = count_holds
+
+        replica.before_append = count_holds
+        for owner in "ab":
+            locks = ((f"{owner}1", True), (f"{owner}2", True))
+            cluster.log.apply(AcquireMany(locks, owner, None, 60_000, host.new_waiter_id(), "node1", host.boot))
+
+        await eventually(lambda: not cluster.machine.statistics().holds)
+        assert holds_seen == [4, 2]
+
+    @pytest.mark.parametrize("is_held", [True, False])
+    async def test_lock_granted_to_a_request_without_a_client_is_released(self, cluster, is_held):
+        """The cancellation overtook the request, which then joins the wait list or gets the lock immediately."""
+        if is_held:
+            await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        host = cluster.hosts["node1"]
+        cluster.log.apply(Acquire("k", "b", True, None, 60_000, host.new_waiter_id(), "node1", host.boot))
+
+        await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
+
+        await eventually(lambda: not cluster.machine.status("k")["held"])
+
+
+class TestNodesAndQuorums:
+    async def test_wait_continues_after_an_unknown_outcome(self, cluster):
+        """The leader fails during the proposal. The node can safely propose again, so the client sees no error."""
+        cluster.replica().troubles = [OutcomeUnknown("lost"), NoLeader("none")]
+
+        granted = await cluster.post("/lock/acquire", BODY)
+
+        assert granted["token"] == 1
+
+    async def test_first_attempt_without_a_leader_returns_no_leader(self, cluster):
+        cluster.replica().troubles = [NoLeader("none")]
+
+        answer = await cluster.post("/lock/acquire", BODY, status=503)
+
+        assert answer["reason"] == "no_leader"
+        assert cluster.log.index == 0
+
+    async def test_node_finds_a_grant_in_an_installed_snapshot(self, cluster):
+        """The snapshot skips the entry that granted the lock."""
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        granted = asyncio.create_task(cluster.post("/lock/acquire", BODY))
+        standing = asyncio.create_task(cluster.post("/lock/acquire", {**BODY, "client_id": "c"}))
+        await in_line(cluster, 2)
+
+        with cluster.replica().behind_a_snapshot():
+            cluster.log.apply(Release("k", "a"))
+
+        assert (await granted)["token"] == 2
+        assert not standing.done()
+        await cluster.post("/lock/release", {"key": "k", "client_id": "b"})
+        assert (await standing)["token"] == 3
+
+    async def test_stopping_node_fails_its_waiters_and_cancels_them_in_one_entry(self, cluster):
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        waiting = [
+            asyncio.create_task(cluster.post("/lock/acquire", {**BODY, "client_id": owner}, status=503))
+            for owner in ("b", "c")
+        ]
+        await in_line(cluster, 2)
+        replica, before = cluster.replica(), cluster.log.index
+
+        replica.close(STOPPING)
+        await replica.leave()
+
+        assert [answer["reason"] for answer in await asyncio.gather(*waiting)] == ["stopping", "stopping"]
+        assert cluster.machine.status("k")["queue_length"] == 0
+        assert cluster.log.index == before + 1
+
+    async def test_leader_finds_absent_nodes(self, cluster):
+        """A node with waiters is absent if its silence has reached the limit, or if it is no longer a member."""
+        cluster.log.apply(Acquire("k", "a"))
+        for owner, node in (("b", "node2"), ("c", "node3"), ("d", "node4"), ("e", "node1")):
+            cluster.log.apply(Acquire("k", owner, True, None, 60_000, owner, node, "boot"))
+        node = Leader(cluster.replica().machine, {"node2": 1_999, "node3": 2_000, "node5": 9_999})
+
+        assert absent_nodes(node, 2_000) == ["node3", "node4"]
+
+    async def test_waiters_of_a_node_that_has_returned_are_not_dropped(self, cluster):
+        """The leader itself was isolated. After it reconnects, it must check again before it retries the proposal."""
+        cluster.log.apply(Acquire("k", "a"))
+        cluster.log.apply(Acquire("k", "b", True, None, 60_000, "b", "node2", "boot"))
+        node = Leader(cluster.replica().machine, {"node2": 2_000})
+        node.troubles = [None, NoLeader("none")]
+        node.on_trouble = lambda: node.silences.update(node2=0)
+        node.carry_out = cluster.log.append
+
+        clearing = asyncio.create_task(clear_lines(cluster.hosts["node1"], node))
+        await asyncio.sleep(LOOK_S + 2 * RETRY_S)
+        clearing.cancel()
+
+        assert node.troubles == []
+        assert cluster.machine.status("k")["queue_length"] == 1
+
+
+class TestNodesThatStop:
+    async def test_grant_just_before_the_stop_is_not_cancelled(self, cluster):
+        """The grant is applied in the same iteration of the event loop in which the node closes."""
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        asking = asyncio.create_task(cluster.post("/lock/acquire", BODY))
+        await in_line(cluster, 1)
+
+        cluster.log.apply(Release("k", "a"))
+        cluster.replica().close(STOPPING)
+        await cluster.replica().leave()
+
+        assert (await asking)["token"] == 2
+        assert cluster.machine.status("k")["holders"][0]["owner"] == "b"
+
+    async def test_unknown_outcome_is_not_reported_as_a_definite_failure(self, cluster):
+        replica = cluster.replica()
+
+        def stops(command: bytes) -> RaftError:
+            replica.close(STOPPING)
+            return replica.lose(command)
+
+        replica.troubles = [stops]
+
+        answer = await cluster.post("/lock/acquire", BODY, status=504)
+
+        assert answer["reason"] == "outcome_unknown"
+        await eventually(lambda: not cluster.machine.status("k")["held"])
+
+    async def test_grant_of_the_first_attempt_is_returned_during_the_second(self, cluster):
+        """The node closes while the second attempt looks for a leader. The grant must not be cancelled."""
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        replica = cluster.replica()
+
+        def closes(_: bytes) -> RaftError:
+            cluster.log.apply(Release("k", "a"))
+            replica.close(STOPPING)
+            return NoLeader("none")
+
+        replica.troubles = [replica.lose, closes]
+
+        assert (await cluster.post("/lock/acquire", BODY))["token"] == 2
+        assert cluster.machine.status("k")["held"]
+
+
+class TestRetriedProposals:
+    async def test_grant_between_two_attempts_is_returned_and_not_cancelled(self, cluster):
+        """The first attempt has an unknown outcome but takes effect. The second attempt finds no leader."""
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+        replica = cluster.replica()
+
+        def frees(_: bytes) -> RaftError:
+            # The lock is released during the pause before the next attempt. A cancellation would first find no
+            # leader.
+            asyncio.get_running_loop().call_later(0.03, cluster.log.apply, Release("k", "a"))
+            return NoLeader("none")
+
+        replica.troubles = [replica.lose, frees, NoLeader("none")]
+
+        granted = await cluster.post("/lock/acquire", BODY)
+        await asyncio.sleep(0.5)
+
+        assert granted["ok"]
+        assert [held["owner"] for held in cluster.machine.status("k")["holders"]] == ["b"]
+
+
+class TestLogsOfVersion0:
+    async def test_retry_does_not_get_a_grant_that_was_cancelled(self, cluster):
+        """Log version 0 keeps the stored result, so the node checks that the hold still exists."""
+        for replica in cluster.log.nodes:
+            replica.machine = SERVICES["lock"].replicated(VERSION_0)
+        once = {"Idempotency-Key": "once"}
+        first = await cluster.post("/lock/acquire", BODY, headers=once)
+        cluster.log.apply(CancelWait("k", "b", cluster.machine._tables.holds[first["token"]].waiter))
+
+        again = await cluster.post("/lock/acquire", BODY, node="node2", headers=once)
+
+        assert again["ok"]
+        assert cluster.machine.validate("k", again["token"])["owner"] == "b"
+
+
+def cancel_one(withdrawn: tuple[str, str, str]) -> CancelWait:
+    return CancelWait(*withdrawn)
+
+
+class TestPendingCancellations:
+    async def test_pending_cancellations_are_bounded_without_a_leader(self, cluster, monkeypatch):
+        """Clients with short timeouts keep connecting and disconnecting while there is no leader."""
+        monkeypatch.setattr(withdrawals_module, "WITHDRAWALS_MAX", 3)
+        cluster.replica().troubles = [NoLeader("none")]
+        owed: Cancellations = Cancellations(cluster.replica(), CancelWaits, cancel_one, Background())
+
+        for number in range(5):
+            owed.add(number, ("k", "b", str(number)))
+
+        assert len(owed) == 3
+        await eventually(lambda: not len(owed))
+
+    async def test_node_that_has_left_stops_retrying(self, cluster):
+        """The leader removes the remaining waiters."""
+        replica = cluster.replica()
+        owed: Cancellations = Cancellations(replica, CancelWaits, cancel_one, Background())
+        replica.closed = STOPPING
+        replica.troubles = [STOPPING]
+
+        owed.add("one", ("k", "b", "one"))
+        await owed.flush()
+
+        assert len(owed) == 1
+
+    async def test_cancellation_added_just_as_the_last_one_completes_is_sent(self, cluster):
+        said = []
+
+        class Node:
+            closed = None
+            machine = ReplicatedMachine(LockMachine)
+
+            def __init__(self) -> None:
+                self.before_leaving: list[Any] = []
+
+            async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> None:
+                said.append(command)
+                await asyncio.sleep(0)
+                # The cancellation task resumes and ends before this callback runs.
+                if len(said) == 1:
+                    asyncio.get_running_loop().call_soon(withdrawals.add, "two", ("k", "b", "two"))
+
+        withdrawals: Cancellations = Cancellations(Node(), lambda items: Acquire("k", "b"), cancel_one, Background())
+
+        withdrawals.add("one", ("k", "b", "one"))
+        await asyncio.sleep(0.1)
+
+        assert (len(said), len(withdrawals)) == (2, 0)
+
+
+class Leader:
+    """A stub of a leading `RaftNode` that reports how long each member has been silent."""
+
+    id = "node1"
+
+    def __init__(self, machine: ReplicatedMachine, silences: dict[str, int]) -> None:
+        self.machine = machine
+        self.silences = silences
+        #: The error to raise for each of the next proposals, or None for success.
+        self.troubles: list[RaftError | None] = []
+        self.on_trouble: Callable[[], None] = lambda: None
+        self.carry_out: Callable[[bytes], Any] = lambda command: None
+
+    async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> dict[str, Any]:
+        trouble = self.troubles.pop(0) if self.troubles else None
+        if trouble is not None:
+            self.on_trouble()
+            raise trouble
+        self.carry_out(command)
+        return {"more": False}
+
+    @property
+    def leads(self) -> bool:
+        return True
+
+    def silence_ms(self, member: str) -> int | None:
+        return self.silences.get(member)

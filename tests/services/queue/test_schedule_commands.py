@@ -1,0 +1,188 @@
+"""Tests schedules in the state machine, which reads no wall clock and gets all times from commands."""
+
+import random
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.schedules import apply as firing
+from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
+from mufakat_server.services.queue.schedules.state import Scheduled
+from tests.services.queue.driver import Driver
+
+WEEKLY = Schedule("report", "jobs", b'{"n":1}', 5, 0, 0, "0 8 * * MON", "Europe/Berlin", 0, "last", 100, 200)
+AGAIN_MS = 9_000
+
+
+def found(queues: Driver, name: str = "report") -> Scheduled:
+    schedule = queues.machine.store.schedules.get(name)
+    assert schedule is not None
+    return schedule
+
+
+def fire(queues: Driver, *due: int, missed_ms: int = 0, next_ms: int = 0, revision: int | None = None) -> int:
+    """Applies a `Fire` command and returns the number of messages that it enqueued."""
+    before = queues.machine.store.next_id
+    named = found(queues).revision if revision is None else revision
+    settled_ms = max([*due, missed_ms])
+    queues(Fire((Firing("report", named, due, missed_ms, settled_ms, next_ms),), AGAIN_MS))
+    return queues.machine.store.next_id - before
+
+
+def test_each_due_time_enqueues_one_message():
+    queues = Driver()
+    assert queues(WEEKLY) == {"ok": True, "next_ms": 200}
+
+    assert fire(queues, 200, 300, next_ms=400) == 2
+
+    (first, second) = queues(commands.Dequeue("jobs", 5))["messages"]
+    assert first["payload"] == second["payload"] == WEEKLY.payload
+    schedule = found(queues)
+    assert (schedule.settled_ms, schedule.next_ms, schedule.last_ms) == (300, 400, 300)
+    assert (schedule.outcome, schedule.fired, schedule.refused) == ("fired", 2, 0)
+
+
+def test_firing_with_an_outdated_revision_is_ignored():
+    """A due time must not fire twice after a failover. A firing computed before a schedule change is ignored too."""
+    queues = Driver()
+    queues(WEEKLY)
+    earlier = found(queues).revision
+    assert fire(queues, 200, next_ms=300, revision=earlier) == 1
+
+    assert fire(queues, 200, next_ms=300, revision=earlier) == 0
+    queues(replace(WEEKLY, cron="0 9 * * MON", next_ms=250))
+    assert fire(queues, 300, next_ms=400, revision=earlier + 1) == 0
+    queues(Unschedule("report"))
+    queues(WEEKLY)
+    assert all(fire(queues, 300, revision=each) == 0 for each in range(found(queues).revision))
+
+
+def test_declaring_a_schedule_again_keeps_its_progress():
+    """A program may declare its schedules at every start. A new payload also keeps the progress."""
+    queues = Driver()
+    queues(WEEKLY)
+    fire(queues, 200, next_ms=300)
+    before = found(queues)
+
+    assert queues(replace(WEEKLY, since_ms=250, next_ms=999)) == {"ok": True, "next_ms": 300}
+    assert found(queues) == before
+    queues(replace(WEEKLY, payload=b"2", since_ms=250, next_ms=999))
+    assert (found(queues).settled_ms, found(queues).next_ms, found(queues).fired) == (200, 300, 1)
+    queues(replace(WEEKLY, zone="Asia/Jakarta", since_ms=250, next_ms=999))
+    assert (found(queues).settled_ms, found(queues).next_ms, found(queues).fired) == (250, 999, 0)
+
+
+def test_due_time_stays_pending_while_the_queue_is_full():
+    """The rejection is counted once, regardless of the number of retries."""
+    queues = Driver()
+    queues(commands.Configure("jobs", max_messages=1))
+    queues(WEEKLY)
+
+    assert fire(queues, 200, 300, next_ms=400) == 1
+    assert fire(queues, 300, next_ms=400) == 0
+    schedule = found(queues)
+    assert (schedule.settled_ms, schedule.next_ms, schedule.last_ms) == (200, AGAIN_MS, 300)
+    assert (schedule.outcome, schedule.fired, schedule.refused) == ("refused", 1, 1)
+
+    queues(commands.Pop("jobs"))
+    assert fire(queues, 300, next_ms=400) == 1
+    assert (found(queues).outcome, found(queues).settled_ms, found(queues).refused) == ("fired", 300, 1)
+
+
+def test_missed_due_time_is_recorded():
+    queues = Driver()
+    queues(WEEKLY)
+
+    assert fire(queues, missed_ms=200, next_ms=300) == 0
+    assert (found(queues).outcome, found(queues).last_ms, found(queues).settled_ms) == ("missed", 200, 200)
+
+
+def test_number_and_size_of_schedules_are_limited(monkeypatch: pytest.MonkeyPatch):
+    """An existing schedule can still be changed at the limit. Deleting a schedule frees its space."""
+    queues = Driver()
+    monkeypatch.setattr(firing, "SCHEDULES_MAX", 1)
+    monkeypatch.setattr(firing, "SCHEDULES_BYTES_MAX", 2_000)
+    queues(WEEKLY)
+
+    assert "at most 1 schedules" in queues(replace(WEEKLY, name="other"))["detail"]
+    assert "at most 2000 bytes" in queues(replace(WEEKLY, payload=b"1" * 1_200))["detail"]
+    assert queues(replace(WEEKLY, payload=b"2"))["ok"]
+    assert queues(Unschedule("report")) == {"ok": True, "deleted": True}
+    assert queues(Unschedule("report")) == {"ok": True, "deleted": False}
+    assert queues.machine.store.schedules.bytes == 0
+    assert queues(replace(WEEKLY, name="other"))["ok"]
+
+
+def test_snapshot_without_schedules_has_no_schedule_records():
+    """The snapshot must be the same as in releases that had no schedules."""
+    queues = Driver()
+    queues(commands.Enqueue("jobs", b"1"))
+
+    assert {record[0] for record in queues.state()} == {"group", "queue", "messages", "order"}
+
+
+# Comparison with a reference model
+
+
+class ReferenceSchedules:
+    """Reference model that stores one schedule per name and records the payload of every firing."""
+
+    def __init__(self) -> None:
+        self.said: dict[str, Schedule] = {}
+        self.settled: dict[str, int] = {}
+        self.messages: list[bytes] = []
+
+    def schedule(self, said: Schedule) -> None:
+        before = self.said.get(said.name)
+        if before is None or (before.cron, before.zone, before.every_ms) != (said.cron, said.zone, said.every_ms):
+            self.settled[said.name] = said.since_ms
+        self.said[said.name] = said
+
+    def fire(self, name: str, due: tuple[int, ...]) -> None:
+        self.messages += [self.said[name].payload for _ in due]
+        self.settled[name] = due[-1]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_random_schedule_commands_match_the_reference_model(seed: int):
+    """The run includes snapshot restores and duplicate or late firings."""
+    rng = random.Random(seed)
+    queues, twin = Driver(), ReferenceSchedules()
+    said_before: list[Any] = []
+    for now_ms in range(1_000, 31_000, 100):
+        name = rng.choice("abc")
+        schedule = queues.machine.store.schedules.get(name)
+        kind = rng.random()
+        if kind < 0.3:
+            payload, cron = b"%d" % rng.randrange(4), rng.choice(("1", "2"))
+            said = replace(WEEKLY, name=name, payload=payload, cron=cron, since_ms=now_ms, next_ms=now_ms + 50)
+            queues(said)
+            twin.schedule(said)
+        elif kind < 0.4:
+            assert queues(Unschedule(name))["deleted"] == (name in twin.said)
+            twin.said.pop(name, None)
+        elif kind < 0.8 and schedule is not None:
+            due = tuple(range(schedule.settled_ms + 1, now_ms + 1, rng.randint(40, 900)))[-5:]
+            if due:
+                command = Fire((Firing(name, schedule.revision, due, 0, due[-1], now_ms + 50),), AGAIN_MS)
+                queues(command)
+                said_before.append(command)
+                twin.fire(name, due)
+        elif said_before:
+            queues(rng.choice(said_before))
+        if rng.random() < 0.1:
+            restored = queues.restored()
+            assert restored.state() == queues.state()
+            queues = restored
+        schedules = queues.machine.store.schedules
+        held = {each.said.name: each for each in schedules.named("", "")}
+        assert {name: each.said.payload for name, each in held.items()} == {
+            name: said.payload for name, said in twin.said.items()
+        }
+        assert all(each.settled_ms == twin.settled[name] for name, each in held.items())
+        assert schedules.bytes == sum(each.counted_bytes for each in held.values())
+        assert [each.next_ms for each in schedules.due(1 << 60)] == sorted(each.next_ms for each in held.values())
+    delivered = [queues(commands.Pop("jobs"))["item"] for _ in twin.messages]
+    assert delivered == twin.messages

@@ -1,0 +1,285 @@
+"""Tests `queue.consume`, which pushes messages to a stream and requeues them when the consumer disconnects."""
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+from aiohttp import ClientWebSocketResponse
+
+from mufakat_server.services.queue.local import subscribing
+from mufakat_server.services.queue.replicated import queries
+from mufakat_server.services.queue.replicated.commands import GiveBack
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.versions import RaiseVersion
+from mufakat_server.services.web_app import STREAMS
+from tests.helpers import eventually
+from tests.services.queue.server import Queues, queues
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    """Shortens the time that a disconnected consumer has to reconnect."""
+    monkeypatch.setattr(subscribing, "RETURN_SECONDS", 0.1)
+
+
+@pytest.fixture
+async def served():
+    async with queues() as served:
+        served.node.apply(encode_command(RaiseVersion(GiveBack.FIELDS_SINCE["due_ms"])))
+        yield served
+
+
+class Consumer:
+    """A stream with one subscription to `q`, under the id 1."""
+
+    def __init__(self, socket: ClientWebSocketResponse) -> None:
+        self._socket = socket
+        self._last_id = 1
+        self.messages: list[dict[str, Any]] = []
+        self.answers: dict[int, tuple[int, Any]] = {}
+        self._reading = asyncio.create_task(self._read(), name="read a stream")
+
+    @classmethod
+    async def connect(cls, served: Queues, credit: int, **body: Any) -> "Consumer":
+        socket = await served.client.ws_connect("/stream")
+        await socket.receive()
+        await socket.send_json([[1, "queue.consume", {"queue": "q", **body}, {"credit": credit}]])
+        return cls(socket)
+
+    async def ask(self, operation: str, body: Any) -> tuple[int, Any]:
+        self._last_id += 1
+        number = self._last_id
+        await self._socket.send_json([[number, operation, body]])
+        return await eventually(lambda: self.answers.get(number))
+
+    async def close(self) -> None:
+        await self._socket.close()
+        await self._reading
+
+    @property
+    def payloads(self) -> list[Any]:
+        return [each["payload"] for each in self.messages]
+
+    @property
+    def deliveries(self) -> list[dict[str, str]]:
+        """The id and receipt of each received message, as `ack` and `extend` need them."""
+        return [{name: each[name] for name in ("msg_id", "receipt")} for each in self.messages]
+
+    async def _read(self) -> None:
+        async for message in self._socket:
+            for number, status, body in json.loads(message.data):
+                if status == 100:
+                    self.messages.append(body["data"])
+                else:
+                    self.answers[number] = status, body
+
+
+async def put(served: Queues, *payloads: Any) -> None:
+    await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": each} for each in payloads]})
+
+
+def counts(served: Queues) -> dict[str, Any]:
+    """Returns the statistics of `q`, which include the message count per state."""
+    return queries.describe(served.node.machine.inner.store, "q", served.node.log.time_ms)
+
+
+async def test_existing_and_new_messages_are_pushed_up_to_the_credit(served: Queues):
+    await put(served, 1, 2)
+    consumer = await Consumer.connect(served, credit=3)
+    await eventually(lambda: consumer.payloads == [1, 2])
+
+    await put(served, 3, 4)
+    await eventually(lambda: consumer.payloads == [1, 2, 3])
+    assert (await served.get("stats", queue="q"))[1]["ready"] == 1
+    await consumer.ask("$credit", {"of": 1, "count": 1})
+
+    await eventually(lambda: consumer.payloads == [1, 2, 3, 4])
+    assert consumer.messages[0] == {"msg_id": "1", "payload": 1, "receipt": "1", "delivery": 1, "queue": "q"}
+
+
+async def test_idle_subscription_writes_no_log_entries(served: Queues):
+    """Delivering a new message costs one entry."""
+    consumer = await Consumer.connect(served, credit=10)
+    await eventually(lambda: served.room.waiting == 1)
+    before = served.node.proposed
+
+    await put(served, 1)
+    await eventually(lambda: consumer.payloads == [1])
+    await eventually(lambda: served.room.waiting == 1)
+
+    assert served.node.proposed == before + 2
+
+
+async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery(served: Queues):
+    """Requeuing is immediate. Counting turns a message that crashes every consumer into a dead letter."""
+    await put(served, *range(20))
+    consumer = await Consumer.connect(served, credit=20, visibility=3600)
+    await eventually(lambda: len(consumer.messages) == 20)
+    await consumer.ask("queue.ack", consumer.deliveries[0])
+    await consumer.ask("queue.extend", consumer.deliveries[1] | {"visibility": 7200})
+    before = len(served.node.applied)
+
+    await consumer.close()
+
+    await eventually(lambda: len(served.node.applied) == before + 1)
+    assert (await served.get("stats", queue="q"))[1]["ready"] == 19
+    assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 2
+
+
+@pytest.mark.parametrize("noticed_first", [True, False])
+async def test_delivery_extended_elsewhere_survives_a_disconnect(served: Queues, noticed_first: bool):
+    """Work must continue if a proxy restarts, or if a frozen node notices the broken connection late."""
+    await put(served, 1, 2)
+    consumer = await Consumer.connect(served, credit=2, visibility=3600)
+    await eventually(lambda: consumer.payloads == [1, 2])
+
+    if noticed_first:
+        await consumer.close()
+    await served.ok("extend", consumer.deliveries[0] | {"visibility": 60})
+    await consumer.close()
+
+    await eventually(lambda: counts(served)["ready"] == 1)
+    assert counts(served)["in_flight"] == 1
+
+
+async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(served: Queues):
+    """If a consumer reconnects after a node restart and dies later, its messages are still requeued promptly."""
+    await put(served, 1, 2)
+    consumer = await Consumer.connect(served, credit=2, visibility=3600)
+    await eventually(lambda: consumer.payloads == [1, 2])
+    next_one = await Consumer.connect(served, credit=1)
+    await consumer.close()
+    for delivery in consumer.deliveries:
+        await next_one.ask("queue.extend", delivery | {"visibility": 7200, "consumed": True})
+    handed_back = served.host.parts[subscribing.AbandonedDeliveries]
+    await eventually(lambda: not len(handed_back))
+    assert counts(served)["in_flight"] == 2
+
+    await next_one.close()
+
+    await eventually(lambda: counts(served)["ready"] == 2)
+
+
+async def test_each_extend_prolongs_the_time_to_reconnect(served: Queues, monkeypatch):
+    """A client that needs long to extend thousands of deliveries must keep them all."""
+    monkeypatch.setattr(subscribing, "RETURN_SECONDS", 0.3)
+    await put(served, 1, 2, 3)
+    consumer = await Consumer.connect(served, credit=3, visibility=3600)
+    await eventually(lambda: consumer.payloads == [1, 2, 3])
+    await consumer.close()
+
+    left = served.host.parts[subscribing.AbandonedDeliveries]
+    for count, delivery in ((2, consumer.deliveries[0]), (1, consumer.deliveries[1])):
+        await served.ok("extend", delivery | {"visibility": 60})
+        await eventually(lambda count=count: len(left) == count)
+
+    await eventually(lambda: counts(served)["ready"] == 1)
+    assert counts(served)["in_flight"] == 2
+
+
+async def test_cancelled_subscriptions_leak_no_state(served: Queues):
+    """Memory must not grow when a client starts and cancels subscriptions for months."""
+    consumer = await Consumer.connect(served, credit=1)
+    (stream,) = served.client.server.app[STREAMS]._streams
+
+    for number in range(100, 120):
+        await consumer._socket.send_json([[number, "queue.consume", {"queue": "q"}, {"credit": 1}]])
+        await consumer.ask("$cancel", {"of": number})
+        await eventually(lambda number=number: number in consumer.answers)
+
+    assert len(stream.kept) == len(stream._when_gone) == 1
+
+
+async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
+    """A worker that is shutting down can finish the messages that it has started."""
+    await put(served, 1)
+    consumer = await Consumer.connect(served, credit=5)
+    await eventually(lambda: consumer.payloads == [1])
+
+    await consumer.ask("$cancel", {"of": 1})
+    await eventually(lambda: 1 in consumer.answers)
+    await put(served, 2)
+
+    assert consumer.answers[1][0] == 499
+    assert served.room.waiting == 0
+    assert (await served.get("stats", queue="q"))[1]["in_flight"] == 1
+    delivery = {name: consumer.messages[0][name] for name in ("msg_id", "receipt")}
+    assert await consumer.ask("queue.ack", delivery) == (200, {"ok": True})
+    assert consumer.payloads == [1]
+
+
+async def test_unacknowledged_messages_per_client_are_limited(served: Queues, monkeypatch):
+    """When a client is at the limit, another consumer gets the next message."""
+    monkeypatch.setattr(subscribing, "HELD_MAX", 5)
+    await put(served, *range(8))
+    consumer = await Consumer.connect(served, credit=100)
+    await eventually(lambda: len(consumer.messages) == 5)
+    assert (await served.ok("deq", {"queue": "q"}))["payload"] == 5
+
+    await consumer.ask("queue.ack", consumer.deliveries[0])
+
+    await eventually(lambda: consumer.payloads == [0, 1, 2, 3, 4, 6])
+
+
+async def test_ack_through_another_connection_frees_capacity(served: Queues, monkeypatch):
+    monkeypatch.setattr(subscribing, "HELD_MAX", 1)
+    monkeypatch.setattr(subscribing, "RECHECK_S", 0.05)
+    await put(served, 1, 2)
+    consumer = await Consumer.connect(served, credit=100)
+    await eventually(lambda: consumer.payloads == [1])
+
+    await served.ok("ack", consumer.deliveries[0])
+
+    await eventually(lambda: consumer.payloads == [1, 2])
+
+
+async def test_concurrent_consumers_get_equal_numbers_of_messages(served: Queues):
+    first, second = [await Consumer.connect(served, credit=1000) for _ in range(2)]
+    await eventually(lambda: served.room.waiting == 2)
+
+    for number in range(40):
+        await put(served, number)
+        await eventually(lambda count=number + 1: len(first.messages) + len(second.messages) == count)
+        await eventually(lambda: served.room.waiting == 2)
+
+    assert len(first.messages) == len(second.messages) == 20
+
+
+async def test_abandoned_delivery_is_not_counted_until_all_nodes_are_upgraded():
+    """During a rolling upgrade, every node must be able to read every entry."""
+    async with queues() as served:
+        await put(served, 1)
+        consumer = await Consumer.connect(served, credit=1)
+        await eventually(lambda: consumer.payloads == [1])
+
+        await consumer.close()
+
+        (message,) = consumer.messages
+        unseen = encode_command(GiveBack(((int(message["msg_id"]), message["receipt"]),)))
+        await eventually(lambda: served.node.applied[-1] == unseen)
+        assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
+
+
+async def test_stopping_node_does_not_requeue_deliveries(served: Queues):
+    """The clients can acknowledge their messages through another node."""
+    await put(served, 1)
+    consumer = await Consumer.connect(served, credit=1)
+    await eventually(lambda: consumer.payloads == [1])
+    before = len(served.node.applied)
+
+    await served.client.server.app[STREAMS].leave()
+
+    assert consumer.answers[1][1]["reason"] == "stopping"
+    await asyncio.sleep(2 * subscribing.RETURN_SECONDS)
+    assert len(served.node.applied) == before
+
+
+async def test_subscription_rejects_an_idempotency_key(served: Queues):
+    socket = await served.client.ws_connect("/stream")
+    await socket.receive()
+    await socket.send_json([[1, "queue.consume", {}, {"idempotency_key": "a", "credit": 1}]])
+
+    ((_, status, body),) = await socket.receive_json()
+
+    assert (status, body["reason"]) == (400, "bad_request")

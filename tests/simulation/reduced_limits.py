@@ -1,0 +1,36 @@
+"""Lowers some limits of the nodes as the plan specifies, so that a short run can exceed them."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from mufakat_server.raft import flow_control
+from mufakat_server.raft.transport import client
+from mufakat_server.services.cache.local import changes
+from mufakat_server.services.simulation import sockets
+from tests.simulation.plan import Plan
+
+#: Used with the low-bandwidth fault `thin_lines`: the backlog at which heartbeats overtake other messages, and half
+#: the size of a socket's send buffer.
+THIN_BUFFER_BYTES = 500
+
+
+@contextmanager
+def planned_bounds(plan: Plan) -> Iterator[None]:
+    alone_max, beside_max = plan.share
+    bounds: list[tuple[Any, str, int]] = [
+        (changes, "HISTORY_MAX", plan.history_max),
+        (changes, "BUFFER_MAX", plan.buffer_max),
+        (flow_control, "ALONE_MAX", alone_max),
+        (flow_control, "BESIDE_MAX", beside_max),
+    ]
+    if "thin_lines" in plan.faults:
+        bounds += [
+            (sockets, "SEND_BUFFER_BYTES", 2 * THIN_BUFFER_BYTES),
+            (client, "BACKLOG_BYTES_MAX", THIN_BUFFER_BYTES),
+        ]
+    with ExitStack() as stack:
+        for module, name, value in bounds:
+            stack.enter_context(patch.object(module, name, value))
+        yield
