@@ -84,15 +84,15 @@ async def proxy(node: str) -> AsyncIterator[str]:
 
 
 @pytest.fixture
-def is_patient(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_breaker_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raises the circuit breaker's timeouts, so that clients do not bypass the cache on a busy host."""
-    for name in ("ANSWER_SECONDS", "ANSWER_EACH_SECONDS"):
+    for name in ("ANSWER_SECONDS", "NODE_TIMEOUT_SECONDS"):
         monkeypatch.setattr(_breaker, name, 10.0)
 
 
 @pytest_asyncio.fixture(params=["stream", "http"])
 async def mk(
-    request: pytest.FixtureRequest, node: str, proxy: str, is_patient: None
+    request: pytest.FixtureRequest, node: str, proxy: str, long_breaker_timeouts: None
 ) -> AsyncIterator[mufakat.Client]:
     """A client. Each test runs twice: over a WebSocket and over plain HTTP."""
     address = node if request.param == "stream" else proxy
@@ -101,7 +101,7 @@ async def mk(
 
 
 @pytest_asyncio.fixture
-async def other(node: str, is_patient: None) -> AsyncIterator[mufakat.Client]:
+async def other(node: str, long_breaker_timeouts: None) -> AsyncIterator[mufakat.Client]:
     """A second client, which represents another application."""
     async with mufakat.connect(node, name="other") as client:
         yield client

@@ -1,4 +1,4 @@
-"""A fake node whose responses and timing a test controls, to reproduce situations that are rare on a real node."""
+"""A scripted fake node. Tests control its responses and their timing, to reproduce rare situations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import mufakat
 from tests.helpers import eventually
 
 #: An immediate response: a body, or a status and a body. With None, the test sends the response later.
-Said = dict[str, Any] | tuple[int, dict[str, Any]] | None
+ScriptedResponse = dict[str, Any] | tuple[int, dict[str, Any]] | None
 
 
 def granted(ttl: float = 30.0, token: int = 1) -> dict[str, Any]:
@@ -29,7 +29,7 @@ def given(payload: Any = 1, *, message: str = "1", delivery: int = 1) -> dict[st
 
 
 #: The default script, in which these operations succeed.
-SERVES: dict[str, Said] = {
+DEFAULT_SCRIPT: dict[str, ScriptedResponse] = {
     "lock_acquire": granted(),
     "lock_release": {},
     "queue_push": {"msg_id": "1"},
@@ -42,7 +42,7 @@ NOT_HELD = {"ok": False, "reason": "not_held"}
 NO_LEADER = (503, {"reason": "no_leader", "detail": "There is no leader."})
 
 
-class Asked:
+class ReceivedRequest:
     """A request that the node has received."""
 
     def __init__(self, socket: web.WebSocketResponse, number: int, operation: str, body: Any, options: Any) -> None:
@@ -56,7 +56,7 @@ class Asked:
         body = {"ok": status < 300, **body}
         await self.socket.send_str(msgspec.json.encode([(self.number, status, body)]).decode())
 
-    async def tell(self, *payloads: Any) -> None:
+    async def push(self, *payloads: Any) -> None:
         """Delivers messages to this consumer, with the ids 1, 2 and so on."""
         for number, payload in enumerate(payloads, 1):
             event = {"event": "message", "position": "", "data": given(payload, message=str(number))}
@@ -71,12 +71,12 @@ class ScriptedNode:
             the request.
     """
 
-    def __init__(self, **script: Said | Callable[[Asked], Said]) -> None:
-        self.script = {**SERVES, **script}
+    def __init__(self, **script: ScriptedResponse | Callable[[ReceivedRequest], ScriptedResponse]) -> None:
+        self.script = {**DEFAULT_SCRIPT, **script}
         self.groups = ["lock", "queue", "cache"]
         #: The node ids to report in the greeting.
         self.nodes = ["n"]
-        self.asked: list[Asked] = []
+        self.asked: list[ReceivedRequest] = []
         self.streams = 0
         app = web.Application()
         app.router.add_get("/stream", self._stream)
@@ -91,23 +91,23 @@ class ScriptedNode:
         assert self._server.port is not None
         return self._server.port
 
-    def of(self, operation: str) -> list[Asked]:
+    def of(self, operation: str) -> list[ReceivedRequest]:
         """Returns the received requests for this operation."""
         return [asked for asked in self.asked if asked.operation == operation]
 
-    def told(self, operation: str, field: str) -> list[Any]:
+    def values_of(self, operation: str, field: str) -> list[Any]:
         """Returns the value of one field in each request for this operation."""
         return [asked.body.get(field) for asked in self.of(operation)]
 
-    async def wait_asked(self, operation: str, count: int = 1) -> Asked:
+    async def wait_asked(self, operation: str, count: int = 1) -> ReceivedRequest:
         """Waits for request number `count` of this operation and returns it. The first request is number 1."""
         await eventually(lambda: len(self.of(operation)) >= count)
         return self.of(operation)[count - 1]
 
-    async def deliver(self, *payloads: Any) -> Asked:
+    async def deliver(self, *payloads: Any) -> ReceivedRequest:
         """Waits for a consumer and delivers the payloads to it."""
         consumer = await self.wait_asked("queue.consume")
-        await consumer.tell(*payloads)
+        await consumer.push(*payloads)
         return consumer
 
     async def start(self) -> None:
@@ -127,7 +127,7 @@ class ScriptedNode:
             if frame.type is not WSMsgType.TEXT:
                 break
             for number, operation, body, *options in msgspec.json.decode(frame.data):
-                asked = Asked(socket, number, operation, body, options[0] if options else {})
+                asked = ReceivedRequest(socket, number, operation, body, options[0] if options else {})
                 self.asked.append(asked)
                 said = self.script.get(operation.replace(".", "_"))
                 said = said(asked) if callable(said) else said
@@ -139,7 +139,7 @@ class ScriptedNode:
 
 @asynccontextmanager
 async def scripted(
-    *, timeout: float = 3, **script: Said | Callable[[Asked], Said]
+    *, timeout: float = 3, **script: ScriptedResponse | Callable[[ReceivedRequest], ScriptedResponse]
 ) -> AsyncIterator[tuple[mufakat.Client, ScriptedNode]]:
     """Yields a client and the only node that it knows."""
     node = ScriptedNode(**script)
@@ -153,7 +153,7 @@ async def scripted(
 
 @asynccontextmanager
 async def two_nodes(
-    *, timeout: float = 1, **script: Said | Callable[[Asked], Said]
+    *, timeout: float = 1, **script: ScriptedResponse | Callable[[ReceivedRequest], ScriptedResponse]
 ) -> AsyncIterator[tuple[mufakat.Client, ScriptedNode, ScriptedNode]]:
     """Yields a client and the two nodes that it knows."""
     async with (
@@ -165,7 +165,7 @@ async def two_nodes(
 
 
 @asynccontextmanager
-async def beside(work: Coroutine[Any, Any, Any]) -> AsyncIterator[asyncio.Task[Any]]:
+async def concurrently(work: Coroutine[Any, Any, Any]) -> AsyncIterator[asyncio.Task[Any]]:
     """Runs `work` concurrently with the block, and cancels it when the block ends."""
     task = asyncio.create_task(work)
     try:

@@ -51,14 +51,14 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
     (ValueError, "longer than `delay`", lambda mk: mk.queue("q").send(1, delay=5, ttl=5)),
     (ValueError, "longer than `delay`", lambda mk: mk.queue("q").send_many([1], delay=5, ttl=4)),
     # A naive datetime means different times on different hosts.
-    (ValueError, "must have a zone", lambda mk: mk.queue("q").send(1, at=datetime(2026, 12, 21, 8))),
-    (ValueError, "exclude each other", lambda mk: mk.queue("q").send_many([1], at=datetime.now(UTC), delay=1)),
+    (ValueError, "must have a time zone", lambda mk: mk.queue("q").send(1, at=datetime(2026, 12, 21, 8))),
+    (ValueError, "cannot be combined", lambda mk: mk.queue("q").send_many([1], at=datetime.now(UTC), delay=1)),
     (TypeError, "must be a datetime", lambda mk: mk.queue("q").send(1, at="08:00")),
-    (ValueError, "how long a `dedup_id` is taken", lambda mk: mk.queue("q").send(1, dedup="window")),
-    (TypeError, "`headers` .* must have names", lambda mk: mk.queue("q").send(1, headers=["a"])),
-    (TypeError, "`headers` is 1, and must be text", lambda mk: mk.queue("q").send_many([1], headers={1: "a"})),
-    (ValueError, "One process leads", lambda mk: mk.lock("a", slots=3).lead()),
-    (TypeError, "`ids` is .* must be text", lambda mk: mk.queue("q").cancel(["12"])),
+    (ValueError, "requires a `dedup_id`", lambda mk: mk.queue("q").send(1, dedup="window")),
+    (TypeError, "`headers` .* must be a mapping", lambda mk: mk.queue("q").send(1, headers=["a"])),
+    (TypeError, "`headers` is 1, but must be a string", lambda mk: mk.queue("q").send_many([1], headers={1: "a"})),
+    (ValueError, "requires an exclusive lock", lambda mk: mk.lock("a", slots=3).lead()),
+    (TypeError, "`ids` is .* must be a string", lambda mk: mk.queue("q").cancel(["12"])),
     # A string must not be treated as a list of characters. Regression: `tags="users"` set the tags `u`, `s`, `e`
     # and so on, so invalidating `users` left a stale value.
     (TypeError, r'tags=\["users"\]', lambda mk: mk.cache().put("a", 1, tags="users")),
@@ -79,7 +79,7 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
     ),
     (ValueError, "concurrency", lambda mk: mk.queue("q").worker(concurrency=0)),
     *(
-        (TypeError, "must be text", call)
+        (TypeError, "must be a string", call)
         for call in (
             lambda mk: mk.lock(1),
             lambda mk: mk.queue(1),
@@ -90,17 +90,17 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
     ),
     # Regression: an invalid key template failed only at the first call, possibly in production.
     *(
-        (ValueError, r"there are: \{number\}, ", partial(lambda key, mk: mk.cache().cached(key=key)(load), key))
+        (ValueError, r"available: \{number\}, ", partial(lambda key, mk: mk.cache().cached(key=key)(load), key))
         for key in ("{numbr}", "{}", "{0}")
     ),
 ]
 
 
 @pytest.mark.parametrize("library", [mufakat, mufakat.sync], ids=["asyncio", "sync"])
-@pytest.mark.parametrize(("error", "told", "call"), WRONG, ids=[told for _, told, _ in WRONG])
-async def test_invalid_argument_raises_a_helpful_error(library, error, told, call):
+@pytest.mark.parametrize(("error", "pattern", "call"), WRONG, ids=[pattern for _, pattern, _ in WRONG])
+async def test_invalid_argument_raises_a_helpful_error(library, error, pattern, call):
     mk = library.connect(NOWHERE, timeout=0.1)
-    with pytest.raises(error, match=told):
+    with pytest.raises(error, match=pattern):
         made = call(mk)
         if isawaitable(made):
             await made
@@ -138,7 +138,7 @@ def test_invalid_ca_file_is_rejected_immediately(tmp_path, monkeypatch):
     empty = tmp_path / "empty.pem"
     empty.touch()
 
-    with pytest.raises(ValueError, match=r"`ca` names .*empty.pem, .*no certificate is in it"):
+    with pytest.raises(ValueError, match=r"`ca` names .*empty.pem, .*no certificate found"):
         mufakat.connect(NOWHERE, ca=empty)
     monkeypatch.setenv("MUFAKAT_TLS_CA", "/no/such")
     with pytest.raises(ValueError, match=r"MUFAKAT_TLS_CA names /no/such, .*No such file"):

@@ -1,7 +1,4 @@
-"""Tests `Client.cache`: only one caller computes a missing value, and stale values are never stored.
-
-The programs in `tests/released` cover the normal behavior of each method.
-"""
+"""Tests that only one caller computes a missing value, and that stale values are never stored."""
 
 from __future__ import annotations
 

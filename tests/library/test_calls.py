@@ -16,7 +16,7 @@ from aiohttp.test_utils import TestServer
 
 import mufakat
 from mufakat import _calls, _http
-from mufakat._http import ASKED_BY_GET
+from mufakat._http import GET_OPERATIONS
 from mufakat.backoff import Backoff
 from mufakat.errors import error_of
 from mufakat.testing import simulated_cluster
@@ -24,7 +24,7 @@ from services.catalogue import OPERATIONS
 from services.operations.operation import GET
 from services.operations.refusals import REFUSALS
 from tests.helpers import eventually, lead_names_to
-from tests.library.scripted import NO_LEADER, Said, beside, scripted
+from tests.library.scripted import NO_LEADER, ScriptedResponse, concurrently, scripted
 
 #: The exception for each error reason. All other reasons raise `Refused`; see docs/clients.md.
 ERRORS = {
@@ -58,7 +58,7 @@ def test_each_error_reason_maps_to_its_exception(reason):
 def test_client_and_server_agree_on_the_get_operations():
     named = {each.name for each in OPERATIONS if each.group or each.name.startswith("admin.")}
 
-    assert {each.name for each in OPERATIONS if each.at.method == GET and each.name in named} == ASKED_BY_GET
+    assert {each.name for each in OPERATIONS if each.at.method == GET and each.name in named} == GET_OPERATIONS
 
 
 async def test_unencodable_body_leaves_no_pending_request():
@@ -209,7 +209,7 @@ async def test_backoff_leaves_time_for_another_attempt(monkeypatch):
     monkeypatch.setattr(_calls, "BETWEEN_CALLS", Backoff(first=0.05, factor=1_000, jitter=0))
     asked = count(1)
 
-    def status(_: object) -> Said:
+    def status(_: object) -> ScriptedResponse:
         return NO_LEADER if next(asked) == 1 else {"held": False}
 
     async with scripted(timeout=1.5, lock_status=status) as (client, _):
@@ -232,16 +232,16 @@ async def test_moved_node_is_found_at_its_new_address():
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def told(body: dict[str, Any], **options: Any) -> web.Response:
+def closing_response(body: dict[str, Any], **options: Any) -> web.Response:
     """Returns a response that closes the connection, so that each request opens a new connection."""
     response = web.json_response(body, **options)
     response.force_close()
     return response
 
 
-def says(status: int = 200, **body: Any) -> Handler:
+def responds_with(status: int = 200, **body: Any) -> Handler:
     async def handle(_: web.Request) -> web.Response:
-        return told(body, status=status)
+        return closing_response(body, status=status)
 
     return handle
 
@@ -249,13 +249,13 @@ def says(status: int = 200, **body: Any) -> Handler:
 def http_node(**handlers: Handler) -> TestServer:
     """Returns a fake HTTP node. Each keyword is a path, with `_` for the slash."""
     app = web.Application()
-    for path, handler in {"health": says(groups={"queue": {}, "cache": {}, "lock": {}}), **handlers}.items():
+    for path, handler in {"health": responds_with(groups={"queue": {}, "cache": {}, "lock": {}}), **handlers}.items():
         app.router.add_route("*", "/" + path.replace("_", "/"), handler)
     return TestServer(app)
 
 
 async def test_client_tries_other_nodes_if_one_denies_access():
-    async with http_node(stream=says(403)) as foreign, scripted(cache_get={"hit": False}) as (_, node):
+    async with http_node(stream=responds_with(403)) as foreign, scripted(cache_get={"hit": False}) as (_, node):
         for _ in range(5):
             async with mufakat.connect([str(foreign.make_url("/")), node.address]) as client:
                 assert await client.cache().get("a") is None
@@ -268,9 +268,9 @@ async def test_client_tries_other_nodes_if_one_denies_access():
     ("handlers", "told"),
     [
         # An overloaded node must not make the client fall back to plain HTTP permanently.
-        ({"stream": says(429, ok=False, reason="overloaded")}, "429"),
+        ({"stream": responds_with(429, ok=False, reason="overloaded")}, "429"),
         # The peer port of a node also speaks HTTP.
-        ({"health": says(ok=True)}, "is no port on which a node serves clients"),
+        ({"health": responds_with(ok=True)}, "is not the client port of a node"),
     ],
 )
 async def test_server_that_cannot_serve_clients_is_reported_as_unavailable(handlers, told):
@@ -281,7 +281,7 @@ async def test_server_that_cannot_serve_clients_is_reported_as_unavailable(handl
 
 async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch):
     """Regressions: a consumer waited forever, and a cancelled request logged an exception in a callback."""
-    monkeypatch.setattr(_http, "CROSSING_SECONDS", 0.01)
+    monkeypatch.setattr(_http, "UNDO_WAIT_SECONDS", 0.01)
     logged: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: logged.append(context))
     asked = asyncio.Semaphore(0)
@@ -293,7 +293,7 @@ async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch):
 
     async with http_node(queue_deq=wait) as server:
         client = mufakat.connect(str(server.make_url("/")))
-        async with beside(client.queue("q").take(wait=10)):
+        async with concurrently(client.queue("q").take(wait=10)):
             await asked.acquire()
         await asyncio.sleep(0.05)
         coming = asyncio.create_task(anext(client.queue("q").consume()))
@@ -308,7 +308,7 @@ async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch):
 
 
 async def test_refused_connection_raises_unavailable():
-    server = http_node(queue_push=says(ok=True, msg_id="1"))
+    server = http_node(queue_push=responds_with(ok=True, msg_id="1"))
     await server.start_server()
     async with mufakat.connect(str(server.make_url("/")), timeout=0.5) as client:
         await client.queue("q").send(1)
@@ -323,15 +323,15 @@ async def test_client_respects_the_retry_delay_of_an_overloaded_node(way):
     times: list[float] = []
     busy = {"ok": False, "reason": "overloaded", "detail": "Later."}
 
-    def push(_: object) -> Said:
+    def push(_: object) -> ScriptedResponse:
         times.append(monotonic())
         return (429, {**busy, "retry_after_s": 2}) if len(times) == 1 else {"msg_id": "1"}
 
     async def push_by_http(_: web.Request) -> web.Response:
         times.append(monotonic())
         if len(times) == 1:
-            return told(busy, status=429, headers={"Retry-After": "2"})
-        return told({"ok": True, "msg_id": "1"})
+            return closing_response(busy, status=429, headers={"Retry-After": "2"})
+        return closing_response({"ok": True, "msg_id": "1"})
 
     async with http_node(queue_push=push_by_http) as server, scripted(queue_push=push) as (_, node):
         address = node.address if way == "stream" else str(server.make_url("/"))

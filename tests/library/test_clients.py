@@ -24,7 +24,7 @@ from tests.library.scripted import ScriptedNode, given, granted, scripted
 # Event loops and forks
 
 
-async def said_by(program: str, node: ScriptedNode, *options: str) -> str:
+async def output_of(program: str, node: ScriptedNode, *options: str) -> str:
     """Runs a program with the node's address, checks that it succeeds, and returns its output."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, *options, "-c", program, node.address, stdout=PIPE, stderr=STDOUT
@@ -63,7 +63,7 @@ for each in (work, work, work_and_close, work):
 async def test_client_reconnects_in_each_event_loop_and_closes_with_it():
     """Regression: a second `asyncio.run` reused the connection of the first, closed loop."""
     async with scripted(queue_deq=given()) as (_, node):
-        assert "" == await said_by(LOOPS, node, "-X", "dev")
+        assert "" == await output_of(LOOPS, node, "-X", "dev")
 
         assert 4 == node.streams == len(node.of("queue.ack"))
 
@@ -89,9 +89,9 @@ if child:
 async def test_forked_processes_use_distinct_owner_names_and_idempotency_keys():
     """With a shared name, both would hold the same lock. With a shared key, the second request would be skipped."""
     async with scripted(cache_incr={"value": 1}) as (_, node):
-        assert "" == await said_by(PRELOADS, node)
+        assert "" == await output_of(PRELOADS, node)
 
-        assert 2 == len({*node.told("lock.acquire", "client_id")})
+        assert 2 == len({*node.values_of("lock.acquire", "client_id")})
         assert 2 == len({asked.options["idempotency_key"] for asked in node.of("cache.incr")})
 
 
@@ -117,7 +117,7 @@ mk.close()
 async def test_forked_child_can_use_the_client_without_affecting_its_parent():
     """Regressions: the child waited for a thread that only the parent has, and it released the parent's lock."""
     async with scripted() as (_, node):
-        assert "" == await said_by(FORKS, node, "-W", "ignore::DeprecationWarning")
+        assert "" == await output_of(FORKS, node, "-W", "ignore::DeprecationWarning")
 
         sent = node.of("queue.push")
         assert ["parent", "child", "parent"] == [asked.body["payload"] for asked in sent]
@@ -194,7 +194,7 @@ async def test_stop_iteration_in_a_load_function_reaches_the_caller():
 
 async def test_thread_that_wakes_periodically_still_gets_its_response(monkeypatch):
     """On Windows, the periodic wakeups are the only way for Ctrl-C to interrupt a wait."""
-    monkeypatch.setattr(_threads, "LOOK_UP_SECONDS", 0.001)
+    monkeypatch.setattr(_threads, "WAKEUP_SECONDS", 0.001)
     looked_up = Event()
 
     def look(*waits: Any) -> Any:
@@ -292,7 +292,7 @@ async def test_close_releases_held_locks(caplog):
                 # A holder that closes the client gets `LockLost` only at the end of its block.
                 await asyncio.sleep(0)
 
-        assert ["a", "b", "c"] == sorted(node.told("lock.release", "key"))
+        assert ["a", "b", "c"] == sorted(node.values_of("lock.release", "key"))
         assert held.lost
         with pytest.raises(mufakat.LockLost):
             await staying

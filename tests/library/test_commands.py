@@ -28,7 +28,7 @@ from mufakat_cli.site import Away, leader_of, seats_of
 from mufakat_cli.values import value_of
 from mufakat_cli.waiting import Waiting
 from tests.helpers import programs_of
-from tests.library.scripted import Asked, Said, granted, scripted
+from tests.library.scripted import ReceivedRequest, ScriptedResponse, granted, scripted
 from tests.powershell.session import Session
 from tests.powershell.web import EDITIONS, Response
 
@@ -228,7 +228,7 @@ async def test_ctrl_c_during_the_grant_releases_the_lock():
     """The token was never printed, so the user could not release the lock."""
     command: list[asyncio.subprocess.Process] = []
 
-    def grant(_: Asked) -> Said:
+    def grant(_: ReceivedRequest) -> ScriptedResponse:
         command[0].send_signal(signal.SIGINT)
         return granted()
 
@@ -469,7 +469,7 @@ def test_closed_standard_input_gives_a_short_error(node):
         (("lock", "acquire", ""), "`key` is empty"),
         (("lock", "acquire", "a", "--owner", ""), "`client_id` is empty"),
         (("lock", "acquire", "a", "--ttl", "1e99"), "`ttl` must be at most"),
-        (("lock", "acquire", "a", "--token", "secret\n"), "perhaps a line end came along"),
+        (("lock", "acquire", "a", "--token", "secret\n"), "perhaps a trailing newline"),
         (("lock", "acquire", "a", "--token", "secret\n"), "Invalid value for --token: "),
         (("lock", "acquire", "a", "--ca", "/there/is/none"), "Invalid value for --ca: "),
         (("queue", "send", "a", "b", "--key", ""), "1 to 128 printable ASCII characters"),
@@ -562,7 +562,7 @@ def test_unreachable_cluster_gives_a_one_line_error(monkeypatch):
 
     assert (4, 1) == (away.exit_code, away.stderr.count("\n"))
     assert away.stderr.endswith("(http://127.0.0.1:9: Connection refused).\n")
-    assert 2 == wrong.exit_code and "Invalid value for --node: `ftp://a` is no address" in wrong.stderr
+    assert 2 == wrong.exit_code and "Invalid value for --node: `ftp://a` is not a node address" in wrong.stderr
 
 
 @pytest.mark.parametrize(

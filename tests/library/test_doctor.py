@@ -26,27 +26,27 @@ def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: An
     """Returns the status of a healthy node."""
     members = {"voters": voters, "learners": (), "connected": voters}
     group = {"role_name": "follower", "term": 3, "leader": leader, "commit_index": 9, "last_index": 9}
-    told = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
+    fields = {"groups": {"lock": {**group, **members}}, "refused": {}, "not_ready": {}, "members": {"d": "h:8"}}
     disk = {"free_bytes": 50 << 30, "total_bytes": 100 << 30}
-    return {**told, "authentication": False, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
+    return {**fields, "authentication": False, "version": "1.0", "data_dir": "/data", "disk": disk, **more}
 
 
 def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
     return {"now": now, "groups": {"lock": {"elections": [{"term": each, "began_at": now} for each in range(count)]}}}
 
 
-def told(
-    *, all_say: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0,
+def findings(
+    *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0,
     addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | Away,
 ) -> str:  # fmt: skip
     """Returns the findings for a cluster that is healthy except for the given changes."""
-    answers: Answers = {**dict.fromkeys(NODES, all_say or status()), **nodes}
+    answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
     found = findings_of(answers, elected or {"a": elections()}, [{"queue": "jobs", "dead": dead}], addresses, groups)
     return "\n".join(each.what for each in found)
 
 
 def test_healthy_cluster_has_no_findings():
-    assert "" == told()
+    assert "" == findings()
 
 
 AWAY = Away("does not answer")
@@ -64,13 +64,13 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
         ({"a": LEADERLESS, "b": WIPED, "c": DAMAGED}, "`lock` refuses all requests: b, c lost what was stored"),
         ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` refuses all requests: b lost what was stored"),
         ({"groups": ("lock", "queue")}, "`queue` refuses all requests: none of its nodes answers."),
-        ({"all_say": LEADERLESS}, "Nobody leads `lock`"),
+        ({"default": LEADERLESS}, "Nobody leads `lock`"),
         # The node is waiting to join, and knows no members yet.
-        ({"all_say": status(None, (), not_ready={"lock": "no leader is known"})}, "Nobody leads `lock`"),
+        ({"default": status(None, (), not_ready={"lock": "no leader is known"})}, "Nobody leads `lock`"),
         ({"b": status(not_ready={"lock": "5000 entries behind"})}, "b is not ready for `lock`: 5000 entries behind."),
         ({"b": status(disk={"free_bytes": 1 << 20, "total_bytes": 100 << 30})}, "The disk of b is nearly full"),
         ({"b": status(certificates={"peers": 90_000.0})}, "The certificate that b shows to peers ends in 1 d 1 h."),
-        ({"all_say": status(voters=("a",))}, "a alone has `lock`"),
+        ({"default": status(voters=("a",))}, "a alone has `lock`"),
         ({"addresses": ("http://10.0.0.7:8000",)}, "Whoever reaches http://10.0.0.7:8000 may do anything"),
         ({"b": status(version="1.1")}, "different releases: 1.0 on a, c; 1.1 on b."),
         ({"elected": {"a": elections(count=ELECTIONS_MANY)}}, f"`lock` had {ELECTIONS_MANY} elections"),
@@ -80,12 +80,12 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_each_problem_is_reported(site, what):
-    assert what in told(**site)
+    assert what in findings(**site)
 
 
 def test_one_ready_node_proves_that_its_group_works():
     """The other nodes may be running an older release without the WebSocket API."""
-    assert "b does not answer.\nc does not answer." == told(b=AWAY, c=AWAY)
+    assert "b does not answer.\nc does not answer." == findings(b=AWAY, c=AWAY)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,6 @@ async def test_other_node_at_a_members_address_is_detected():
 
 
 def test_doctor_exits_with_1_if_it_finds_a_problem(node):
-    """The shared test node has no replicas, which is a finding."""
     done = CliRunner().invoke(DATA, ["doctor", "--node", node, "--json"])
 
     assert 1 == done.exit_code

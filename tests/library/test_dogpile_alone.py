@@ -59,7 +59,7 @@ def test_region_computes_values_while_the_cluster_is_unavailable(nodes, caplog):
     finally:
         nodes.thaw("node1")
 
-    wait_until(lambda: "The cache helps again" in caplog.text)
+    wait_until(lambda: "The cache is available again" in caplog.text)
     assert [0, 1, *range(100)] == computed
     assert [0, 7, 7] == [load(0), load(7), load(7)]
     assert [7] == computed[102:], "values computed during the outage were not stored"
@@ -91,7 +91,6 @@ def _waiting(nodes: mufakat.testing.Cluster, key: str) -> int:
 
 
 def test_only_one_of_many_threads_computes_a_value(nodes):
-    """The threads share one mutex object."""
     cached = region(nodes)
     computed = []
 

@@ -13,15 +13,15 @@ import mufakat.sync
 from mufakat import _isolation
 from mufakat.messages import Consumer
 from tests.helpers import eventually
-from tests.library.scripted import Asked, ScriptedNode, beside, given, scripted
+from tests.library.scripted import ReceivedRequest, ScriptedNode, concurrently, given, scripted
 
 
 def delivery(name: str) -> dict[str, Any]:
-    """Returns a message whose id and payload are `name`. Names that start with `suspect` are suspects."""
+    """Returns a message with `name` as its id and payload. Names that start with `suspect` are suspects."""
     return given(name, message=name, delivery=3) | ({"suspect": True} if name.startswith("suspect") else {})
 
 
-async def deliver(consumer: Asked, *names: str) -> None:
+async def deliver(consumer: ReceivedRequest, *names: str) -> None:
     events = [(consumer.number, 100, {"event": "message", "position": "", "data": delivery(name)}) for name in names]
     await consumer.socket.send_str(msgspec.json.encode(events).decode())
 
@@ -31,7 +31,7 @@ def given_back(node: ScriptedNode) -> list[str]:
 
 
 class Jobs:
-    """A worker function whose calls finish when the test sets their event."""
+    """A worker function. Each call finishes when the test sets its event."""
 
     def __init__(self) -> None:
         self.begun: dict[str, asyncio.Event] = {}
@@ -53,14 +53,14 @@ def jobs_of(client: mufakat.Client, *queues: str) -> Jobs:
 async def test_suspect_starts_after_other_messages_are_finished_or_requeued():
     async with scripted(queue_nack=None) as (client, node):
         jobs = jobs_of(client, "q")
-        async with beside(client.run()):
+        async with concurrently(client.run()):
             await deliver(await node.wait_asked("queue.consume"), "running", "suspect", "prefetched")
             returning = await node.wait_asked("queue.nack")
             assert (["running"], ["prefetched"]) == ([*jobs.begun], given_back(node))
 
             jobs.begun["running"].set()
             await node.wait_asked("queue.extend")
-            assert (["running"], ["running"]) == ([*jobs.begun], node.told("queue.ack", "msg_id"))
+            assert (["running"], ["running"]) == ([*jobs.begun], node.values_of("queue.ack", "msg_id"))
 
             await returning.answer()
             await eventually(jobs.has_begun("suspect"))
@@ -71,11 +71,11 @@ async def test_suspect_starts_after_other_messages_are_finished_or_requeued():
 async def test_workers_of_all_queues_pause_until_the_suspect_is_done():
     async with scripted() as (client, node):
         jobs = jobs_of(client, "q", "other")
-        async with beside(client.run()):
+        async with concurrently(client.run()):
             other, first = await node.wait_asked("queue.consume", 2), await node.wait_asked("queue.consume")
             await deliver(first, "suspect")
             await eventually(jobs.has_begun("suspect"))
-            assert {first.number, other.number} == set(node.told("$cancel", "of"))
+            assert {first.number, other.number} == set(node.values_of("$cancel", "of"))
             await deliver(other, "late")
             await node.wait_asked("queue.nack")
 
@@ -92,7 +92,7 @@ async def test_messages_that_wait_for_each_other_do_not_block_the_worker_forever
     monkeypatch.setattr(_isolation, "LIMIT_SECONDS", 0.02)
     async with scripted() as (client, node):
         jobs = jobs_of(client, "q")
-        async with beside(client.run()):
+        async with concurrently(client.run()):
             await deliver(await node.wait_asked("queue.consume"), "endless", "suspect")
 
             await deliver(await node.wait_asked("queue.consume", 2), "next")
@@ -104,7 +104,7 @@ async def test_messages_that_wait_for_each_other_do_not_block_the_worker_forever
 async def test_unstarted_suspect_is_requeued_uncounted_when_the_worker_stops():
     async with scripted() as (client, node):
         jobs_of(client, "q")
-        async with beside(client.run()):
+        async with concurrently(client.run()):
             await deliver(await node.wait_asked("queue.consume"), "running", "suspect")
             await node.wait_asked("$cancel")
 
@@ -118,7 +118,7 @@ async def test_loop_that_collects_messages_gets_more_while_it_holds_a_suspect():
         async def collect() -> list[str]:
             return [each.payload for each in (await anext(messages), await anext(messages))]
 
-        async with beside(collect()) as collecting:
+        async with concurrently(collect()) as collecting:
             await deliver(await node.wait_asked("queue.consume"), "suspect 1")
             await deliver(await node.wait_asked("queue.consume", 2), "suspect 2")
 
@@ -134,7 +134,7 @@ async def test_adapter_gets_a_suspect_without_the_rest_of_its_batch():
         (suspect,) = await consumer.take_to_run(3, 0)
 
         assert ("suspect 1", ["a", "suspect 2"]) == (suspect.payload, given_back(node))
-        async with beside(consumer.take_to_run(3, 0)) as taking:
+        async with concurrently(consumer.take_to_run(3, 0)) as taking:
             await suspect.extend(30)
             assert 1 == len(node.of("queue.deq"))
             await suspect.ack()
@@ -142,7 +142,7 @@ async def test_adapter_gets_a_suspect_without_the_rest_of_its_batch():
 
 
 async def test_adapter_batch_size_restarts_at_one_after_a_suspect_and_doubles():
-    def answer(asked: Asked) -> dict[str, Any]:
+    def answer(asked: ReceivedRequest) -> dict[str, Any]:
         names = ["suspect"] if len(node.of("queue.deq")) == 1 else map(str, range(asked.body["max"]))
         return {"messages": [*map(delivery, names)]}
 
@@ -152,7 +152,7 @@ async def test_adapter_batch_size_restarts_at_one_after_a_suspect_and_doubles():
             for message in await consumer.take_to_run(6, 0):
                 await message.ack()
 
-        assert [6, 1, 2, 4, 6] == node.told("queue.deq", "max")
+        assert [6, 1, 2, 4, 6] == node.values_of("queue.deq", "max")
 
 
 async def make_suspects(queue: mufakat.Queue, count: int) -> None:
@@ -180,7 +180,7 @@ async def test_requeues_grow_linearly_with_suspects_and_concurrency_recovers(mk,
             await together.wait()
         done.append(is_ordinary)
 
-    async with beside(mk.run()):
+    async with concurrently(mk.run()):
         await eventually(lambda: len(done) == count)
         assert len(returned) < 2 * count
 
@@ -200,12 +200,12 @@ async def test_a_handler_can_consume_another_queue(outer, reply):
                     async with await anext(replies):
                         pass
 
-        async with beside(client.run()):
+        async with concurrently(client.run()):
             await deliver(await node.wait_asked("queue.consume"), outer)
             await deliver(await node.wait_asked("queue.consume", 2), reply, "last")
 
             await node.wait_asked("queue.ack", 3)
-            assert [reply, "last", outer] == node.told("queue.ack", "msg_id")
+            assert [reply, "last", outer] == node.values_of("queue.ack", "msg_id")
 
 
 async def test_nested_consumer_is_not_paused_while_a_suspect_waits():
@@ -217,7 +217,7 @@ async def test_nested_consumer_is_not_paused_while_a_suspect_waits():
                 async with aclosing(client.queue("replies").consume()) as replies:
                     await (await anext(replies)).ack()
 
-        async with beside(client.run()):
+        async with concurrently(client.run()):
             await deliver(outer := await node.wait_asked("queue.consume"), "running")
             inner = await node.wait_asked("queue.consume", 2)
             await deliver(outer, "suspect")
@@ -226,7 +226,7 @@ async def test_nested_consumer_is_not_paused_while_a_suspect_waits():
             await deliver(inner, "reply")
 
             await node.wait_asked("queue.ack", 3)
-            assert ["reply", "running", "suspect"] == node.told("queue.ack", "msg_id")
+            assert ["reply", "running", "suspect"] == node.values_of("queue.ack", "msg_id")
 
 
 @pytest.mark.parametrize("is_worker", [True, False], ids=["worker", "loop"])
@@ -245,12 +245,12 @@ async def test_a_suspect_of_the_sync_client_can_consume_another_queue(is_worker)
 
     async with scripted() as (_, node):
         client = mufakat.sync.connect(node.address)
-        async with beside(asyncio.to_thread(program)):
+        async with concurrently(asyncio.to_thread(program)):
             try:
                 await deliver(await node.wait_asked("queue.consume"), "suspect")
                 await deliver(await node.wait_asked("queue.consume", 2), "reply")
 
                 await node.wait_asked("queue.ack", 2)
-                assert ["reply", "suspect"] == node.told("queue.ack", "msg_id")
+                assert ["reply", "suspect"] == node.values_of("queue.ack", "msg_id")
             finally:
                 await asyncio.to_thread(client.close)

@@ -142,7 +142,6 @@ def test_order_that_was_never_enqueued_is_packed_at_night(shop):
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))])
 def test_accepted_orders_are_packed_despite_killed_processes(shop, seed):
-    """Rejected orders have no effect."""
     random = Random(seed)
     accepted: dict[str, int] = {}
 

@@ -19,7 +19,7 @@ from tests.cluster.tools import ask, wait_until
 pytestmark = pytest.mark.cluster
 
 MUFAKAT = (str(Path(sys.executable).with_name("mufakat")),)
-#: The CLI with a shorter grace period before it kills a command whose lock is lost.
+#: The CLI with a shorter grace period between a lost lock and SIGKILL.
 IMPATIENT = (
     sys.executable,
     "-c",

@@ -1,7 +1,4 @@
-"""Tests that no process of the command outlives the lock, even if `mufakat lock run` is killed or stopped.
-
-The guard is a helper process between `lock run` and the command.
-"""
+"""Tests that no process of the command outlives the lock, even if `lock run` or its guard process is killed."""
 
 import os
 import signal
@@ -198,8 +195,7 @@ def test_a_command_that_exits_by_itself_may_leave_a_daemon(environ, key, exit_co
 
 @pytest.mark.parametrize("wrapper", [(), IN_A_NAMESPACE], ids=["plain", "pid-namespace"])
 def test_a_command_reads_from_the_terminal(environ, key, wrapper):
-    """Only the foreground process group may read, and the guard is not in it. In the namespace, that group has no
-    id."""
+    """Only the foreground process group may read. That group excludes the guard, and has no id in the namespace."""
     if wrapper and subprocess.run(["env", *wrapper, "true"], capture_output=True, check=False).returncode:
         pytest.skip("this user cannot create a PID namespace")
     program = (*AT_A_TERMINAL[:3], *wrapper, *AT_A_TERMINAL[3:])

@@ -1,7 +1,4 @@
-"""Tests lock expiry and ownership with a scripted node, for timings that are rare on a real node.
-
-`test_locks` has the tests against a real node.
-"""
+"""Tests lock expiry and ownership with a scripted node, for timings that are rare on a real node."""
 
 import asyncio
 import time
@@ -18,10 +15,19 @@ import mufakat.sync
 from mufakat._threads import Portal
 from mufakat.backoff import BETWEEN_CALLS
 from tests.helpers import WITHIN_SECONDS
-from tests.library.scripted import NO_LEADER, NOT_HELD, Asked, Said, beside, granted, scripted, two_nodes
+from tests.library.scripted import (
+    NO_LEADER,
+    NOT_HELD,
+    ReceivedRequest,
+    ScriptedResponse,
+    concurrently,
+    granted,
+    scripted,
+    two_nodes,
+)
 
 
-def rising(asked: Asked) -> Said:
+def grant_with_new_token(asked: ReceivedRequest) -> ScriptedResponse:
     """Grants each request with a new token."""
     return granted(token=int(asked.number))
 
@@ -65,7 +71,7 @@ async def test_lock_is_lost_if_the_event_loop_is_blocked_beyond_the_ttl():
 async def test_lock_survives_a_freeze_of_the_granting_node():
     """Regression: the lock expired while its renewal waited for the frozen node."""
 
-    def renew(asked: Asked) -> Said:
+    def renew(asked: ReceivedRequest) -> ScriptedResponse:
         first = (one.of("lock.acquire") or other.of("lock.acquire"))[0]
         return None if asked.socket is first.socket else granted(2)
 
@@ -82,7 +88,7 @@ async def test_lock_is_lost_after_its_ttl_if_renewals_fail(caplog):
             async with client.lock("a", ttl=0.6):
                 await asyncio.sleep(30)
 
-    assert "the lock 'a' is not renewed, and ends in " in caplog.text
+    assert "cannot renew the lock 'a', which expires in " in caplog.text
 
 
 async def test_expiry_during_the_release_does_not_count_as_a_lost_lock():
@@ -119,12 +125,12 @@ async def test_unlimited_wait_backs_off_if_each_grant_expires_immediately(answer
     """The backoff matters because each request is a write to the cluster."""
     asked_s = []
 
-    def grant(_: Asked) -> Said:
+    def grant(_: ReceivedRequest) -> ScriptedResponse:
         asked_s.append(time.monotonic())
         return answer
 
     async with scripted(lock_acquire=grant) as (client, node):
-        async with beside(client.lock("a", ttl=TOO_SHORT, wait=None).acquire()):
+        async with concurrently(client.lock("a", ttl=TOO_SHORT, wait=None).acquire()):
             await node.wait_asked("lock.acquire", 7)
         await node.wait_asked("lock.release")
 
@@ -147,7 +153,7 @@ async def test_failover_does_not_extend_a_lock_wait():
 
         with pytest.raises(mufakat.LockTimeout):
             await taking
-        first_s, second_s, *_ = node.told("lock.acquire", "wait")
+        first_s, second_s, *_ = node.values_of("lock.acquire", "wait")
         assert first_s == pytest.approx(1, abs=0.1) and 0 < second_s <= 0.6
 
 
@@ -170,7 +176,7 @@ async def test_each_task_releases_only_its_own_leadership():
     """Regression: a task that had lost the lock released the hold of the next leader."""
     tokens = iter((1, 2))
 
-    def grant(_: Asked) -> Said:
+    def grant(_: ReceivedRequest) -> ScriptedResponse:
         return granted(0.3 if not node.of("lock.renew") else 30.0, next(tokens))
 
     async with scripted(lock_acquire=grant, lock_renew=NOT_HELD) as (client, node):
@@ -200,7 +206,7 @@ async def test_each_task_releases_only_its_own_leadership():
 
 async def test_abandoned_async_generator_releases_its_own_hold():
     """Regression: Python closes the generator in a separate task, so the lock was renewed forever."""
-    async with scripted(lock_acquire=rising) as (client, node):
+    async with scripted(lock_acquire=grant_with_new_token) as (client, node):
         lock = client.lock("a", shared=True)
         tokens = asyncio.Queue[int]()
 
@@ -223,7 +229,7 @@ async def test_abandoned_async_generator_releases_its_own_hold():
             end.set()
             await node.wait_asked("lock.release", number)
 
-        assert [*reversed(entered)] == node.told("lock.release", "token")
+        assert [*reversed(entered)] == node.values_of("lock.release", "token")
         for task in reading:
             task.cancel()
         await asyncio.wait(reading)
@@ -231,7 +237,7 @@ async def test_abandoned_async_generator_releases_its_own_hold():
 
 async def test_lock_of_an_abandoned_async_generator_can_be_acquired_again():
     """Python closes the generator a little later, which must not be reported as a deadlock."""
-    async with scripted(lock_acquire=rising) as (client, node):
+    async with scripted(lock_acquire=grant_with_new_token) as (client, node):
 
         async def lines() -> AsyncGenerator[int, None]:
             async with client.lock("a") as held:
@@ -246,16 +252,16 @@ async def test_lock_of_an_abandoned_async_generator_can_be_acquired_again():
 
 async def test_lock_can_be_entered_and_exited_by_different_tasks():
     """pytest fixtures do this. The hold of a third task is not affected."""
-    async with scripted(lock_acquire=rising) as (client, node):
+    async with scripted(lock_acquire=grant_with_new_token) as (client, node):
         lock = client.lock("a", shared=True)
         async with lock as own:
             held = await asyncio.create_task(lock.__aenter__())
 
             await asyncio.create_task(lock.__aexit__(None, None, None))
 
-            assert [held.token] == node.told("lock.release", "token")
+            assert [held.token] == node.values_of("lock.release", "token")
             own.ensure_held()
-        assert [held.token, own.token] == node.told("lock.release", "token")
+        assert [held.token, own.token] == node.values_of("lock.release", "token")
 
 
 async def test_exit_from_another_task_reports_a_lost_lock():
@@ -291,8 +297,8 @@ async def test_threads_that_share_a_lock_object_release_their_own_holds():
             lock.__exit__(None, None, None)
             return tokens
 
-    async with scripted(lock_acquire=rising) as (_, node):
-        assert await asyncio.to_thread(share) == node.told("lock.release", "token")
+    async with scripted(lock_acquire=grant_with_new_token) as (_, node):
+        assert await asyncio.to_thread(share) == node.values_of("lock.release", "token")
 
 
 def interrupted_late(_: Portal, future: Future[Any]) -> None:
@@ -326,4 +332,4 @@ async def test_lock_is_released_if_ctrl_c_interrupts_acquire_or_release(monkeypa
         await node.wait_asked("lock.release", 2)
         released.set()
         await working
-        assert ["granted", "released"] == node.told("lock.release", "key")
+        assert ["granted", "released"] == node.values_of("lock.release", "key")

@@ -1,7 +1,4 @@
-"""Tests `Client.lock`: mutual exclusion, reporting of lost locks, and cleanup.
-
-The programs in `tests/released` cover the normal behavior of each method.
-"""
+"""Tests `Client.lock`: mutual exclusion, lost locks and cleanup. `tests/released` covers the normal cases."""
 
 from __future__ import annotations
 
@@ -119,7 +116,7 @@ async def test_deadlock_between_two_tasks_is_reported(mk, key):
 
 
 async def test_cancellation_at_any_point_leaves_the_lock_free(mk, other, key):
-    """Cancels after each loop iteration, with and without another holder. Compare redis-py#3847."""
+    """Compare redis-py#3847."""
 
     async def work() -> None:
         async with mk.lock(key):
@@ -152,7 +149,7 @@ async def test_completed_period_is_not_repeated(mk, other, key):
         await eventually(lambda: is_waited_for(other, key))
 
     for again in (waiting, work(mk, "2026-12-20")):
-        with pytest.raises(mufakat.AlreadyDone, match="was done for 2026-12-20"):
+        with pytest.raises(mufakat.AlreadyDone, match="is already done for 2026-12-20"):
             await again
     await work(other, None)
     await work(other, "2026-12-21")
@@ -198,7 +195,6 @@ async def test_sync_client_completes_a_period_once(node, key):
 
 
 async def test_program_continues_after_the_block_when_leadership_is_lost(mk, key):
-    """A loop around the block can therefore become the leader again."""
     tokens = []
     for _ in range(2):
         async with mk.lock(key, ttl=0.6).lead() as me:
@@ -219,7 +215,6 @@ async def test_leadership_lost_at_the_end_of_the_block_sets_lost(mk, key):
 
 
 async def test_many_locks_are_renewed_together(node, key):
-    """Renewals are batched, so that many locks need only a few frames."""
     async with mufakat.connect(node) as client:
         held = await asyncio.gather(*(client.lock(f"{key}-{n}", ttl=1.5).acquire() for n in range(200)))
         due = {each._next.when() for each in held}

@@ -13,7 +13,17 @@ import mufakat
 import mufakat.sync
 from mufakat import _subscription, messages
 from tests.helpers import eventually
-from tests.library.scripted import NO_LEADER, STALE, Asked, Said, beside, first_of, given, scripted, two_nodes
+from tests.library.scripted import (
+    NO_LEADER,
+    STALE,
+    ReceivedRequest,
+    ScriptedResponse,
+    concurrently,
+    first_of,
+    given,
+    scripted,
+    two_nodes,
+)
 
 
 async def work_on_one(client: mufakat.Client, ends: asyncio.Event) -> object:
@@ -52,22 +62,19 @@ async def test_consumer_gets_more_messages_after_losing_one():
 
         second = await node.wait_asked("queue.consume", 2)
         assert second.options == {"credit": 1}
-        await second.tell("second")
+        await second.push("second")
         await working
 
 
-@pytest.mark.parametrize("is_told", [True, False])
-async def test_handler_continues_when_its_nodes_fail(is_told):
-    """Regression: each upgrade cancelled the jobs of healthy workers.
-
-    The consumer requests no messages from the second node, so only the extension ties it to that node.
-    """
+@pytest.mark.parametrize("is_notified", [True, False])
+async def test_handler_continues_when_its_nodes_fail(is_notified):
+    """Regression: each upgrade cancelled the jobs of healthy workers. The second node only receives extensions."""
     async with two_nodes() as (client, one, other):
         working = asyncio.create_task(work_on_one(client, ends := asyncio.Event()))
         await eventually(lambda: one.of("queue.consume") or other.of("queue.consume"))
         first, second = (one, other) if one.of("queue.consume") else (other, one)
         consumer = await first.deliver("first")
-        if is_told:
+        if is_notified:
             await consumer.answer(503, reason="stopping", detail="Ask another node.")
         await consumer.socket.close()
 
@@ -110,38 +117,38 @@ async def test_consumer_logs_an_outage_once_and_the_recovery_once(
     monkeypatch.setattr(_subscription, "BEGUN_SECONDS", 60 if has_message else 0.2)
     serves = False
 
-    def told() -> list[str]:
+    def logged() -> list[str]:
         """Returns only the subscription's log messages. A Celery connection of another test may still be logging."""
         return [record.getMessage() for record in caplog.records if record.module == "_subscription"]
 
     async with (
         scripted(queue_consume=lambda _: None if serves else NO_LEADER) as (client, node),
-        beside(anext(client.queue("q").consume())),
+        concurrently(anext(client.queue("q").consume())),
     ):
-        await eventually(lambda: len(told()) == 2)
+        await eventually(lambda: len(logged()) == 2)
         await node.wait_asked("queue.consume", len(node.asked) + 2)
         assert [
-            "queue.consume looks for another node: There is no leader.",
-            "queue.consume has no node, and tries until there is one: There is no leader.",
-        ] == told()
+            "queue.consume is switching to another node: There is no leader.",
+            "queue.consume has no available node, and keeps retrying: There is no leader.",
+        ] == logged()
 
         serves = True
         await node.wait_asked("queue.consume", len(node.asked) + 1)
         if has_message:
-            await node.asked[-1].tell(1)
+            await node.asked[-1].push(1)
 
-        await eventually(lambda: "queue.consume has a node again, and goes on" == told()[-1])
-        assert 3 == len(told())
+        await eventually(lambda: "queue.consume has reconnected" == logged()[-1])
+        assert 3 == len(logged())
 
 
 async def test_consumer_respects_the_retry_delay_of_an_overloaded_node():
     times: list[float] = []
 
-    def consume(_: Asked) -> Said:
+    def consume(_: ReceivedRequest) -> ScriptedResponse:
         times.append(monotonic())
         return (429, {"reason": "overloaded", "detail": "", "retry_after_s": 0.5}) if len(times) == 1 else None
 
-    async with scripted(queue_consume=consume) as (client, node), beside(anext(client.queue("q").consume())):
+    async with scripted(queue_consume=consume) as (client, node), concurrently(anext(client.queue("q").consume())):
         await node.wait_asked("queue.consume", 2)
 
     assert times[1] - times[0] >= 0.5
@@ -156,7 +163,7 @@ async def test_consumer_raises_within_the_call_timeout_if_it_cannot_start():
 async def test_consumer_of_an_empty_queue_survives_a_node_failure(monkeypatch):
     """Regression: a consumer that had not received any event yet failed together with its first node."""
     monkeypatch.setattr(_subscription, "BEGUN_SECONDS", 0.2)
-    async with scripted(timeout=0.1) as (client, node), beside(anext(client.queue("q").consume())):
+    async with scripted(timeout=0.1) as (client, node), concurrently(anext(client.queue("q").consume())):
         consumer = await node.wait_asked("queue.consume")
         await asyncio.sleep(0.25)
 
@@ -172,7 +179,7 @@ async def test_ack_is_retried_after_its_caller_is_cancelled():
     """Regression: the message stayed in flight until its visibility timeout, and was then processed again."""
     async with scripted(queue_ack=None) as (client, node):
         message = await first_of(client.queue("q").consume(), node, 1)
-        async with beside(message.ack()):
+        async with concurrently(message.ack()):
             first = await node.wait_asked("queue.ack")
 
         again = await node.wait_asked("queue.ack", 2)
@@ -208,7 +215,7 @@ async def test_buffered_messages_are_extended_and_requeued_uncounted():
     async with scripted() as (client, node):
         coming = client.queue("q", visibility=0.3).consume(concurrency=3)
         async with await first_of(coming, node, 1, 2, 3):
-            await eventually(lambda: {"1", "2", "3"} == {*node.told("queue.extend", "msg_id")})
+            await eventually(lambda: {"1", "2", "3"} == {*node.values_of("queue.extend", "msg_id")})
 
         # The generator is still open, as after a `break`: Python closes it only later.
         await client.close()
@@ -223,13 +230,12 @@ async def test_message_that_arrives_after_the_consumer_closed_is_requeued():
         await (await first_of(coming, node, 1)).ack()
         await coming.aclose()
 
-        await node.of("queue.consume")[0].tell("late")
+        await node.of("queue.consume")[0].push("late")
 
         assert (await node.wait_asked("queue.nack")).body["unseen"]
 
 
 async def test_buffered_message_that_was_lost_is_skipped():
-    """Another consumer may already have the message."""
     async with scripted(queue_extend=lambda asked: {"ok": asked.body["msg_id"] != "2"}) as (client, node):
         coming = client.queue("q", visibility=0.3).consume(concurrency=3)
         async with await first_of(coming, node, 1, 2, 3):
@@ -241,7 +247,7 @@ async def test_buffered_message_that_was_lost_is_skipped():
 async def test_request_is_repeated_without_new_fields_for_an_older_node():
     """Regression: during an upgrade, unprocessed messages stayed hidden until their visibility timeout."""
 
-    def refuse(asked: Asked) -> Said:
+    def refuse(asked: ReceivedRequest) -> ScriptedResponse:
         if later := {"unseen", "consumed"} & asked.body.keys():
             return 400, {"reason": "bad_request", "detail": f"There is no field {later} here."}
         return {}
@@ -286,16 +292,15 @@ async def test_loop_that_never_settles_messages_gets_a_warning(kind, monkeypatch
 
     async with scripted() as (client, node):
         thread_client = mufakat.sync.connect(node.address)
-        async with beside(read() if kind == "asyncio" else asyncio.to_thread(read_in_thread)):
+        async with concurrently(read() if kind == "asyncio" else asyncio.to_thread(read_in_thread)):
             await node.deliver(1)
 
-            await eventually(lambda: "none comes before it ends one of the 1 that it has" in caplog.text)
+            await eventually(lambda: "is blocked by its 1 unacknowledged message" in caplog.text)
             await asyncio.to_thread(thread_client.close)
 
 
 async def test_finished_consumers_are_garbage_collected():
-    """Regression: a program that took one message per request accumulated thousands of consumers, each for a third
-    of the visibility timeout."""
+    """Regression: a program that took one message per request accumulated thousands of idle consumers."""
     async with scripted(queue_deq=given()) as (client, node):
         for _ in range(10):
             message = await client.queue("q", visibility=3600).take()
@@ -336,7 +341,7 @@ async def test_taken_message_is_lost_when_its_client_closes(is_inside):
                     was_closed.set()
                 await asyncio.Event().wait()
 
-        async with beside(stay()) as staying, asyncio.timeout(5):
+        async with concurrently(stay()) as staying, asyncio.timeout(5):
             await began.wait()
             if is_inside:
                 await was_closed.wait()

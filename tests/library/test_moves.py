@@ -18,7 +18,7 @@ def test_move_continues_under_a_new_leader():
             letters, jobs = mk.queue("letters"), mk.queue("jobs")
             await letters.send_many(range(COUNT))
             move_id = await letters.move("jobs", per_second=PER_SECOND)
-            with pytest.raises(mufakat.Refused, match=f"The move {move_id} takes from `letters`"):
+            with pytest.raises(mufakat.Refused, match=f"The move {move_id} from `letters` is still running"):
                 await letters.move()
             began_s = asyncio.get_running_loop().time()
             came: list[int] = []

@@ -35,7 +35,7 @@ class Limit(Enum):
     ids=lambda value: type(value).__name__,
 )  # fmt: skip
 def test_a_non_finite_number_is_found_at_any_depth(value):
-    with pytest.raises(ValueError, match="which JSON does not have"):
+    with pytest.raises(ValueError, match="which JSON cannot represent"):
         encode(value)
 
 
@@ -61,7 +61,7 @@ async def test_no_call_stores_a_non_finite_number(mk, key):
         lambda: cache.commit({"a": value}),
         lambda: mk.ask("cache.put", {"key": f"{key}a", "val": value}),
     ):
-        with pytest.raises(ValueError, match="which JSON does not have"):
+        with pytest.raises(ValueError, match="which JSON cannot represent"):
             await call()
 
     assert await message.ack()
@@ -84,8 +84,8 @@ async def test_a_cached_function_returns_its_non_finite_result_each_time(mk, key
         assert isnan(await mean())
         assert Report(-inf) == await report()
     assert {} == await cache.get_many(["mean", "report"])
-    assert 2 == sum("is not kept" in line for line in caplog.messages)
-    with pytest.raises(ValueError, match="which JSON does not have"):
+    assert 2 == sum("is not cached" in line for line in caplog.messages)
+    with pytest.raises(ValueError, match="which JSON cannot represent"):
         await cache.get_or_set("required", lambda _: mean(), required=True)
 
 
@@ -113,6 +113,6 @@ async def test_a_taskiq_result_with_a_non_finite_number_is_an_error(node, key):
     backend = MufakatResultBackend(node)
     await backend.set_result(key, TaskiqResult(is_err=False, return_value=[Report(nan)], execution_time=1))
 
-    with pytest.raises(ValueError, match="which JSON does not have"):
+    with pytest.raises(ValueError, match="which JSON cannot represent"):
         (await backend.get_result(key)).raise_for_error()
     await backend.shutdown()

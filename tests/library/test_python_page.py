@@ -61,7 +61,7 @@ async def line_of(process: Process) -> str:
     return (await process.stdout.readline()).decode().strip()
 
 
-async def check_told(process: Process, program: str) -> None:
+async def check_output(process: Process, program: str) -> None:
     """Checks that the process prints exactly the documented lines."""
     for told in re.findall(r"# -> (.+)$", program, re.MULTILINE):
         assert told == await line_of(process)
@@ -74,7 +74,7 @@ async def test_program_prints_the_documented_output(program, node, tmp_path):
     file.write_text(program.replace(ADDRESS, node))
 
     async with python(node, str(file)) as process:
-        await check_told(process, program)
+        await check_output(process, program)
         if re.search(r"run\(\)|consume\(\)|while True", program):
             process.send_signal(SIGINT)
         assert "" == await line_of(process)
@@ -100,7 +100,6 @@ async def test_shop_example_exits_silently_on_ctrl_c(node, other, tmp_path, monk
 @pytest.mark.skipif(sys.version_info >= (3, 13), reason="this console takes no blocks from a pipe")
 @pytest.mark.parametrize("examples", [EXAMPLES, RECIPES], ids=["python.md", "recipes.md"])
 async def test_examples_can_be_pasted_into_the_asyncio_console(node, examples):
-    """The examples run in order in one console, as a reader would paste them."""
     async with python(node, "-m", "asyncio") as process:
         process.stdin.write(QUIET.encode())
         while not (await line_of(process)).endswith("quiet"):
@@ -108,7 +107,7 @@ async def test_examples_can_be_pasted_into_the_asyncio_console(node, examples):
 
         for example in (*examples, 'print("end")  # -> end'):
             process.stdin.write(f"{example}\n".replace(ADDRESS, node).encode())
-            await check_told(process, example)
+            await check_output(process, example)
 
 
 def test_docs_explain_how_to_handle_each_error():

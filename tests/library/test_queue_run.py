@@ -11,7 +11,7 @@ import pytest
 
 import mufakat.sync
 from tests.helpers import eventually
-from tests.library.scripted import Asked, Said, given, scripted
+from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
 
 MUFAKAT = str(Path(sys.executable).with_name("mufakat"))
 
@@ -57,7 +57,7 @@ def test_signalled_worker_requeues_its_message(node, key, told, code):
 async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
     """Otherwise the work would be aborted and start again half a minute later."""
 
-    def give(_: Asked) -> Said:
+    def give(_: ReceivedRequest) -> ScriptedResponse:
         return given("long") if len(node.of("queue.deq")) == 1 else {"ok": False, "msg_id": None}
 
     stats = {"exists": True, "ready": 0, "settings": {"paused": False}}

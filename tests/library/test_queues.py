@@ -1,7 +1,4 @@
-"""Tests `Client.queue`: messages are not lost or processed concurrently, and failed messages are redelivered.
-
-The programs in `tests/released` cover the normal behavior of each method.
-"""
+"""Tests that `Client.queue` loses no messages and redelivers failed ones. `tests/released` covers the basics."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ class Mail:
     copies: int = 1
 
 
-async def stands(queue: mufakat.Queue, **expected: int) -> bool:
+async def has_stats(queue: mufakat.Queue, **expected: int) -> bool:
     stats = await queue.stats()
     return {name: stats[name] for name in expected} == expected
 
@@ -63,8 +60,8 @@ async def test_consumer_cancelled_at_any_point_leaves_no_message_in_flight(mk, o
             await asyncio.sleep(0)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-        await eventually(lambda: stands(other.queue(key), in_flight=0))
-        if not await stands(queue, ready=1):
+        await eventually(lambda: has_stats(other.queue(key), in_flight=0))
+        if not await has_stats(queue, ready=1):
             # The message was processed before the cancellation.
             break
         if turns == 60:
@@ -101,7 +98,7 @@ async def test_cancelling_a_message_stops_its_handler(mk, other, key):
         break
 
     assert (is_stopped, message.lost) == (True, True)
-    await eventually(lambda: stands(queue, in_flight=0, ready=0, purged_total=1))
+    await eventually(lambda: has_stats(queue, in_flight=0, ready=0, purged_total=1))
 
 
 async def test_payloads_are_converted_to_the_requested_type(mk, key):
@@ -128,16 +125,16 @@ async def test_messages_of_a_message_group_are_processed_one_at_a_time(mk, key):
     """This holds for any concurrency. A failed message is redelivered before the next message."""
     queue, done = mk.queue(key), []
     await queue.send_many(range(4), group="customer-7")
-    under_way = 0
+    in_progress = 0
 
     async with asyncio.timeout(20), asyncio.TaskGroup() as group:
         async for message in queue.consume(concurrency=4):
-            assert under_way == 0
-            under_way += 1
+            assert in_progress == 0
+            in_progress += 1
 
             async def work(message: mufakat.Message[int] = message) -> None:
-                nonlocal under_way
-                under_way -= 1
+                nonlocal in_progress
+                in_progress -= 1
                 if message.payload == 1 and message.delivery == 1:
                     await message.nack(0.01, reason="not yet")
                 else:

@@ -54,7 +54,7 @@ async def test_all_locks_are_renewed(mk, other, key):
 
 async def test_requesting_an_already_held_lock_raises_deadlock_immediately(mk, key):
     async with mk.lock(f"{key}-b"):
-        with pytest.raises(mufakat.Deadlock, match="You hold"):
+        with pytest.raises(mufakat.Deadlock, match="You already hold"):
             await mk.locks(f"{key}-a", f"{key}-b").acquire()
     async with mk.locks(f"{key}-a", f"{key}-b"):
         pass
@@ -78,5 +78,5 @@ async def test_sync_client_acquires_several_locks(node, key):
 
 
 async def test_locks_requires_at_least_one_key(mk):
-    with pytest.raises(ValueError, match="No lock is named"):
+    with pytest.raises(ValueError, match="requires at least one key"):
         mk.locks()

@@ -244,7 +244,7 @@ def test_unknown_group_or_node_error_lists_the_valid_names(nodes):
         nodes.run(nodes.kill("nonsense"))
 
 
-TELLS_ITS_RUN = """
+PRINTS_DIGESTS = """
 import asyncio
 import mufakat
 from mufakat.testing import simulated_cluster
@@ -265,9 +265,8 @@ print(run(7), run(7), run(8))
 
 @pytest.mark.long
 def test_the_same_seed_gives_the_same_run():
-    """Runs in a separate process, because all threads share `random` and earlier tests may have left threads
-    running."""
-    run = subprocess.run([sys.executable, "-c", TELLS_ITS_RUN], capture_output=True, text=True, check=True)
+    """Runs in a separate process, because threads left by earlier tests would share the `random` generator."""
+    run = subprocess.run([sys.executable, "-c", PRINTS_DIGESTS], capture_output=True, text=True, check=True)
 
     first, again, other = run.stdout.split()
     assert first == again != other

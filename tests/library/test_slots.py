@@ -16,7 +16,6 @@ MUFAKAT = str(Path(sys.executable).with_name("mufakat"))
 
 
 async def test_slots_limit_the_number_of_concurrent_holders(mk, other, key):
-    """Two clients compete for the same slots."""
     running, most = 0, 0
 
     async def work(client: mufakat.Client, take: int) -> None:

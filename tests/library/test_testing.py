@@ -61,7 +61,6 @@ async def test_event_loop_keeps_running_during_kill_leader():
 
 
 def test_impossible_requests_fail_without_waiting():
-    """The cases are an unknown node, an unknown group and a missing majority."""
     with mufakat.testing.cluster(nodes=1) as nodes, mufakat.sync.connect(nodes.addresses) as mk:
         mk.queue("mail").send("hello")
         with pytest.raises(ValueError, match="there are: lock, queue, cache"):

@@ -14,9 +14,16 @@ import pytest
 import mufakat
 import mufakat.sync
 from mufakat import _breaker, _calls
-from mufakat._connection import LOOK_NAME
+from mufakat._connection import PROBE_KEY
 from tests.helpers import eventually
-from tests.library.scripted import NO_LEADER, Asked, Said, ScriptedNode, scripted, two_nodes
+from tests.library.scripted import (
+    NO_LEADER,
+    ReceivedRequest,
+    ScriptedNode,
+    ScriptedResponse,
+    scripted,
+    two_nodes,
+)
 
 pytestmark = pytest.mark.long
 
@@ -24,7 +31,7 @@ pytestmark = pytest.mark.long
 SOON_SECONDS = 3.0
 
 #: The response of a node to every request, for each kind of outage.
-TROUBLES: dict[str, Said] = {
+TROUBLES: dict[str, ScriptedResponse] = {
     "frozen": None,
     "no leader": NO_LEADER,
     "no quorum": (504, {"reason": "outcome_unknown", "detail": "Who knows?"}),
@@ -33,11 +40,11 @@ TROUBLES: dict[str, Said] = {
 }
 
 
-def of_key(node: ScriptedNode, key: str) -> list[Asked]:
+def of_key(node: ScriptedNode, key: str) -> list[ReceivedRequest]:
     return [asked for asked in node.of("cache.get") if asked.body["key"] == key]
 
 
-def told(caplog: pytest.LogCaptureFixture) -> list[str]:
+def logged(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage() for record in caplog.records if record.name == "mufakat"]
 
 
@@ -50,7 +57,7 @@ async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trou
     """Regression: the call raised after 20 s without running the function, although its data source was healthy."""
     serves = False
 
-    def get(_: Asked) -> Said:
+    def get(_: ReceivedRequest) -> ScriptedResponse:
         return {"hit": True, "val": "kept", "version": 1} if serves else TROUBLES[trouble]
 
     async with scripted(timeout=10, cache_get=get) as (client, node):
@@ -63,14 +70,14 @@ async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trou
         assert 0 == await load(0)
         assert monotonic() - begun_s < SOON_SECONDS
         assert [*range(1, 100)] == [await load(number) for number in range(1, 100)]
-        assert {"0", LOOK_NAME} >= {*node.told("cache.get", "key")}, "later calls skip the cache"
+        assert {"0", PROBE_KEY} >= {*node.values_of("cache.get", "key")}, "later calls skip the cache"
 
         serves = True
-        await eventually(lambda: len(told(caplog)) == 2)
+        await eventually(lambda: len(logged(caplog)) == 2)
         assert "kept" == await load(0)
-        begin, end = told(caplog)
-        assert begin.startswith("The cache cannot help, and this program goes on without it until it can: ")
-        assert "The cache helps again" == end
+        begin, end = logged(caplog)
+        assert begin.startswith("The cache is unavailable; continuing without it until it recovers: ")
+        assert "The cache is available again" == end
 
 
 async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypatch, caplog):
@@ -78,7 +85,7 @@ async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypa
     monkeypatch.setattr(_breaker, "ANSWER_SECONDS", 20.0)
     frozen: list[int] = []
 
-    def get(asked: Asked) -> Said:
+    def get(asked: ReceivedRequest) -> ScriptedResponse:
         return None if id(asked.socket) in frozen else {"hit": True, "val": 5, "version": 1}
 
     async with two_nodes(timeout=20, cache_get=get) as (client, one, other):
@@ -87,7 +94,7 @@ async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypa
 
         assert 5 == await client.cache().get_or_set("b", seven)
 
-        assert [] == told(caplog)
+        assert [] == logged(caplog)
 
 
 @pytest.mark.parametrize("is_silent", [True, False])
@@ -133,14 +140,14 @@ async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(get, cap
 async def test_caller_waits_for_another_caller_only_while_the_cache_is_available():
     serves = True
 
-    def get(asked: Asked) -> Said:
-        if asked.body["key"] == LOOK_NAME and serves:
+    def get(asked: ReceivedRequest) -> ScriptedResponse:
+        if asked.body["key"] == PROBE_KEY and serves:
             return {"hit": False, "lease": 1}
         return None if asked.body.get("wait") or not serves else {"hit": False, "filling": True}
 
     async with scripted(cache_get=get) as (client, node):
         waiting = asyncio.create_task(client.cache().get_or_set("a", seven))
-        await eventually(lambda: of_key(node, LOOK_NAME)[1:], 10)
+        await eventually(lambda: of_key(node, PROBE_KEY)[1:], 10)
         assert not waiting.done(), "the probes succeed"
 
         serves = False
@@ -172,7 +179,7 @@ async def test_lease_is_released_if_its_response_was_lost(gives_up):
 async def test_failed_put_releases_the_lease(monkeypatch):
     """Regression: leases do not expire without a leader, so callers waited for an abandoned lease after the outage.
     """
-    monkeypatch.setattr(_calls, "SAID_AGAIN_SECONDS", 0.05)
+    monkeypatch.setattr(_calls, "RETRY_PAUSE_SECONDS", 0.05)
     async with scripted(
         timeout=0.2, cache_get={"hit": False, "lease": 5}, cache_put=NO_LEADER, cache_delete=NO_LEADER
     ) as (client, node):
@@ -199,7 +206,7 @@ async def test_value_that_the_cache_rejects_is_still_returned(load, mk, key, cap
 
     assert [expected] * 3 == [await mk.cache().get_or_set(key, load) for _ in range(3)]
 
-    assert 1 == len([text for text in told(caplog) if text.startswith(f"{key!r} is not kept, ")])
+    assert 1 == len([text for text in logged(caplog) if text.startswith(f"{key!r} is not cached, ")])
     assert 7 == await mk.cache().get_or_set(f"{key}-other", seven)
     assert 7 == await mk.cache().get(f"{key}-other"), "other keys are still cached"
     with pytest.raises((mufakat.Refused, TypeError)):
@@ -232,7 +239,7 @@ async def test_value_is_cached_again_once_the_cache_accepts_it(monkeypatch, mk, 
     made = [await mk.cache().get_or_set(key, lambda _: asyncio.sleep(0, next(values))) for _ in range(3)]
 
     assert [7, 7] == made[1:]
-    assert [f"{key!r} is kept again"] == told(caplog)[1:]
+    assert [f"{key!r} is cached again"] == logged(caplog)[1:]
 
 
 async def test_closed_client_computes_values_directly():

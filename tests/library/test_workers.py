@@ -15,7 +15,7 @@ import mufakat
 import mufakat.sync
 from mufakat import messages, queues
 from tests.helpers import WITHIN_SECONDS
-from tests.library.scripted import ScriptedNode, beside, scripted
+from tests.library.scripted import ScriptedNode, concurrently, scripted
 
 
 @asynccontextmanager
@@ -25,7 +25,7 @@ async def working(
     """Runs the function as a worker and delivers one message to it."""
     async with scripted() as (client, node):
         client.queue("q", visibility=visibility).worker(**options)(function)
-        async with beside(client.run()) as running:
+        async with concurrently(client.run()) as running:
             await node.deliver(1)
             yield running, node
 
@@ -37,7 +37,7 @@ async def test_threaded_worker_reaches_the_requested_concurrency():
     barrier = Barrier(count + 1)
     async with scripted() as (client, node):
         client.queue("q").worker(concurrency=count)(lambda _: barrier.wait(10))
-        async with beside(client.run()):
+        async with concurrently(client.run()):
             await node.deliver(*range(count))
 
             await asyncio.to_thread(barrier.wait, 10)
@@ -108,7 +108,7 @@ async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(
             await running
         ends = [asked.operation for asked in node.asked if asked.operation in ("queue.ack", "queue.nack")]
         assert ["queue.nack" if fails else "queue.ack"] == ends
-        assert "work was told to end, and does so once its thread has finished" == caplog.messages[0]
+        assert "work is stopping, and waits for its thread to finish" == caplog.messages[0]
 
 
 WORKS = """
@@ -146,7 +146,7 @@ async def interrupted(kind: str, address: str, queue: str) -> AsyncIterator[Proc
         async with asyncio.timeout(WITHIN_SECONDS):
             assert b"began\n" == await process.stdout.readline()
             process.send_signal(SIGINT)
-            assert b"work was told to end" in await process.stderr.readline()
+            assert b"work is stopping" in await process.stderr.readline()
             yield process
     finally:
         with suppress(ProcessLookupError):
@@ -179,7 +179,7 @@ async def test_first_interrupt_waits_for_threads_and_the_second_exits(kind, node
 async def test_run_raises_a_plain_exception_if_workers_cannot_continue():
     """Regression: the error was nested in two exception groups, so an ordinary `except` missed it."""
     async with scripted(queue_consume=(403, {"reason": "forbidden", "detail": "Not you."})) as (client, _):
-        with pytest.raises(RuntimeError, match=r"No worker was made by the queues of this client"):
+        with pytest.raises(RuntimeError, match=r"No worker is registered on this client"):
             await client.run()
 
         @client.queue("q").worker

@@ -7,7 +7,7 @@ import logging
 from base64 import b64decode, b64encode
 from typing import Any
 
-from mufakat._connection import Connection
+from mufakat._connection import ClientBase
 from mufakat.errors import MufakatError
 
 #: Delay before a retry after a temporary error.
@@ -29,7 +29,7 @@ def as_bytes(value: Any) -> bytes:
     return value.encode() if isinstance(value, str) else b64decode(value["base64"])
 
 
-async def pause_after(error: MufakatError, queue: str, client: Connection) -> None:
+async def pause_after(error: MufakatError, queue: str, client: ClientBase) -> None:
     """Logs a failed receive and sleeps before the retry, so that a temporary error does not abort running tasks.
 
     Raises:
@@ -37,11 +37,11 @@ async def pause_after(error: MufakatError, queue: str, client: Connection) -> No
     """
     if error.reason in ("unauthenticated", "forbidden") or client.calls.nodes.is_closed:
         raise error
-    logger.warning("no messages of %r for now: %s", queue, error)
+    logger.warning("cannot receive from queue %r, will retry: %s", queue, error)
     await asyncio.sleep(PAUSE_SECONDS)
 
 
 async def acknowledge(taken: Any) -> None:
     """Acknowledges a message, and logs a warning if the message had already been requeued."""
     if not await taken.ack():
-        logger.warning("%r had come back to its queue before it was done: it is done again", taken)
+        logger.warning("%r was requeued before it was acknowledged, and will be processed again", taken)

@@ -29,14 +29,14 @@ def text(value: object, name: str) -> str:
     """Returns the value if it is a string. Raises `TypeError` otherwise."""
     if not isinstance(value, str):
         such = f', such as "{value}"' if isinstance(value, int) else ""
-        raise TypeError(f"`{name}` is {value!r}, and must be text{such}.")
+        raise TypeError(f"`{name}` is {value!r}, but must be a string{such}.")
     return value
 
 
 def several(values: Iterable[Each], name: str) -> Iterable[Each]:
     """Raises `TypeError` for a single string, because iterating over it would yield its characters."""
     if isinstance(values, str):
-        raise TypeError(f'`{name}` is one text, and must be a list: {name}=["{values:.40}"].')
+        raise TypeError(f'`{name}` is a single string, but must be a list: {name}=["{values:.40}"].')
     return values
 
 
@@ -52,9 +52,9 @@ def seconds(value: object, name: str, *, above: bool = False, most: float = inf)
         ValueError: the value is out of range or not finite.
     """
     if isinstance(value, timedelta):
-        raise TypeError(f"`{name}` is a timedelta, and must be a number of seconds: call its `total_seconds()`.")
+        raise TypeError(f"`{name}` is a timedelta, but must be a number of seconds: call its `total_seconds()`.")
     if not isinstance(value, Real) or isinstance(value, bool):
-        raise TypeError(f"`{name}` is {value!r}, and must be a number of seconds, such as 30.")
+        raise TypeError(f"`{name}` is {value!r}, but must be a number of seconds, such as 30.")
     number = float(value)
     # JSON has no infinity, so an infinite duration cannot be sent to the cluster.
     if not isfinite(number) or number < 0 or (above and not number):
@@ -75,8 +75,8 @@ def key_of(value: str | None) -> str | None:
         0 < len(text(value, "key")) <= KEY_MAX and value.isascii() and value.isprintable()
     ):
         raise ValueError(
-            f"`key` is {value!r}, and must have 1 to {KEY_MAX} printable ASCII characters. "
-            "`urllib.parse.quote` makes such a text of any, and `hashlib` a short one."
+            f"`key` is {value!r}, but must have 1 to {KEY_MAX} printable ASCII characters. "
+            "Escape it with `urllib.parse.quote`, or shorten it with `hashlib`."
         )
     return value
 
@@ -84,25 +84,21 @@ def key_of(value: str | None) -> str | None:
 def token_of(value: str | None) -> str | None:
     """Validates an optional access token. Raises `ValueError` if an HTTP header cannot carry it."""
     if value is not None and not value.isprintable():
-        raise ValueError("The token has a character that no request can carry; perhaps a line end came along.")
+        raise ValueError("The token contains a non-printable character, perhaps a trailing newline.")
     return value
 
 
 def concurrency_of(value: int) -> int:
     """Raises `TypeError` if the value is not an integer, and `ValueError` if it is out of range."""
     if not isinstance(value, int) or isinstance(value, bool):
-        raise TypeError(f"`concurrency` is {value!r}, and must be a whole number.")
+        raise TypeError(f"`concurrency` is {value!r}, but must be an integer.")
     if not 1 <= value <= CONCURRENCY_MAX:
-        raise ValueError(f"`concurrency` is {value}, and must be from 1 to {CONCURRENCY_MAX:,}.")
+        raise ValueError(f"`concurrency` is {value}, but must be from 1 to {CONCURRENCY_MAX:,}.")
     return value
 
 
 def normal_address(address: str) -> str:
-    """Normalizes a node address: `a:8000` and `http://a:8000/` both become `http://a:8000`.
-
-    Raises:
-        ValueError: the address is invalid.
-    """
+    """Normalizes `a:8000` or `http://a:8000/` to `http://a:8000`. Raises `ValueError` for an invalid address."""
     text = address.strip().rstrip("/")
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
@@ -112,8 +108,8 @@ def normal_address(address: str) -> str:
         is_address = False
     if not is_address or parts.path or parts.query or parts.fragment or re.search(r"[\s;]", text):
         raise ValueError(
-            f"`{address}` is no address of a node; write it like http://localhost:8000, without a path, and several "
-            "with commas between them."
+            f"`{address}` is not a node address. Use the form http://localhost:8000, without a path, and separate "
+            "several addresses with commas."
         )
     return parts.geturl()
 
@@ -127,17 +123,15 @@ def addresses_of(text: str | Sequence[str]) -> list[str]:
     """
     parts = text.split(",") if isinstance(text, str) else [*text] if isinstance(text, Iterable) else [text]
     if not all(isinstance(each, str) for each in parts):
-        raise TypeError(f"The nodes are {text!r}, and must be text like http://localhost:8000, or a list of such.")
+        raise TypeError(f"`addresses` is {text!r}, but must be a string like http://localhost:8000, or a list.")
     found = [normal_address(each) for each in parts if each.strip()]
     if not found:
-        raise ValueError("Name at least one node, like http://localhost:8000.")
+        raise ValueError("Pass at least one node address, such as http://localhost:8000.")
     return found
 
 
 def trusting(ca: str | os.PathLike[str] | None) -> ssl.SSLContext | None:
-    """Returns an SSL context that trusts the CA file `ca`, or else the file that `CA_VARIABLE` names.
-
-    Returns None if neither is set. The system's certificate authorities are then trusted.
+    """Returns an SSL context for the CA file in `ca` or `CA_VARIABLE`. None means that the system's CAs apply.
 
     Raises:
         ValueError: the file cannot be read or contains no certificate.
@@ -149,7 +143,7 @@ def trusting(ca: str | os.PathLike[str] | None) -> ssl.SSLContext | None:
         context = ssl.create_default_context(cafile=path)
     except OSError as error:
         named = "`ca`" if ca else CA_VARIABLE
-        why = error.strerror if isinstance(error, FileNotFoundError | PermissionError) else "no certificate is in it"
+        why = error.strerror if isinstance(error, FileNotFoundError | PermissionError) else "no certificate found"
         raise ValueError(f"{named} names {os.fspath(path)}, which cannot be used: {why}.") from None
     # The strict mode of Python 3.13+ rejects a CA made by `openssl req -x509`, which has no key usage extension.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

@@ -3,12 +3,11 @@
 A slow call may be waiting for another client, or the group may be down. A probe (a small extra request) decides:
 
     call ──response──> the group is available
-      └──no response after `LOOK_SECONDS`──> send a probe
+      └──no response after `PROBE_AFTER_SECONDS`──> send a probe
             ├──probe succeeds──> the call keeps waiting
             └──probe fails──> all calls fail fast ──a later probe succeeds──> the group is available again
 
-Probes use the same connection as calls, so they fail whenever calls would. Only probes are sent while the group is
-unavailable.
+Probes use the same connection as calls, so they fail whenever calls would. During an outage, only probes are sent.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Un
 #: restart: a new leader accepts no cache writes until the leases of the old leader have expired (0.65 s).
 ANSWER_SECONDS = 0.85
 #: Timeout per node. If one node hangs, enough time remains to try the next node.
-ANSWER_EACH_SECONDS = 0.25
+NODE_TIMEOUT_SECONDS = 0.25
 #: A call that has no response after this time triggers a probe.
-LOOK_SECONDS = 0.2
+PROBE_AFTER_SECONDS = 0.2
 #: Delay between probes. It grows while probes fail, because all clients of the cluster are then probing.
-BETWEEN_LOOKS = Backoff(first=LOOK_SECONDS, factor=1.5, longest=2.0)
+PROBE_BACKOFF = Backoff(first=PROBE_AFTER_SECONDS, factor=1.5, longest=2.0)
 
 #: Error reasons that depend on the client or the node, and would therefore reject every request.
-REFUSED_TO_ALL = ("unauthenticated", "forbidden", "no_such_route")
+CLIENT_WIDE_REASONS = ("unauthenticated", "forbidden", "no_such_route")
 
 #: Time before the client tries again to store a value that the cache has rejected.
 REFUSED_SECONDS = 60.0
@@ -57,27 +56,27 @@ class Breaker:
     def __init__(self, calls: Calls, name: str, operation: str, body: Mapping[str, Any]) -> None:
         self._calls = Calls(calls.nodes, min(ANSWER_SECONDS, calls.seconds))
         self._name = name
-        self._look_for = operation, body
-        self._helps = asyncio.Event()
-        self._helps.set()
-        #: Timeouts of the calls that have waited longer than `LOOK_SECONDS`.
-        self._late: set[asyncio.Timeout] = set()
-        self._looking: asyncio.Task[None] | None = None
+        self._probe_request = operation, body
+        self._available = asyncio.Event()
+        self._available.set()
+        #: Timeouts of the calls that have waited longer than `PROBE_AFTER_SECONDS`.
+        self._slow_calls: set[asyncio.Timeout] = set()
+        self._probe_task: asyncio.Task[None] | None = None
         #: True while a probe is in flight.
-        self._is_unsure = False
+        self._is_probe_pending = False
 
     @property
-    def helps(self) -> bool:
+    def is_available(self) -> bool:
         """True unless the latest probe or call has shown that the group is down."""
-        return self._helps.is_set()
+        return self._available.is_set()
 
     @property
-    def is_sure(self) -> bool:
+    def is_confirmed(self) -> bool:
         """True if the group is available and no probe is in flight."""
-        return self.helps and not self._is_unsure
+        return self.is_available and not self._is_probe_pending
 
-    async def wait_helps(self) -> None:
-        await self._helps.wait()
+    async def wait_available(self) -> None:
+        await self._available.wait()
 
     async def ask(
         self,
@@ -97,11 +96,11 @@ class Breaker:
         self._check()
         try:
             return await self._calls.ask(
-                operation, body, changes=changes, key=key, undo=undo, each=ANSWER_EACH_SECONDS
+                operation, body, changes=changes, key=key, undo=undo, each=NODE_TIMEOUT_SECONDS
             )
         except MufakatError as error:
-            if _is_trouble(error):
-                self._on_trouble(error)
+            if _is_outage(error):
+                self._on_outage(error)
             raise
 
     async def run(self, work: Coroutine[Any, Any, Result]) -> Result:
@@ -112,90 +111,90 @@ class Breaker:
             OutcomeUnknown: the group became unavailable, and `work` was cancelled.
             MufakatError: `work` raised this error.
         """
-        if not self.helps:
+        if not self.is_available:
             work.close()
         self._check()
         try:
             async with asyncio.timeout(None) as waiting:
-                timer = asyncio.get_running_loop().call_later(LOOK_SECONDS, self._on_late, waiting)
+                timer = asyncio.get_running_loop().call_later(PROBE_AFTER_SECONDS, self._on_slow_call, waiting)
                 try:
                     return await work
                 finally:
                     timer.cancel()
-                    self._late.discard(waiting)
+                    self._slow_calls.discard(waiting)
         except TimeoutError:
-            raise OutcomeUnknown(f"{self._name} was asked, and cannot help now.") from None
+            raise OutcomeUnknown(f"{self._name} became unavailable during the request.") from None
         except MufakatError as error:
-            if _is_trouble(error):
-                self._on_trouble(error)
+            if _is_outage(error):
+                self._on_outage(error)
             raise
 
     async def close(self) -> None:
         """Stops probing."""
-        if self._looking is not None:
-            self._looking.cancel()
-            await asyncio.wait({self._looking})
+        if self._probe_task is not None:
+            self._probe_task.cancel()
+            await asyncio.wait({self._probe_task})
 
     def _check(self) -> None:
         """Raises `Unavailable` if the group is unavailable."""
-        if not self.helps:
-            self._begin_looking()
-            raise Unavailable(f"{self._name} cannot help now.")
+        if not self.is_available:
+            self._start_probing()
+            raise Unavailable(f"{self._name} is unavailable.")
 
-    def _on_late(self, waiting: asyncio.Timeout) -> None:
-        if self.helps:
-            self._late.add(waiting)
-            self._begin_looking()
+    def _on_slow_call(self, waiting: asyncio.Timeout) -> None:
+        if self.is_available:
+            self._slow_calls.add(waiting)
+            self._start_probing()
         else:
             waiting.reschedule(0)
 
-    def _begin_looking(self) -> None:
-        if self._looking is None or self._looking.done():
-            self._looking = asyncio.create_task(self._look(), name=f"mufakat looks whether {self._name} helps")
+    def _start_probing(self) -> None:
+        if self._probe_task is None or self._probe_task.done():
+            self._probe_task = asyncio.create_task(self._probe(), name=f"mufakat probe: {self._name}")
 
-    async def _look(self) -> None:
+    async def _probe(self) -> None:
         """Sends probes for as long as a slow call is waiting or the group is unavailable."""
-        operation, body = self._look_for
+        operation, body = self._probe_request
         attempt = 1
-        while (self._late or not self.helps) and not self._calls.nodes.is_closed:
-            self._is_unsure = True
+        while (self._slow_calls or not self.is_available) and not self._calls.nodes.is_closed:
+            self._is_probe_pending = True
             try:
-                await self._calls.ask(operation, body, each=ANSWER_EACH_SECONDS)
+                await self._calls.ask(operation, body, each=NODE_TIMEOUT_SECONDS)
                 error = None
             except MufakatError as refused:
-                error = refused if _is_trouble(refused) else None
+                error = refused if _is_outage(refused) else None
             finally:
-                self._is_unsure = False
+                self._is_probe_pending = False
             if error is None:
-                self._on_answered()
+                self._on_probe_succeeded()
             else:
-                self._on_trouble(error)
+                self._on_outage(error)
             attempt = 1 if error is None else attempt + 1
-            await asyncio.sleep(BETWEEN_LOOKS.delay(attempt))
+            await asyncio.sleep(PROBE_BACKOFF.delay(attempt))
 
-    def _on_trouble(self, error: MufakatError) -> None:
-        if self.helps:
-            self._helps.clear()
+    def _on_outage(self, error: MufakatError) -> None:
+        if self.is_available:
+            self._available.clear()
             # The text of `OutcomeUnknown` is about the outcome of one request, which is irrelevant in this warning.
-            why = "No node answers in time." if isinstance(error, OutcomeUnknown) else error
-            logger.warning("%s cannot help, and this program goes on without it until it can: %s", self._name, why)
-        late, self._late = self._late, set()
-        for waiting in late:
+            why = "No node responded in time." if isinstance(error, OutcomeUnknown) else error
+            logger.warning("%s is unavailable; continuing without it until it recovers: %s", self._name, why)
+        slow, self._slow_calls = self._slow_calls, set()
+        for waiting in slow:
             waiting.reschedule(0)
-        self._begin_looking()
+        self._start_probing()
 
-    def _on_answered(self) -> None:
-        if not self.helps:
-            self._helps.set()
-            logger.warning("%s helps again", self._name)
+    def _on_probe_succeeded(self) -> None:
+        if not self.is_available:
+            self._available.set()
+            logger.warning("%s is available again", self._name)
 
 
-def _is_trouble(error: MufakatError) -> bool:
+def _is_outage(error: MufakatError) -> bool:
     """Returns True if the error means that the group is unusable, and not just that one request was rejected."""
-    return isinstance(error, Unavailable | Overloaded | OutcomeUnknown) or error.reason in REFUSED_TO_ALL
+    return isinstance(error, Unavailable | Overloaded | OutcomeUnknown) or error.reason in CLIENT_WIDE_REASONS
 
 
-class RefusedValues:
+class RejectedKeys:
     """Remembers the keys of values that the cache has rejected, for example as too large.
 
     Callers compute these values themselves and do not wait for each other.
@@ -210,10 +209,7 @@ class RefusedValues:
         return now_s() < self._until_s.get(name, 0.0)
 
     def may_try(self, name: str) -> bool:
-        """Returns True if the holder of the fill lease or lock should try to store this key.
-
-        A rejected key gets one attempt every `REFUSED_SECONDS`, even if many callers are waiting.
-        """
+        """Returns True if the caller may try to store the key. A rejected key gets one try per `REFUSED_SECONDS`."""
         if name in self:
             return False
         if name in self._until_s:
@@ -223,15 +219,15 @@ class RefusedValues:
     def on_error(self, name: str, error: Exception) -> None:
         """Remembers the key if the error shows that the key or its value would be rejected every time."""
         if isinstance(error, MufakatError) and (
-            not isinstance(error, Refused) or error.reason in REFUSED_TO_ALL
+            not isinstance(error, Refused) or error.reason in CLIENT_WIDE_REASONS
         ):
             return
         if name not in self._until_s:
-            logger.warning("%r is not kept, and is computed for each caller: %s", name, error)
+            logger.warning("%r is not cached, so each caller computes it: %s", name, error)
             if len(self._until_s) >= REFUSED_MAX:
                 del self._until_s[next(iter(self._until_s))]
         self._until_s[name] = now_s() + REFUSED_SECONDS
 
-    def on_kept(self, name: str) -> None:
+    def on_stored(self, name: str) -> None:
         if self._until_s.pop(name, None) is not None:
-            logger.warning("%r is kept again", name)
+            logger.warning("%r is cached again", name)

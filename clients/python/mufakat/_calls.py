@@ -28,7 +28,7 @@ from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable
 #: Timeout per node, in addition to the request's `wait`. A healthy node responds within 1.8 s plus `wait`.
 ANSWER_SECONDS = 3.0
 #: Delay before `ask_until_answered` repeats a call that has timed out.
-SAID_AGAIN_SECONDS = 1.0
+RETRY_PAUSE_SECONDS = 1.0
 #: Smallest `wait` of a retry. With a `wait` of 0, it would count as a different request under the same key.
 WAIT_SECONDS_MIN = 0.001
 #: Operations that accept a shorter `wait` under the same idempotency key. All others are retried with the same
@@ -45,7 +45,7 @@ def now_s() -> float:
 
 
 @dataclass(slots=True)
-class Try:
+class FailedAttempt:
     """The result of a failed attempt that can be retried."""
 
     error: MufakatError
@@ -66,8 +66,8 @@ class Calls:
         self.nodes = nodes
         self.seconds = seconds
         #: Number of calls in progress, and an event that is set when the number drops to 0.
-        self._under_way = 0
-        self._has_ended: asyncio.Event | None = None
+        self._pending = 0
+        self._idle: asyncio.Event | None = None
         self._keys = map((token_hex(8) + "-%d").__mod__, count())
 
     async def ask(
@@ -97,22 +97,22 @@ class Calls:
             key = next(self._keys)
         group = operation.partition(".")[0]
         until_s = asyncio.get_running_loop().time() + wait + self.seconds
-        tried: Try | None = None
+        tried: FailedAttempt | None = None
         link = self.nodes.chosen(group)
-        self._under_way += 1
+        self._pending += 1
         try:
             if link is not None and (undo is None or each < self.seconds):
                 # Fast path for nearly all calls. A call with `undo` skips it if this attempt could use up the whole
                 # timeout, because a late response might then not be undone.
                 found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
-                if not isinstance(found, Try):
+                if not isinstance(found, FailedAttempt):
                     return found
                 tried = found
-            return await self._ask_on(operation, body, group, wait, key, undo, each, tried, until_s)
+            return await self._retry(operation, body, group, wait, key, undo, each, tried, until_s)
         finally:
-            self._under_way -= 1
-            if self._has_ended is not None and not self._under_way:
-                self._has_ended.set()
+            self._pending -= 1
+            if self._idle is not None and not self._pending:
+                self._idle.set()
 
     async def ask_until_answered(
         self,
@@ -122,8 +122,7 @@ class Calls:
         key: str | None = None,
         ready: Callable[[], Awaitable[object]] | None = None,
     ) -> dict[str, Any]:
-        """Retries a call without a time limit. Returns the response, or an empty dict if the client is closed
-        first.
+        """Retries a call without a time limit. Returns the response, or an empty dict if the client closes.
 
         All attempts use the same idempotency key, so the operation is executed once.
 
@@ -140,16 +139,16 @@ class Calls:
             try:
                 return await self.ask(operation, body, key=key)
             except (Unavailable, Overloaded, OutcomeUnknown):
-                await asyncio.sleep(SAID_AGAIN_SECONDS)
+                await asyncio.sleep(RETRY_PAUSE_SECONDS)
         return {}
 
-    async def wait_end(self) -> None:
+    async def wait_idle(self) -> None:
         """Waits until no call is in progress."""
-        if self._under_way:
-            self._has_ended = asyncio.Event()
-            await self._has_ended.wait()
+        if self._pending:
+            self._idle = asyncio.Event()
+            await self._idle.wait()
 
-    async def _ask_on(
+    async def _retry(
         self,
         operation: str,
         body: Mapping[str, Any],
@@ -158,12 +157,12 @@ class Calls:
         key: str | None,
         undo: Undo | None,
         each: float,
-        tried: Try | None,
+        tried: FailedAttempt | None,
         until_s: float,
     ) -> dict[str, Any]:
         """Retries until a response arrives. At the deadline, cancels the pending request and raises an error."""
         loop = asyncio.get_running_loop()
-        is_unknown = is_asked = False
+        is_unknown = is_in_flight = False
         try:
             async with asyncio.timeout_at(until_s):
                 for attempt in count(1):
@@ -178,27 +177,27 @@ class Calls:
                     try:
                         link = self.nodes.chosen(group) or await self.nodes.find(group)
                     except Unreachable as error:
-                        tried = Try(Unavailable(f"No node of `{group}` can be reached ({error})."))
+                        tried = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
                         continue
                     if wait and tried is not None and (key is None or operation in WAIT_MAY_CHANGE):
                         # A failover must not extend the total wait.
                         wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
                         body = {**body, "wait": wait}
-                    is_asked = True
+                    is_in_flight = True
                     found = await self._try(group, link, operation, body, key, wait + each, undo)
-                    if not isinstance(found, Try):
+                    if not isinstance(found, FailedAttempt):
                         return found
-                    tried, is_asked = found, False
+                    tried, is_in_flight = found, False
         except TimeoutError:
-            is_unknown |= is_asked
+            is_unknown |= is_in_flight
         if is_unknown and key is not None:
             raise OutcomeUnknown(
-                f"`{operation}` was asked, and no node can say what became of it: it may be done, or may be yet. "
-                "Look before you do it again.",
+                f"The outcome of `{operation}` is unknown: it may have been executed, or may still be. "
+                "Check the state before you repeat it.",
                 reason="outcome_unknown",
             )
         if tried is None:
-            raise Unavailable(f"No node of `{group}` can be reached (no answer in time).")
+            raise Unavailable(f"No node of `{group}` can be reached (timed out).")
         raise tried.error
 
     async def _try(
@@ -210,34 +209,33 @@ class Calls:
         key: str | None,
         seconds: float,
         undo: Undo | None,
-    ) -> dict[str, Any] | Try:
+    ) -> dict[str, Any] | FailedAttempt:
         """Sends the request to one node. Returns the response body or a retryable failure; raises on a final error.
         """
         try:
             answer = await link.ask(operation, body, key, seconds, undo)
         except NodeLost as lost:
             return self.on_lost(group, link, lost)
-        return answer.body if answer.status == 200 else self.judge(group, link, answer)
+        return answer.body if answer.status == 200 else self.classify(group, link, answer)
 
-    def on_lost(self, group: str, link: Link, lost: NodeLost) -> Try:
+    def on_lost(self, group: str, link: Link, lost: NodeLost) -> FailedAttempt:
         self.nodes.leave(group, link)
-        return Try(Unavailable(f"A node was lost ({lost})."), is_unknown=True)
+        return FailedAttempt(Unavailable(f"The connection to a node was lost ({lost})."), is_unknown=True)
 
-    def judge(self, group: str, link: Link, answer: Answer) -> Try:
-        """Classifies an error response: returns a retryable failure, or raises `MufakatError` if the error is
-        final."""
+    def classify(self, group: str, link: Link, answer: Answer) -> FailedAttempt:
+        """Returns a retryable failure for an error response. Raises `MufakatError` if the error is final."""
         status, body = answer
         if status in (408, 429):
             pause_s = float(body.get("retry_after_s", 1))
-            return Try(error_of(body), pause_s=pause_s)
+            return FailedAttempt(error_of(body), pause_s=pause_s)
         if status in (499, 500, 503, 504):
             self.nodes.leave(group, link)
-            return Try(Unavailable(body["detail"], reason=body["reason"]), is_unknown=status != 503)
+            return FailedAttempt(Unavailable(body["detail"], reason=body["reason"]), is_unknown=status != 503)
         site = {group: body.get("addresses", ())}
         if status == 404 and body.get("group") == group and self.nodes.learn(link, site):
             # This node does not host the group. If the nodes that it names are unreachable, the call returns to
             # this node and ends with this error.
             known = ", ".join(site[group])
-            return Try(Unavailable(f"No node of `{group}` can be reached ({known})."))
+            return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."))
         raise error_of(body)
 

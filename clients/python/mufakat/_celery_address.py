@@ -19,7 +19,7 @@ _ADDRESS = re.compile(r"(?P<scheme>\w+://)?(?:[^:@]*:?(?P<token>.*)@)?(?P<nodes>
 def without_token(address: str) -> tuple[str, str]:
     """Returns the URL without its credentials, and the token, which is not percent-decoded."""
     found = _ADDRESS.fullmatch(address)
-    assert found is not None, "it matches anything"
+    assert found is not None, "the pattern matches every string"
     return (found["scheme"] or "") + found["nodes"], found["token"] or ""
 
 

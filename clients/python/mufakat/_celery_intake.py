@@ -31,23 +31,23 @@ from mufakat.messages import Consumer
 #: Duration of one long poll.
 WAIT_SECONDS = 60.0
 #: Duration of a poll while other queues are waiting to be polled.
-TURN_SECONDS = 0.1
+SHORT_POLL_SECONDS = 0.1
 
 
-class Bell:
+class Waker:
     """A socket pair that wakes a waiting thread or Celery's event loop, which can only wait for file descriptors."""
 
     def __init__(self) -> None:
         self._reader, self._writer = socket.socketpair()
         self._writer.setblocking(False)
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         # The socket may be closed. If its buffer is full, a wakeup is already pending.
         with suppress(OSError):
             self._writer.send(b"\0")
 
     def wait(self, seconds: float | None) -> None:
-        """Waits for `ring`. Raises `TimeoutError` after `seconds`."""
+        """Waits for `notify`. Raises `TimeoutError` after `seconds`."""
         self._reader.settimeout(seconds)
         try:
             self._reader.recv(4096)
@@ -62,7 +62,7 @@ class Bell:
         self._writer.close()
 
 
-class Asked(NamedTuple):
+class Poll(NamedTuple):
     """A pending request for messages of one queue."""
 
     #: Resolves to True if the queue was empty.
@@ -70,83 +70,82 @@ class Asked(NamedTuple):
     #: Maximum number of messages that the request can return.
     messages: int
     #: True if the request is a long poll.
-    is_resting: bool
+    is_long: bool
 
 
-class Intake:
-    """Fetches messages from the queues of one channel. Calls `ring` whenever a request finishes."""
+class Prefetcher:
+    """Fetches messages from the queues of one channel. Calls `notify` whenever a request finishes."""
 
-    def __init__(self, site: sync.Client, visibility: float, ring: Callable[[], None]) -> None:
+    def __init__(self, site: sync.Client, visibility: float, notify: Callable[[], None]) -> None:
         self._site = site
         self._visibility = visibility
-        self._ring = ring
-        #: The wait list of queues, least recently polled first. True means that the last poll found the queue
-        #: empty.
-        self._line: dict[str, bool] = {}
-        self._asked: dict[str, Asked] = {}
-        self._came: deque[mufakat.Message[Any]] = deque()
+        self._notify = notify
+        #: The wait list of queues, least recently polled first. True means empty at the last poll.
+        self._wait_list: dict[str, bool] = {}
+        self._polls: dict[str, Poll] = {}
+        self._buffer: deque[mufakat.Message[Any]] = deque()
         #: Ensures that no message is buffered for a queue that is being removed from the wait list.
         self._lock = Lock()
         self._consumers: dict[str, Consumer] = {}
 
     def add(self, queue: str) -> None:
         """Starts consuming from the queue."""
-        self._line.setdefault(queue, False)
+        self._wait_list.setdefault(queue, False)
 
     def remove(self, queue: str) -> list[mufakat.Message[Any]]:
         """Stops consuming from the queue, and returns its buffered messages."""
         with self._lock:
-            self._line.pop(queue, None)
-            left = [each for each in self._came if each.queue == queue]
+            self._wait_list.pop(queue, None)
+            left = [each for each in self._buffer if each.queue == queue]
             for each in left:
-                self._came.remove(each)
-        if queue in self._asked:
-            self._asked.pop(queue).answer.cancel()
+                self._buffer.remove(each)
+        if queue in self._polls:
+            self._polls.pop(queue).answer.cancel()
         return left
 
     def next(self) -> mufakat.Message[Any] | None:
         """Returns the oldest buffered message, or None."""
-        return self._came.popleft() if self._came else None
+        return self._buffer.popleft() if self._buffer else None
 
     def get(self, queue: str) -> mufakat.Message[Any] | None:
         """Fetches one message without waiting. The queue need not be in the wait list."""
         return self._site.begin(lambda client: client.queue(queue, visibility=self._visibility).take()).result()
 
-    def ask(self, room: float) -> None:
-        """Requests more messages. `room` is the number of further messages that the channel may deliver."""
-        self._look()
-        free = room - len(self._came) - sum(asked.messages for asked in self._asked.values())
-        waiting = [queue for queue in self._line if queue not in self._asked]
-        places = int(min(max(free, 0), len(waiting)))
-        chosen, left = waiting[:places], waiting[places:]
+    def ask(self, capacity: float) -> None:
+        """Requests more messages. `capacity` is the number of further messages that the channel may deliver."""
+        self._collect()
+        free = capacity - len(self._buffer) - sum(poll.messages for poll in self._polls.values())
+        waiting = [queue for queue in self._wait_list if queue not in self._polls]
+        poll_count = int(min(max(free, 0), len(waiting)))
+        chosen, left = waiting[:poll_count], waiting[poll_count:]
         if left:
-            for asked in self._asked.values():
+            for poll in self._polls.values():
                 # Cancel idle long polls, to free their capacity for the waiting queues.
-                if asked.is_resting:
-                    asked.answer.cancel()
+                if poll.is_long:
+                    poll.answer.cancel()
         # Each chosen queue may return one message. Queues that were not empty share the remaining capacity, and
         # never use a long poll.
-        full = sum(not self._line[queue] for queue in chosen)
-        more = int(free - places) // full if full and free < inf else 0
-        turn = TURN_SECONDS if all(self._line[queue] for queue in left) else 0.0
+        full = sum(not self._wait_list[queue] for queue in chosen)
+        more = int(free - poll_count) // full if full and free < inf else 0
+        short_wait = SHORT_POLL_SECONDS if all(self._wait_list[queue] for queue in left) else 0.0
         for queue in chosen:
-            if self._line[queue]:
-                self._begin(queue, 1, turn if left else WAIT_SECONDS)
+            if self._wait_list[queue]:
+                self._begin(queue, 1, short_wait if left else WAIT_SECONDS)
             else:
-                self._begin(queue, 1 + more, turn)
+                self._begin(queue, 1 + more, short_wait)
 
     def _begin(self, queue: str, count: int, wait: float) -> None:
-        self._line[queue] = self._line.pop(queue)
+        self._wait_list[queue] = self._wait_list.pop(queue)
         answer = self._site.begin(partial(self._take, queue, count, wait))
-        self._asked[queue] = Asked(answer, count, wait == WAIT_SECONDS)
-        answer.add_done_callback(lambda _: self._ring())
+        self._polls[queue] = Poll(answer, count, wait == WAIT_SECONDS)
+        answer.add_done_callback(lambda _: self._notify())
 
-    def _look(self) -> None:
+    def _collect(self) -> None:
         """Collects finished requests. Raises `MufakatError` if the cluster denies access to a queue."""
-        for queue, asked in tuple(self._asked.items()):
-            if asked.answer.done():
-                del self._asked[queue]
-                self._line[queue] = asked.answer.cancelled() or asked.answer.result()
+        for queue, poll in tuple(self._polls.items()):
+            if poll.answer.done():
+                del self._polls[queue]
+                self._wait_list[queue] = poll.answer.cancelled() or poll.answer.result()
 
     async def _take(self, queue: str, count: int, wait: float, client: mufakat.Client) -> bool:
         """Fetches messages into the buffer. Returns True if the queue was empty."""
@@ -156,9 +155,9 @@ class Intake:
             await pause_after(error, queue, client)
             return True
         with self._lock:
-            is_wanted = queue in self._line
+            is_wanted = queue in self._wait_list
             if is_wanted:
-                self._came.extend(taken)
+                self._buffer.extend(taken)
         if not is_wanted:
             await asyncio.gather(*(message.give_back() for message in taken))
         return not taken

@@ -31,57 +31,57 @@ PAGE_MAX = 1_000
 
 #: Names of reply queues. Celery and kombu generate them for each program (`kombu.common.oid_from`,
 #: `queue_declare`), so queues that a user has named do not match.
-_FOR_RESULTS = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
-_FOR_ANSWERS = re.compile(rf"(amq\.gen-.*|{_FOR_RESULTS.pattern})(\.reply\..*\.pidbox)?")
+_RESULT_QUEUE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
+_REPLY_QUEUE = re.compile(rf"(amq\.gen-.*|{_RESULT_QUEUE.pattern})(\.reply\..*\.pidbox)?")
 #: The sender of a task appends this suffix to `reply_to` to get the result through the cache. Older releases of
 #: this library omit the suffix and expect the result in a real queue.
-TOLD = ".told"
+CACHE_REPLY_SUFFIX = ".told"
 
 
-def is_for_results(queue: str) -> bool:
+def is_result_queue(queue: str) -> bool:
     """Returns True if Celery generated this queue name for task results."""
-    return _FOR_RESULTS.fullmatch(queue) is not None
+    return _RESULT_QUEUE.fullmatch(queue) is not None
 
 
-def is_for_answers(queue: str) -> bool:
-    return _FOR_ANSWERS.fullmatch(queue) is not None
+def is_reply_queue(queue: str) -> bool:
+    return _REPLY_QUEUE.fullmatch(queue) is not None
 
 
-def tell(site: sync.Client, name: str, message: Mapping[str, Any], ttl: float | None = None) -> None:
+def publish(site: sync.Client, name: str, message: Mapping[str, Any], ttl: float | None = None) -> None:
     """Publishes a transient message to the exchange or reply queue `name`."""
-    is_result = is_for_answers(name) and not name.endswith(".pidbox")
+    is_result = is_reply_queue(name) and not name.endswith(".pidbox")
     ttl = ttl or (RESULT_SECONDS if is_result else BROADCAST_SECONDS)
     # Keys begin with a timestamp, so that messages are read in the order of publication.
     site.cache(prefix=_prefix(name)).put(f"{time_ns():016x}{token_hex(4)}", message, ttl=ttl)
 
 
-class Told:
+class TransientMessage:
     """A received transient message. It has the same acknowledgement methods as `mufakat.Message`."""
 
     delivery = 1
 
-    def __init__(self, place: Place, id: str, payload: Any) -> None:
-        self.queue: str = place.queue
+    def __init__(self, mailbox: Mailbox, id: str, payload: Any) -> None:
+        self.queue: str = mailbox.queue
         self.id = id
         self.payload = payload
-        self._place = place
+        self._mailbox = mailbox
 
     async def ack(self) -> bool:
-        await self._place.remove(self.id)
+        await self._mailbox.remove(self.id)
         return True
 
     async def reject(self) -> bool:
         return await self.ack()
 
     async def nack(self) -> bool:
-        self._place.put_back(self)
+        self._mailbox.put_back(self)
         return True
 
     async def give_back(self) -> bool:
         return await self.nack()
 
 
-class Place:
+class Mailbox:
     """Receives the transient messages of one kombu queue.
 
     Args:
@@ -91,50 +91,50 @@ class Place:
     def __init__(self, client: mufakat.Client, queue: str, exchange: str | None = None) -> None:
         self.queue = queue
         self._client = client
-        self._is_alone = exchange is None
+        self._is_reply_queue = exchange is None
         self._prefix = _prefix(exchange or queue)
         self._cache = client.cache(prefix=self._prefix)
         #: Keys of unread replies, oldest first, and keys of delivered replies that are not acknowledged yet.
         self._found: deque[str] = deque()
         self._taken: set[str] = set()
-        self._on_told: Callable[[Told], None] | None = None
+        self._on_message: Callable[[TransientMessage], None] | None = None
 
-    async def listen(self, on_told: Callable[[Told], None]) -> None:
+    async def listen(self, on_message: Callable[[TransientMessage], None]) -> None:
         """Passes all stored replies and all new messages to the callback, until the task is cancelled."""
-        self._on_told = on_told
+        self._on_message = on_message
         position: str | None = None
         try:
             while True:
                 try:
                     async for change in self._cache.watch(since=position):
                         for key in await self._keys_in(change):
-                            if (told := await self._read(key)) is not None:
-                                on_told(told)
+                            if (transient := await self._read(key)) is not None:
+                                on_message(transient)
                         position = change.position
                 except MufakatError as error:
                     await pause_after(error, self.queue, self._client)
         finally:
-            self._on_told = None
+            self._on_message = None
 
-    async def take(self) -> Told | None:
+    async def take(self) -> TransientMessage | None:
         """Returns the oldest stored reply, or None."""
         if not self._found:
             self._found += await self._keys()
         while self._found:
-            if (told := await self._read(self._found.popleft())) is not None:
-                return told
+            if (transient := await self._read(self._found.popleft())) is not None:
+                return transient
         return None
 
     async def remove(self, key: str) -> None:
-        if self._is_alone:
+        if self._is_reply_queue:
             await self._cache.delete(key)
             self._taken.discard(key)
 
-    def put_back(self, told: Told) -> None:
+    def put_back(self, transient: TransientMessage) -> None:
         """Makes the message available for redelivery."""
-        self._taken.discard(told.id)
-        if self._on_told is not None:
-            self._on_told(told)
+        self._taken.discard(transient.id)
+        if self._on_message is not None:
+            self._on_message(transient)
 
     async def _keys_in(self, change: Change) -> list[str]:
         # A watch reports a `gap` at its start, and whenever it may have missed changes.
@@ -143,9 +143,8 @@ class Place:
         return [change.key] if change.cause == "write" else []
 
     async def _keys(self) -> list[str]:
-        """Returns the keys of the stored replies. Broadcasts are excluded, because a new listener must not get old
-        ones."""
-        if not self._is_alone:
+        """Returns the keys of the stored replies. Old broadcasts are never delivered to a new listener."""
+        if not self._is_reply_queue:
             return []
         keys: list[str] = []
         body = {"prefix": self._prefix, "limit": PAGE_MAX}
@@ -156,7 +155,7 @@ class Place:
                 return keys
             body["after"] = page["next"]
 
-    async def _read(self, key: str) -> Told | None:
+    async def _read(self, key: str) -> TransientMessage | None:
         if key in self._taken:
             return None
         # Each key is written only once, so a stale read that finds a value returns the correct value.
@@ -164,9 +163,9 @@ class Place:
         payload = (await self._client.ask("cache.get", body, changes=False))["val"] or await self._cache.get(key)
         if payload is None:
             return None
-        if self._is_alone:
+        if self._is_reply_queue:
             self._taken.add(key)
-        return Told(self, key, payload)
+        return TransientMessage(self, key, payload)
 
 
 def _prefix(name: str) -> str:

@@ -18,7 +18,7 @@ from typing import Any, Self
 from weakref import WeakKeyDictionary, WeakSet
 
 from mufakat._arguments import addresses_of, key_of, seconds, token_of, trusting
-from mufakat._breaker import Breaker, RefusedValues
+from mufakat._breaker import Breaker, RejectedKeys
 from mufakat._calls import Calls
 from mufakat._isolation import Isolation
 from mufakat._link import ParseFloat
@@ -32,10 +32,10 @@ TIMEOUT_SECONDS = 10.0
 #: How long `close` waits for pending background requests.
 CLOSE_SECONDS = 2.0
 #: Key and TTL of the circuit breakers' probe requests.
-LOOK_NAME = "mufakat:look"
-LOOK_TTL_SECONDS = 1.0
+PROBE_KEY = "mufakat:look"
+PROBE_TTL_SECONDS = 1.0
 #: Event loop iterations that async generators get to start their last requests when the loop shuts down.
-TURNS_TO_ASK = 5
+SHUTDOWN_ITERATIONS = 5
 
 
 class Owners:
@@ -51,34 +51,30 @@ class Owners:
         self._numbers = 0
         #: Per task or thread: its owner name, the keys that it holds or waits for, and the keys that the cluster
         #: may still have under this name.
-        self._asking: WeakKeyDictionary[object, tuple[str, set[str], set[str]]] = WeakKeyDictionary()
+        self._callers: WeakKeyDictionary[object, tuple[str, set[str], set[str]]] = WeakKeyDictionary()
 
     def begin(self, asker: object, keys: Sequence[str]) -> str:
-        """Records that `asker` requests these locks, and returns the owner name to use.
-
-        Raises:
-            Deadlock: `asker` already holds one of the locks. The request is not recorded.
-        """
-        owner, held, asked = self._asking.get(asker, ("", set[str](), set[str]()))
+        """Records the request and returns the owner name. Raises `Deadlock` if `asker` holds one of the locks."""
+        owner, held, asked = self._callers.get(asker, ("", set[str](), set[str]()))
         for key in keys:
             if key in held:
-                raise Deadlock(f"You hold `{key}` here already, and would wait for yourself.", reason="deadlock")
+                raise Deadlock(f"You already hold `{key}`, so waiting would deadlock.", reason="deadlock")
         if not held or not asked.isdisjoint(keys):
             self._numbers += 1
             owner, asked = f"{self._name}-{self._numbers}", set[str]()
         held.update(keys)
         asked.update(keys)
-        self._asking[asker] = owner, held, asked
+        self._callers[asker] = owner, held, asked
         return owner
 
     def end(self, asker: object, key: str) -> None:
         """Records that `asker` no longer holds the lock or waits for it."""
-        if asker in self._asking:
-            self._asking[asker][1].discard(key)
+        if asker in self._callers:
+            self._callers[asker][1].discard(key)
 
     def on_free(self, asker: object, key: str, owner: str) -> None:
         """Records the cluster's confirmation that `owner` neither holds the lock nor waits for it."""
-        name, _, asked = self._asking.get(asker, ("", set[str](), set[str]()))
+        name, _, asked = self._callers.get(asker, ("", set[str](), set[str]()))
         if name == owner:
             asked.discard(key)
 
@@ -98,7 +94,7 @@ class Holder:
         """Called at the start of `Client.close`, while requests can still be sent."""
 
 
-class Connection:
+class ClientBase:
     """The state that the locks, queues and caches of one `Client` share."""
 
     def __init__(
@@ -117,11 +113,11 @@ class Connection:
         self._addresses = addresses_of(addresses)
         self._headers = {} if token_of(token) is None else {"Authorization": f"Bearer {token}"}
         self._timeout = seconds(timeout, "timeout", above=True)
-        self.refused_values: RefusedValues = RefusedValues()
+        self.refused_values: RejectedKeys = RejectedKeys()
         #: The workers that `Client.run` starts.
         self.workers: list[Callable[[], Coroutine[Any, Any, None]]] = []
         self._begin()
-        _connections.add(self)
+        _clients.add(self)
 
     def _begin(self) -> None:
         """Creates new owner names, idempotency keys and connections, which no other process shares."""
@@ -141,10 +137,10 @@ class Connection:
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
         # A probe acquires a fill lease or lock on a reserved key. Both expire, so no cleanup is needed.
-        look = {"key": LOOK_NAME, "lease_ttl": LOOK_TTL_SECONDS}
-        self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", look)
-        look = {"key": LOOK_NAME, "client_id": LOOK_NAME, "ttl": LOOK_TTL_SECONDS}
-        self.lock_breaker: Breaker = Breaker(self._calls, "The lock service", "lock.acquire", look)
+        probe = {"key": PROBE_KEY, "lease_ttl": PROBE_TTL_SECONDS}
+        self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", probe)
+        probe = {"key": PROBE_KEY, "client_id": PROBE_KEY, "ttl": PROBE_TTL_SECONDS}
+        self.lock_breaker: Breaker = Breaker(self._calls, "The lock service", "lock.acquire", probe)
         #: The event loop that owns this state. The first call sets it.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._with_loop: AsyncGenerator[None, None] | None = None
@@ -158,15 +154,15 @@ class Connection:
         """
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            self._belong_to(loop)
+            self._bind_to(loop)
         return self._calls
 
-    def _belong_to(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _bind_to(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._loop is not None:
             if not self._loop.is_closed():
                 raise RuntimeError(
-                    "This client belongs to another event loop, which is not closed. Make a client for each loop, or "
-                    "use `mufakat.sync`: one client serves all threads there."
+                    "This client belongs to another event loop, which is not closed. Create one client per loop, or "
+                    "use `mufakat.sync`, where all threads can share one client."
                 )
             self._begin()
         self._loop = loop
@@ -181,7 +177,7 @@ class Connection:
         finally:
             # A forked child has new `calls`, and must not close the connections of its parent.
             if calls is self._calls and not calls.nodes.is_closed:
-                await _end_of(calls)
+                await _wait_for_last_calls(calls)
                 await self.close()
 
     async def ask(
@@ -222,7 +218,7 @@ class Connection:
 
     async def see_through(self, work: Coroutine[Any, Any, object], seconds: float) -> None:
         """Runs `work` in the background and waits up to `seconds` for it. Cancelling the caller does not stop it."""
-        task = self.background.start(work, "mufakat ends what its caller began")
+        task = self.background.start(work, "mufakat finishes a request")
         await asyncio.wait({task}, timeout=seconds)
 
     async def __aenter__(self) -> Self:
@@ -234,24 +230,24 @@ class Connection:
         await self.close()
 
 
-async def _end_of(calls: Calls) -> None:
+async def _wait_for_last_calls(calls: Calls) -> None:
     """Waits for the last requests of the application's async generators, which the loop closes at the same time."""
-    for _ in range(TURNS_TO_ASK):
+    for _ in range(SHUTDOWN_ITERATIONS):
         await asyncio.sleep(0)
     with suppress(TimeoutError):
         async with asyncio.timeout(CLOSE_SECONDS):
-            await calls.wait_end()
+            await calls.wait_idle()
 
 
 #: All clients of this process.
-_connections: WeakSet[Connection] = WeakSet()
+_clients: WeakSet[ClientBase] = WeakSet()
 #: Client state inherited through a fork. The parent still uses it, so the child must never finalize it.
-_of_parent: list[object] = []
+_inherited: list[object] = []
 
 
 def _on_forked() -> None:
-    for each in tuple(_connections):
-        _of_parent.append((each._calls, each._with_loop))
+    for each in tuple(_clients):
+        _inherited.append((each._calls, each._with_loop))
         each._begin()
 
 

@@ -51,7 +51,7 @@ def check_finite(value: Any) -> None:
         elif isinstance(item, list | tuple):
             pending += item
         elif isinstance(item, float) and not isfinite(item):
-            raise NotFinite(f"The value contains the number {item}, which JSON does not have. Use None or a string.")
+            raise NotFinite(f"The value contains {item}, which JSON cannot represent. Use None or a string.")
 
 
 def decoded_with_non_finite(value: Any) -> Any:

@@ -9,8 +9,7 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
      └──cache unavailable──> compute for this caller only
 
 A value is never written without a lease, because its source data may have changed during the computation. An unused
-lease is released with unlimited retries: other callers wait for it, and it does not expire while the cluster has no
-leader.
+lease is released with unlimited retries: other callers wait for it, and it does not expire without a leader.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ import msgspec
 
 from mufakat._breaker import ANSWER_SECONDS
 from mufakat._calls import now_s
-from mufakat._connection import Connection
+from mufakat._connection import ClientBase
 from mufakat._values import as_type, computed
 from mufakat.errors import MufakatError, OutcomeUnknown, Refused, VersionMismatch
 from mufakat.locks import DRIFT_SHARE
@@ -46,7 +45,7 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class Hit:
     """A cache hit. The value may be None."""
 
     value: Any
@@ -67,13 +66,13 @@ class Filling(Generic[Value]):
 
     def __init__(
         self,
-        client: Connection,
+        client: ClientBase,
         name: str,
         load: Callable[[], Awaitable[Value]],
         kind: Any,
         *,
         lease: float,
-        described: Mapping[str, Any],
+        put_fields: Mapping[str, Any],
         required: bool,
     ) -> None:
         self._client = client
@@ -84,7 +83,7 @@ class Filling(Generic[Value]):
         self._load = load
         self._kind = kind
         self._lease_seconds = lease
-        self._described = described
+        self._put_fields = put_fields
         self._is_required = required
 
     async def value(self) -> Value:
@@ -93,7 +92,7 @@ class Filling(Generic[Value]):
             found = await self._find() if count <= COMPUTED_MAX else None
             if found is None:
                 return self._in_json(await self._load())[1]
-            if isinstance(found, Found):
+            if isinstance(found, Hit):
                 with suppress(msgspec.ValidationError):
                     return cast(Value, as_type(found.value, self._kind))
                 # The value has the wrong type, probably because another version of the program stored it.
@@ -102,14 +101,14 @@ class Filling(Generic[Value]):
             value, is_final = await self._fill(found)
             if is_final or count == COMPUTED_MAX:
                 return value
-        raise AssertionError("it counts for ever")
+        raise AssertionError("unreachable")
 
     # Reading
 
-    async def _find(self) -> Found | int | None:
-        """Returns a hit, the number of a granted fill lease, or None if the cache cannot be used."""
+    async def _find(self) -> Hit | int | None:
+        """Returns a hit or the number of a granted fill lease. None means that the cache cannot be used."""
         refused = self._client.refused_values
-        if not self._is_required and (not self._breaker.helps or self._name in refused):
+        if not self._is_required and (not self._breaker.is_available or self._name in refused):
             return None
         wait = 0.0
         while True:
@@ -121,13 +120,13 @@ class Filling(Generic[Value]):
                 self._client.refused_values.on_error(self._name, error)
                 return None
             if answer["hit"]:
-                return Found(answer["val"], int(answer["version"]))
+                return Hit(answer["val"], int(answer["version"]))
             if answer.get("lease") is not None:
                 lease = int(answer["lease"])
                 if self._is_required or refused.may_try(self._name):
                     return lease
                 # The previous lease holder found that the cache rejects this value.
-                self._start(self._give_back(lease))
+                self._start(self._release_lease(lease))
                 return None
             wait = WAIT_SECONDS
 
@@ -145,7 +144,7 @@ class Filling(Generic[Value]):
             self._undo(key, None)
             raise
         except asyncio.CancelledError:
-            if not self._breaker.is_sure:
+            if not self._breaker.is_confirmed:
                 # An earlier attempt may have taken the lease, but `undo` is called only for the last attempt.
                 self._undo(key, None)
             raise
@@ -168,23 +167,23 @@ class Filling(Generic[Value]):
         try:
             made, value = self._in_json(await self._load())
         except BaseException:
-            self._start(self._give_back(lease))
+            self._start(self._release_lease(lease))
             raise
         if made is None:
-            self._start(self._give_back(lease))
+            self._start(self._release_lease(lease))
             return value, True
-        # The put continues in the background if it is slow or the caller is cancelled. The lease prevents stale
+        # The put continues even if it is slow or the caller is cancelled. The lease prevents stale
         # writes.
         putting = self._start(self._put(lease, made))
-        patience_s = ANSWER_SECONDS if self._breaker.helps else 0.0
-        await asyncio.wait({putting}, timeout=None if self._is_required else patience_s)
+        timeout_s = ANSWER_SECONDS if self._breaker.is_available else 0.0
+        await asyncio.wait({putting}, timeout=None if self._is_required else timeout_s)
         error = putting.result() if putting.done() else None
         if isinstance(error, VersionMismatch):
             took_s = now_s() - begun_s
             if took_s < self._lease_seconds * (1 - DRIFT_SHARE):
                 return value, False
-            told = "%r is not kept: it took %.1f s to compute, and its lease is %g s. Pass a longer `lease`."
-            logger.warning(told, self._name, took_s, self._lease_seconds)
+            warning = "%r is not cached: it took %.1f s to compute, but its lease is %g s. Pass a longer `lease`."
+            logger.warning(warning, self._name, took_s, self._lease_seconds)
         elif error is not None and self._is_required:
             raise error
         return value, True
@@ -200,47 +199,44 @@ class Filling(Generic[Value]):
         return None, value
 
     async def _put(self, lease: int, made: bytes) -> MufakatError | None:
-        """Stores the value with its lease. Returns None on success, otherwise the error.
-
-        `VersionMismatch` means that the lease is no longer valid, so the value may be stale.
-        """
+        """Stores the value, or returns the error. `VersionMismatch` means that the lease is no longer valid."""
         try:
             await self._calls.ask(
-                "cache.put", {"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._described}
+                "cache.put", {"key": self._name, "val": msgspec.Raw(made), "lease": lease, **self._put_fields}
             )
         except VersionMismatch as error:
             return error
         except MufakatError as error:
             self._client.refused_values.on_error(self._name, error)
-            self._start(self._give_back(lease))
+            self._start(self._release_lease(lease))
             return error
-        self._client.refused_values.on_kept(self._name)
+        self._client.refused_values.on_stored(self._name)
         return None
 
     # Releasing unused leases
 
     def _undo(self, key: str, answer: Mapping[str, Any] | None) -> None:
-        """Releases any lease granted to the abandoned request `key`. `answer` is None if its response is unknown."""
+        """Releases any lease granted to the abandoned request `key`. An `answer` of None means unknown."""
         if answer is None:
-            self._start(self._settle(key))
+            self._start(self._release_unknown_lease(key))
         elif answer.get("lease") is not None:
-            self._start(self._give_back(int(answer["lease"])))
+            self._start(self._release_lease(int(answer["lease"])))
 
-    async def _settle(self, key: str) -> None:
+    async def _release_unknown_lease(self, key: str) -> None:
         """Repeats the request with its idempotency key to learn if it got a lease, and releases that lease."""
-        answer = await self._say("cache.get", {"key": self._name, "lease_ttl": self._lease_seconds}, key)
+        answer = await self._retry("cache.get", {"key": self._name, "lease_ttl": self._lease_seconds}, key)
         if answer.get("lease") is not None:
-            await self._give_back(int(answer["lease"]))
+            await self._release_lease(int(answer["lease"]))
 
-    async def _give_back(self, lease: int) -> None:
+    async def _release_lease(self, lease: int) -> None:
         """Releases the lease, so that the next waiting caller can compute the value."""
-        await self._say("cache.delete", {"key": self._name, "lease": lease})
+        await self._retry("cache.delete", {"key": self._name, "lease": lease})
 
-    async def _say(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
+    async def _retry(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
         """Retries a request until the cluster responds. Returns an empty dict if the request is rejected."""
         # The lease may have expired, or a put may have used it just as the caller gave up.
         with suppress(Refused, VersionMismatch):
-            return await self._calls.ask_until_answered(operation, body, key=key, ready=self._breaker.wait_helps)
+            return await self._calls.ask_until_answered(operation, body, key=key, ready=self._breaker.wait_available)
         return {}
 
     def _start(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:

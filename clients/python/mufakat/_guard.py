@@ -14,14 +14,14 @@ import sys
 import time
 
 #: Interval between checks of the parent process.
-LOOK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 
 
 def main(parent: int, folder: str) -> None:
     # The kernel sends SIGHUP to an orphaned process group that contains a stopped process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     while os.getppid() == parent:
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
     shutil.rmtree(folder, ignore_errors=True)
     # Pid 0 means the whole process group, including this process.
     os.kill(0, signal.SIGKILL)

@@ -31,8 +31,8 @@ from mufakat._link import (
     Reader,
     Undo,
     Unreachable,
+    call_undo,
     deliveries_in,
-    tell_undo,
     why,
 )
 
@@ -43,12 +43,12 @@ WAIT_SECONDS = 20.0
 SILENT_SECONDS = 20.0
 #: After the caller is cancelled, wait this long for the response so that it can be undone. Then close the
 #: connection: the node itself undoes a request if it cannot deliver the response.
-CROSSING_SECONDS = 0.5
+UNDO_WAIT_SECONDS = 0.5
 #: Maximum number of messages per long poll.
 TAKEN_MAX = 100
 
 #: All other operations use POST.
-ASKED_BY_GET = frozenset({
+GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "admin.members", "admin.backup", "admin.hash",
     "admin.limits",
@@ -83,12 +83,12 @@ class HttpLink:
         """See `WebSocketLink.ask`."""
         if undo is None:
             return await self._ask(operation, body, key, seconds)
-        asking = asyncio.create_task(self._ask(operation, body, key, seconds), name=f"mufakat asks {operation}")
+        asking = asyncio.create_task(self._ask(operation, body, key, seconds), name=f"mufakat calls {operation}")
         try:
             return await asyncio.shield(asking)
         except asyncio.CancelledError:
-            asyncio.get_running_loop().call_later(CROSSING_SECONDS, asking.cancel)
-            asking.add_done_callback(partial(tell_undo, undo))
+            asyncio.get_running_loop().call_later(UNDO_WAIT_SECONDS, asking.cancel)
+            asking.add_done_callback(partial(call_undo, undo))
             raise
 
     async def _ask(self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float) -> Answer:
@@ -98,23 +98,23 @@ class HttpLink:
         try:
             async with asyncio.timeout(seconds), request as response:
                 if response.status == 413 and response.content_type != "application/json":
-                    detail = f"Something before {self.address} takes no request of this size; send less at a time."
+                    detail = f"A proxy for {self.address} rejected the request as too large; send less data."
                     return Answer(413, {"ok": False, "reason": "too_large", "detail": detail})
-                told = self._read(await response.read())
+                fields = self._read(await response.read())
                 if (after := response.headers.get("Retry-After", "")).isdecimal():
-                    told["retry_after_s"] = int(after)
-                return Answer(response.status, told)
+                    fields["retry_after_s"] = int(after)
+                return Answer(response.status, fields)
         except (ClientConnectorError, ConnectionTimeoutError) as error:
             detail = f"{self.address} cannot be reached: {why(error)}"
             return Answer(503, {"ok": False, "reason": "", "detail": detail})
         except (OSError, ClientError, TimeoutError, ValueError) as error:
-            raise NodeLost(f"{self.address}: {error or 'no answer in time'}") from error
+            raise NodeLost(f"{self.address}: {error or 'timed out'}") from error
 
     def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str]) -> Any:
         """Returns the HTTP request for an operation, as an async context manager."""
         url = f"{self.address}/{operation.replace('.', '/')}"
         timeout = ClientTimeout(total=None, sock_connect=CONNECT_SECONDS)
-        if operation in ASKED_BY_GET:
+        if operation in GET_OPERATIONS:
             query = {name: str(value) for name, value in body.items()}
             return self._session.get(url, params=query, headers={**self._headers, **headers}, timeout=timeout)
         sent = {**self._headers, **headers, "Content-Type": "application/json"}
@@ -125,10 +125,10 @@ class HttpLink:
         # An HTTP link has no persistent connection to lose. Only closing the client closes it.
         if not self.is_open:
             raise NodeLost(f"{self.address}: the client was closed")
-        told = self._messages if operation == "queue.consume" else self._watched
+        source = self._messages if operation == "queue.consume" else self._watched
         events = HttpEvents(credit, on_late)
         self._events.add(events)
-        events.begin(told(events, operation, body)).add_done_callback(lambda _: self._events.discard(events))
+        events.begin(source(events, operation, body)).add_done_callback(lambda _: self._events.discard(events))
         return events
 
     async def close(self) -> None:
@@ -158,7 +158,7 @@ class HttpLink:
                 async for event in _server_sent(response):
                     yield event
         except (OSError, ClientError, TimeoutError, ValueError) as error:
-            raise NodeLost(f"{self.address}: {error or 'no answer in time'}") from error
+            raise NodeLost(f"{self.address}: {error or 'timed out'}") from error
         raise NodeLost(f"{self.address} closed the connection")
 
 
@@ -171,8 +171,8 @@ class HttpEvents(Events):
         self._has_credit = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
-    def begin(self, told: AsyncIterator[dict[str, Any]]) -> asyncio.Task[None]:
-        self._task = asyncio.create_task(self._take(told), name="mufakat asks for events")
+    def begin(self, source: AsyncIterator[dict[str, Any]]) -> asyncio.Task[None]:
+        self._task = asyncio.create_task(self._take(source), name="mufakat fetches events")
         return self._task
 
     def allow(self, count: int) -> None:
@@ -194,12 +194,12 @@ class HttpEvents(Events):
     def close(self) -> list[dict[str, Any]]:
         if self._task is not None:
             self._task.cancel()
-        self.on_end(self._end or NodeLost("nothing more is asked"))
+        self.on_end(self._end or NodeLost("the subscription was closed"))
         return super().close()
 
-    async def _take(self, told: AsyncIterator[dict[str, Any]]) -> None:
+    async def _take(self, source: AsyncIterator[dict[str, Any]]) -> None:
         try:
-            async for event in told:
+            async for event in source:
                 await self.wait_credit()
                 self._credit -= 1
                 self.on_event(event)
@@ -227,16 +227,12 @@ async def _server_sent(response: ClientResponse) -> AsyncIterator[dict[str, Any]
 async def open_http(
     session: ClientSession, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
 ) -> HttpLink:
-    """Checks that a node listens at `address`, and returns a link to it.
-
-    Raises:
-        Unreachable: the connection failed, or the server is not a Mufakat node.
-    """
+    """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
     try:
         async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/health", headers=headers) as response:
             groups = frozenset(_json.decode(await response.read(), type=dict[str, Any])["groups"])
     except (msgspec.MsgspecError, KeyError, TypeError) as error:
-        raise Unreachable(f"{address} is no port on which a node serves clients") from error
+        raise Unreachable(f"{address} is not the client port of a node") from error
     except (OSError, ClientError, TimeoutError) as error:
         raise Unreachable(f"{address}: {why(error)}") from error
     return HttpLink(session, address, headers, groups, parse_float)

@@ -108,8 +108,7 @@ class Isolation:
 
     async def receive(self, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
         """Awaits `receiving()` once no suspect is running. Returns None if a new suspect interrupts the wait."""
-        # An event cannot replace this poll: isolation also ends on a timeout, or when the suspect is
-        # garbage-collected.
+        # Polling is needed: isolation also ends on a timeout, or when the suspect is garbage-collected.
         while self.is_active:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
         wait = asyncio.timeout(None)
@@ -131,7 +130,7 @@ class Isolation:
             round_trip: sends a write to the queue. After its response, earlier acknowledgements are stored, and
                 messages that were in transit have arrived.
         """
-        logger.warning("%r runs alone, because earlier deliveries of it ended without an answer", suspect)
+        logger.warning("%r runs alone, because earlier deliveries of it ended without an ack or nack", suspect)
         self._is_preparing = True
         try:
             waits, self._waits = self._waits, {}

@@ -1,7 +1,6 @@
 """Types and helpers for both kinds of node connections ("links").
 
-`_websocket.WebSocketLink` sends all requests over one WebSocket. `_http.HttpLink` is the fallback if a proxy blocks
-WebSockets.
+`_websocket.WebSocketLink` sends all requests over one WebSocket. `_http.HttpLink` is the plain HTTP fallback.
 """
 
 from __future__ import annotations
@@ -62,30 +61,25 @@ class Events:
 
     def __init__(self, on_late: OnLate) -> None:
         self._on_late = on_late
-        self._came: deque[dict[str, Any]] = deque()
+        self._buffer: deque[dict[str, Any]] = deque()
         self._end: Exception | None = None
         self._is_closed = False
         self._waiting: asyncio.Future[None] | None = None
 
     async def next(self) -> dict[str, Any]:
-        """Waits for the next event and returns it.
-
-        Raises:
-            NodeLost: the connection was lost.
-            Ended: the node ended the subscription.
-        """
-        while not self._came:
+        """Waits for the next event. Raises `NodeLost`, or `Ended` if the node has ended the subscription."""
+        while not self._buffer:
             if self._end is not None:
                 raise self._end
             self._waiting = asyncio.get_running_loop().create_future()
             await self._waiting
-        return self._came.popleft()
+        return self._buffer.popleft()
 
-    def came(self) -> list[dict[str, Any]]:
+    def drain(self) -> list[dict[str, Any]]:
         """Removes and returns all buffered events."""
-        came = list(self._came)
-        self._came.clear()
-        return came
+        events = list(self._buffer)
+        self._buffer.clear()
+        return events
 
     def allow(self, count: int) -> None:
         """Grants credit for `count` more events."""
@@ -94,13 +88,13 @@ class Events:
     def close(self) -> list[dict[str, Any]]:
         """Ends the subscription and returns the buffered events."""
         self._is_closed = True
-        return self.came()
+        return self.drain()
 
     def on_event(self, event: dict[str, Any]) -> None:
         if self._is_closed:
             self._on_late(event)
             return
-        self._came.append(event)
+        self._buffer.append(event)
         self._wake()
 
     def on_end(self, end: Exception) -> None:
@@ -112,7 +106,7 @@ class Events:
             self._waiting.set_result(None)
 
 
-def tell_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:
+def call_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:
     """Passes the response of a cancelled call to `undo`. Always retrieves the exception, or asyncio would log it."""
     is_known = not answer.cancelled() and answer.exception() is None
     if undo is not None:
@@ -122,12 +116,12 @@ def tell_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:
 def why(error: Exception) -> str:
     """Returns a readable reason for a connection error, preferably the operating system's text."""
     if not isinstance(error, ClientConnectorError):
-        return str(error) or "no answer in time"
+        return str(error) or "timed out"
     cause = error.os_error
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"its certificate is not trusted: {cause.verify_message.rstrip('.')}"
     if isinstance(cause, ssl.SSLError) and cause.reason == "WRONG_VERSION_NUMBER":
-        return "it speaks no TLS; write http://"
+        return "it does not use TLS; use http://"
     # SSL and DNS errors have their own codes, which `os.strerror` does not know.
     has_words = isinstance(cause, ssl.SSLError | socket.gaierror) or not cause.errno
     return str(cause.strerror or cause) if has_words else os.strerror(cause.errno or 0)
@@ -183,8 +177,7 @@ def _whole(text: str) -> int | Decimal:
 
 
 def deliveries_in(answer: Mapping[str, Any]) -> Sequence[Mapping[str, Any]]:
-    """Returns the messages in a `queue.deq` response. A request for a single message gets a response without a
-    list."""
+    """Returns the messages in a `queue.deq` response. A single-message response has no `messages` list."""
     if "messages" in answer:
         return cast(Sequence[Mapping[str, Any]], answer["messages"])
     return (answer,) if answer.get("msg_id") is not None else ()

@@ -33,9 +33,9 @@ HEAD_START_SECONDS = 0.25
 NODES_MAX = 1_000
 
 _HANDSHAKE = {
-    401: "This cluster asks for a token: pass `token=`, one that it knows.",
-    403: "The node takes nothing from here: its token may not ask this, or the node does not know itself by this "
-    "name (MUFAKAT_ALLOWED_HOSTS).",
+    401: "This cluster requires a valid access token: pass `token=`.",
+    403: "The node denied access: either the token's role does not allow this, or the node does not accept this "
+    "host name (MUFAKAT_ALLOWED_HOSTS).",
 }
 
 
@@ -44,7 +44,7 @@ class Node:
     """The client's information about one node."""
 
     address: str
-    #: The groups that the node hosts, or None if they are not known yet.
+    #: The groups that the node hosts. None means not known yet.
     groups: frozenset[str] | None = None
     link: Link | None = None
     #: The connection attempt in progress.
@@ -101,7 +101,7 @@ class Nodes:
         if finding is None:
             finding = self._finding[group] = asyncio.create_task(self._find(group), name=f"mufakat finds {group}")
             finding.add_done_callback(lambda _: self._finding.pop(group))
-            finding.add_done_callback(_look_at)
+            finding.add_done_callback(_retrieve_exception)
         # Other callers share this task. `asyncio.wait` leaves it running if this caller is cancelled.
         await asyncio.wait({finding})
         if finding.cancelled():
@@ -116,7 +116,7 @@ class Nodes:
         node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
 
     def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
-        """Adds the node addresses that `link` has reported for each group. Returns True if each group has a
+        """Adds the addresses that `link` reported for each group. Returns True if each group has a
         candidate."""
         # Use the scheme of the reporting node, so that a token is never sent without TLS by accident.
         scheme = urlsplit(link.address).scheme
@@ -147,7 +147,7 @@ class Nodes:
         """Tries the candidates in order. Each gets a head start before the next attempt begins."""
         waiting = self._candidates(group)
         trying: set[asyncio.Task[Node]] = set()
-        trouble: Exception = Unreachable(f"no node that is known has the group `{group}`")
+        trouble: Exception = Unreachable(f"no known node hosts the group `{group}`")
         while waiting or trying:
             if waiting:
                 trying.add(self._connect(waiting.pop(0)))
@@ -188,7 +188,7 @@ class Nodes:
 
             node.connecting = asyncio.create_task(self._open(node), name=f"mufakat connects to {node.address}")
             node.connecting.add_done_callback(on_done)
-            node.connecting.add_done_callback(_look_at)
+            node.connecting.add_done_callback(_retrieve_exception)
         return node.connecting
 
     async def _open(self, node: Node) -> Node:
@@ -217,7 +217,7 @@ class Nodes:
         return node
 
 
-def _look_at(task: asyncio.Task[Any]) -> None:
+def _retrieve_exception(task: asyncio.Task[Any]) -> None:
     """Retrieves the task's exception. Otherwise asyncio would log it if all waiting callers were cancelled."""
     if not task.cancelled():
         task.exception()

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from itertools import count
 from typing import Any
 
-from mufakat._calls import Calls, Try
+from mufakat._calls import Calls, FailedAttempt
 from mufakat._link import Ended, Events, NodeLost, OnLate, Unreachable
 from mufakat._nodes import Link
 from mufakat.backoff import BETWEEN_CALLS
@@ -48,7 +48,7 @@ class Subscription:
         self._on_late = on_late
         self._link: Link | None = None
         self._events: Events | None = None
-        self._asked_s = 0.0
+        self._subscribed_s = 0.0
         self._has_begun = False
         self._outage = _Outage(operation)
 
@@ -66,15 +66,15 @@ class Subscription:
                 if self._events is None:
                     self._link = self._calls.nodes.chosen(self._group) or await self._calls.nodes.find(self._group)
                     self._events = self._link.subscribe(self._operation, self._body(), self._credit(), self._on_late)
-                    self._asked_s = loop.time()
-                    self._outage.on_asked()
+                    self._subscribed_s = loop.time()
+                    self._outage.on_subscribed()
                 event = await self._events.next()
                 self._has_begun = True
                 self._outage.end()
                 return event
             except (NodeLost, Unreachable, Ended) as trouble:
-                tried = self._judge(trouble)
-            if self._events is not None and loop.time() - self._asked_s >= BEGUN_SECONDS:
+                tried = self._classify(trouble)
+            if self._events is not None and loop.time() - self._subscribed_s >= BEGUN_SECONDS:
                 self._has_begun = True
                 self._outage.end()
             self._link = self._events = None
@@ -83,17 +83,16 @@ class Subscription:
                 raise Unavailable("The client was closed.")
             if not self._has_begun and loop.time() >= until_s:
                 raise tried.error
-            self._outage.on_trouble(tried.error)
+            self._outage.on_failure(tried.error)
             await asyncio.sleep(max(BETWEEN_CALLS.delay(attempt), tried.pause_s))
-        raise AssertionError("it counts for ever")
+        raise AssertionError("unreachable")
 
-    def came(self) -> list[dict[str, Any]]:
+    def drain(self) -> list[dict[str, Any]]:
         """Removes and returns all buffered events."""
-        return [] if self._events is None else self._events.came()
+        return [] if self._events is None else self._events.drain()
 
     def allow(self, count: int) -> None:
-        """Grants credit for `count` more events. Between two nodes this is skipped, because `credit` is called
-        again."""
+        """Grants credit for `count` more events. During a failover, `credit` is used instead."""
         if self._events is not None:
             self._events.allow(count)
 
@@ -103,13 +102,13 @@ class Subscription:
         events, self._events, self._link = self._events, None, None
         return [] if events is None else events.close()
 
-    def _judge(self, trouble: NodeLost | Unreachable | Ended) -> Try:
+    def _classify(self, trouble: NodeLost | Unreachable | Ended) -> FailedAttempt:
         """Returns a retryable failure, or raises `MufakatError` if other nodes would fail in the same way."""
         if self._link is None or isinstance(trouble, Unreachable):
-            return Try(Unavailable(f"No node of `{self._group}` can be reached ({trouble})."))
+            return FailedAttempt(Unavailable(f"No node of `{self._group}` can be reached ({trouble})."))
         if isinstance(trouble, Ended):
             if trouble.answer.status != 200:
-                return self._calls.judge(self._group, self._link, trouble.answer)
+                return self._calls.classify(self._group, self._link, trouble.answer)
             # The client did not cancel the subscription, so the node is shutting down.
             trouble = NodeLost(f"{self._link.address} has ended `{self._operation}`")
         return self._calls.on_lost(self._group, self._link, trouble)
@@ -121,24 +120,24 @@ class _Outage:
     def __init__(self, operation: str) -> None:
         self._operation = operation
         self._since_s: float | None = None
-        self._is_told = False
-        self._standing: asyncio.TimerHandle | None = None
+        self._has_warned = False
+        self._recovery_timer: asyncio.TimerHandle | None = None
 
-    def on_asked(self) -> None:
+    def on_subscribed(self) -> None:
         """Starts a timer that ends the outage, because a working subscription may have no events to show for it."""
-        if self._is_told:
-            self._standing = asyncio.get_running_loop().call_later(BEGUN_SECONDS, self.end)
+        if self._has_warned:
+            self._recovery_timer = asyncio.get_running_loop().call_later(BEGUN_SECONDS, self.end)
 
-    def on_trouble(self, error: Exception) -> None:
+    def on_failure(self, error: Exception) -> None:
         """Records a failed attempt."""
         self.forget()
         now_s = asyncio.get_running_loop().time()
         if self._since_s is None:
             self._since_s = now_s
-            logger.info("%s looks for another node: %s", self._operation, error)
-        elif not self._is_told and now_s - self._since_s >= OUTAGE_SECONDS:
-            self._is_told = True
-            logger.warning("%s has no node, and tries until there is one: %s", self._operation, error)
+            logger.info("%s is switching to another node: %s", self._operation, error)
+        elif not self._has_warned and now_s - self._since_s >= OUTAGE_SECONDS:
+            self._has_warned = True
+            logger.warning("%s has no available node, and keeps retrying: %s", self._operation, error)
 
     def end(self) -> None:
         """Records that the subscription works."""
@@ -146,12 +145,12 @@ class _Outage:
             return
         self.forget()
         self._since_s = None
-        if self._is_told:
-            self._is_told = False
-            logger.warning("%s has a node again, and goes on", self._operation)
+        if self._has_warned:
+            self._has_warned = False
+            logger.warning("%s has reconnected", self._operation)
 
     def forget(self) -> None:
-        """Cancels the timer of `on_asked`."""
-        if self._standing is not None:
-            self._standing.cancel()
-            self._standing = None
+        """Cancels the timer of `on_subscribed`."""
+        if self._recovery_timer is not None:
+            self._recovery_timer.cancel()
+            self._recovery_timer = None

@@ -29,13 +29,13 @@ class Scheduling:
         priority: int = 0,
         ttl: float | None = None,
     ) -> datetime:
-        """Makes the cluster send a recurring message, even while this program is not running. Returns the first due
+        """Makes the cluster send a recurring message, even after this program exits. Returns the first due
         time."""
-        saying = self._queue.schedule(
+        scheduling = self._queue.schedule(
             name, payload=payload, cron=cron, zone=zone, every=every, missed=missed, delay=delay, priority=priority,
             ttl=ttl,
         )  # fmt: skip
-        return self._portal.run(saying)
+        return self._portal.run(scheduling)
 
     def unschedule(self, name: str) -> bool:
         """Deletes a schedule of any queue. Returns False if the schedule does not exist."""

@@ -45,8 +45,7 @@ class Background:
 
 
 class Body:
-    """Cancels the body of an `async with`, as `asyncio.timeout` does. The task that runs the body creates it on
-    entry."""
+    """Cancels the body of an `async with`, as `asyncio.timeout` does. The entering task creates it."""
 
     __slots__ = ("_cancelling", "_has_ended", "_is_stopped", "_task")
 
@@ -58,12 +57,12 @@ class Body:
         self._is_stopped = self._has_ended = False
 
     @property
-    def is_left_behind(self) -> bool:
+    def has_task_ended(self) -> bool:
         """True if the task that entered the block has finished, so another task must exit the block."""
         return self._task.done()
 
     @property
-    def is_here(self) -> bool:
+    def is_current_task(self) -> bool:
         """True if the current task is the task that runs the body."""
         return self._task is asyncio.current_task()
 
@@ -86,13 +85,10 @@ class Body:
         if not self._is_stopped:
             return False
         is_ours_alone = self._task.uncancel() <= self._cancelling
-        return self.is_here and is_ours_alone and isinstance(error, asyncio.CancelledError)
+        return self.is_current_task and is_ours_alone and isinstance(error, asyncio.CancelledError)
 
 
 def is_stopped_by(error: BaseException) -> bool:
-    """Returns True if the error is a cancellation of the current task.
-
-    A `CancelledError` from another task or future of the application counts as an ordinary failure.
-    """
+    """Returns True if the error is a cancellation of the current task, not of a task or future that it awaited."""
     task = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0

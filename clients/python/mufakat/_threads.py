@@ -26,14 +26,13 @@ Result = TypeVar("Result")
 #: The thread that called `mufakat.sync`, as seen by the task that executes the call.
 THREAD: ContextVar[object] = ContextVar("mufakat_thread", default=None)
 
-OWN_THREAD = (
-    "This runs in the client's own thread, which cannot wait for itself. Write the worker without `async`, and it "
-    "runs in a thread that may wait; or make the client by `mufakat.connect`."
+OWN_THREAD_ERROR = (
+    "A blocking call in the sync client's own thread would deadlock. Write the worker without `async`, so that it "
+    "runs in a separate thread, or create the client with `mufakat.connect`."
 )
 
-#: Interval at which a waiting thread wakes up, or None for never. On Windows before Python 3.14, Ctrl-C does not
-#: interrupt a wait.
-LOOK_UP_SECONDS = 0.1 if sys.platform == "win32" and sys.version_info < (3, 14) else None
+#: Waiting threads wake up at this interval, because Ctrl-C does not interrupt a wait on Windows before Python 3.14.
+WAKEUP_SECONDS = 0.1 if sys.platform == "win32" and sys.version_info < (3, 14) else None
 
 
 class Threads:
@@ -53,7 +52,7 @@ class Threads:
         self._work.put((future, function))
         if not self._idle.acquire(blocking=False) and self._count < self._count_max:
             self._count += 1
-            Thread(target=self._turn, name=f"{self._name} {self._count}", daemon=True).start()
+            Thread(target=self._thread_main, name=f"{self._name} {self._count}", daemon=True).start()
         return future
 
     def close(self) -> None:
@@ -61,7 +60,7 @@ class Threads:
         for _ in range(self._count):
             self._work.put(None)
 
-    def _turn(self) -> None:
+    def _thread_main(self) -> None:
         while (work := self._work.get()) is not None:
             future, function = work
             if future.set_running_or_notify_cancel():
@@ -84,7 +83,7 @@ class Portal:
     def _prepare(self) -> None:
         self._selector = DefaultSelector()
         self._loop = asyncio.SelectorEventLoop(self._selector)
-        self._loop.set_exception_handler(_tell_error)
+        self._loop.set_exception_handler(_log_loop_error)
         #: The first call starts the thread.
         self._thread: Thread | None = None
         self.is_stopped: bool = False
@@ -100,7 +99,7 @@ class Portal:
         """
         if current_thread() is self._thread:
             work.close()
-            raise RuntimeError(OWN_THREAD)
+            raise RuntimeError(OWN_THREAD_ERROR)
         return self._wait(self.begin(work))
 
     def run_with(
@@ -108,12 +107,9 @@ class Portal:
         work: Callable[[Callable[[str], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
         function: Callable[[str], Result],
     ) -> Result:
-        """Like `run`, but passes `work` an async wrapper that executes `function` in the calling thread.
-
-        If `function` raises, `work` is cancelled.
-        """
+        """Like `run`, but `work` can call `function` in the calling thread. If it raises, `work` is cancelled."""
         if current_thread() is self._thread:
-            raise RuntimeError(OWN_THREAD)
+            raise RuntimeError(OWN_THREAD_ERROR)
         asked: SimpleQueue[tuple[str, asyncio.Future[Result]] | None] = SimpleQueue()
 
         async def call(argument: str) -> Result:
@@ -127,8 +123,7 @@ class Portal:
             while (each := _next(asked)) is not None:
                 argument, answer = each
                 result = function(argument)
-                # If the client has been closed, the loop rejects this call, and the next item reports the end of
-                # `work`.
+                # A closed client's loop rejects this call. The next item then reports the end of `work`.
                 with suppress(RuntimeError):
                     self._loop.call_soon_threadsafe(_settle, answer, result)
         except BaseException:
@@ -145,7 +140,7 @@ class Portal:
                     work.close()
                     raise Unavailable("The client was closed.")
                 if self._thread is None:
-                    self._thread = Thread(target=self._turn, name="mufakat", daemon=True)
+                    self._thread = Thread(target=self._thread_main, name="mufakat", daemon=True)
                     self._thread.start()
                 return asyncio.run_coroutine_threadsafe(work, self._loop)
         finally:
@@ -194,8 +189,8 @@ class Portal:
 
     def _wait(self, future: Future[Result]) -> Result:
         try:
-            while LOOK_UP_SECONDS is not None and not future.done():
-                wait((future,), LOOK_UP_SECONDS)
+            while WAKEUP_SECONDS is not None and not future.done():
+                wait((future,), WAKEUP_SECONDS)
             return future.result()
         except CancelledError:
             raise Unavailable("The client was closed.") from None
@@ -203,10 +198,9 @@ class Portal:
             future.cancel()
             raise
 
-    def _turn(self) -> None:
+    def _thread_main(self) -> None:
         while not self.is_stopped:
-            # `sys.exit()` in a task stops the loop. Restart the loop, so that the task's caller receives the
-            # exception.
+            # `sys.exit()` in a task stops the loop. Restart it, so that the task's caller gets the exception.
             with suppress(SystemExit, KeyboardInterrupt):
                 self._loop.run_forever()
         if tasks := asyncio.all_tasks(self._loop):
@@ -229,7 +223,7 @@ if sys.platform != "win32":
     os.register_at_fork(after_in_child=_on_forked)
 
 
-def _tell_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def _log_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Logs event loop errors, except during interpreter shutdown, when unclosed resources are harmless."""
     if not sys.is_finalizing():
         loop.default_exception_handler(context)
@@ -239,7 +233,7 @@ def _next(queue: SimpleQueue[Result]) -> Result:
     """Like `queue.get()`, but Ctrl-C can interrupt it on every platform."""
     while True:
         with suppress(Empty):
-            return queue.get(timeout=LOOK_UP_SECONDS)
+            return queue.get(timeout=WAKEUP_SECONDS)
 
 
 def _settle(answer: asyncio.Future[Result], result: Result) -> None:

@@ -22,19 +22,15 @@ BATCH_BYTES_MAX = 512 * 1024
 
 
 def as_type(value: Any, type: Any) -> Any:
-    """Converts a decoded JSON value to `type`. With `Any`, returns the value unchanged.
-
-    Raises:
-        msgspec.ValidationError: the value does not match the type.
-    """
+    """Converts a decoded JSON value to `type`. Raises `msgspec.ValidationError` if it does not match."""
     if type is Any:
         return value
     try:
-        _show(type)
+        _analyze(type)
     except TypeError:
         # The type is unhashable or invalid. `convert` reports an invalid type below.
         with suppress(TypeError):
-            _show.__wrapped__(type)
+            _analyze.__wrapped__(type)
     # JSON object keys are always strings.
     return msgspec.convert(value, type, str_keys=True)
 
@@ -63,13 +59,13 @@ def computed(result: Any, type: Any) -> Computed:
     return Computed(as_type(msgspec.json.decode(encoded), type), encoded)
 
 
-_showing = Lock()
+_analysis_lock = Lock()
 
 
 @lru_cache(1_000)
-def _show(type: Any) -> None:
+def _analyze(type: Any) -> None:
     """Makes msgspec analyze a type under a lock. msgspec crashes if several threads first use a type concurrently."""
-    with _showing:
+    with _analysis_lock:
         msgspec.json.Decoder(type)
 
 

@@ -40,7 +40,7 @@ from mufakat._link import (
     Reader,
     Undo,
     Unreachable,
-    tell_undo,
+    call_undo,
     why,
 )
 
@@ -51,12 +51,12 @@ PING_SECONDS = 1.0
 #: The connection counts as lost after this much silence.
 SILENT_SECONDS = 3.0
 #: Interval between checks for silence and for request timeouts.
-LOOK_SECONDS = 0.25
+CHECK_SECONDS = 0.25
 #: Timeout for the node's close frame.
 CLOSE_SECONDS = 0.5
 
 #: Temporary handshake errors: the node is stopping or overloaded, or a proxy cannot reach it.
-NOT_NOW = (429, 502, 503, 504)
+TEMPORARY_STATUSES = (429, 502, 503, 504)
 #: Status of a subscription event. Every other status is a final response.
 EVENT = 100
 
@@ -90,20 +90,20 @@ class WebSocketLink:
         self._socket = socket
         self._read_frame = Reader(parse_float).frame
         self._last_id = 0
-        #: Pending requests by id: future, deadline, undo callback for a late response, and whether `$cancel` was
+        #: Pending requests by id: future, deadline, undo callback, and whether `$cancel` was
         #: sent.
-        self._asked: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
+        self._pending: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
         #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
         self._events: dict[int, WebSocketEvents] = {}
         self._on_lost = on_lost
         self._outgoing: list[bytes] = []
         self._writing: asyncio.Task[None] | None = None
-        self._heard_s = 0.0
+        self._received_s = 0.0
         self._watch: asyncio.TimerHandle | None = None
         self._watch_due_s = 0.0
         self._lost: NodeLost | None = None
-        self._hanging_up: asyncio.Task[bool] | None = None
+        self._closing: asyncio.Task[bool] | None = None
         self._reading = asyncio.create_task(self._read(), name=f"mufakat reads {address}")
 
     @property
@@ -131,17 +131,16 @@ class WebSocketLink:
         options = () if key is None else ({"idempotency_key": key},)
         data = encode((number, operation, body, *options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
-        # A request with a key is not undone after a timeout, because its retry on the next node gets the same
-        # response.
-        self._asked[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
+        # A request with a key is not undone after a timeout, because its retry gets the same response.
+        self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
         self._send(number, data)
         try:
             return await answer
         except asyncio.CancelledError:
             if answer.cancelled():
-                self._withdraw(number, undo, self._crossed.pop(number, None))
+                self._cancel(number, undo, self._crossed.pop(number, None))
             else:
-                answer.add_done_callback(partial(tell_undo, undo))
+                answer.add_done_callback(partial(call_undo, undo))
             raise
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> WebSocketEvents:
@@ -153,7 +152,7 @@ class WebSocketLink:
         self._send(number, encode((number, operation, body, {"credit": credit})))
         return events
 
-    def steer(self, operation: str, of: int, **more: int) -> None:
+    def send_control(self, operation: str, of: int, **more: int) -> None:
         """Sends a control operation (`$cancel` or `$credit`) for the request `of`, and ignores the response."""
         if self._lost is None:
             self._last_id += 1
@@ -162,35 +161,35 @@ class WebSocketLink:
     async def close(self) -> None:
         """Closes the connection. Pending requests fail with `NodeLost`."""
         self._end("the client was closed")
-        assert self._hanging_up is not None, "it was told to end"
-        await asyncio.wait({self._reading, self._hanging_up})
+        assert self._closing is not None, "`_end` has started the close"
+        await asyncio.wait({self._reading, self._closing})
 
-    def _withdraw(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
+    def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
         """Cancels a request and passes its response to `undo`. `crossed` is the response if it has just arrived."""
         answer: asyncio.Future[Answer] = self._loop.create_future()
-        answer.add_done_callback(partial(tell_undo, undo))
+        answer.add_done_callback(partial(call_undo, undo))
         if crossed is not None:
             answer.set_result(crossed)
         elif self._lost is not None:
             answer.set_exception(NodeLost(str(self._lost)))
         else:
-            self._asked[number] = answer, self._loop.time() + SILENT_SECONDS, None, True
-            self.steer("$cancel", number)
+            self._pending[number] = answer, self._loop.time() + SILENT_SECONDS, None, True
+            self.send_control("$cancel", number)
 
     # Socket I/O
 
     def _send(self, number: int, data: bytes) -> None:
         if len(data) + 2 > self._frame_bytes_max:
             self._answer(number, 413, {"ok": False, "reason": "too_large", "detail": (
-                f"The request takes {len(data)} bytes, and a node takes {self._frame_bytes_max}; send less at a time."
+                f"The request has {len(data)} bytes, but the limit is {self._frame_bytes_max}; send less data."
             )})  # fmt: skip
             return
         self._outgoing.append(data)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name=f"mufakat writes to {self.address}")
         if self._watch is None:
-            self._heard_s = self._loop.time()
-            self._look_again()
+            self._received_s = self._loop.time()
+            self._schedule_check()
 
     async def _write(self) -> None:
         try:
@@ -219,7 +218,7 @@ class WebSocketLink:
         try:
             while True:
                 message = await self._socket.receive()
-                self._heard_s = self._loop.time()
+                self._received_s = self._loop.time()
                 if message.type is WSMsgType.TEXT:
                     for number, status, body in self._read_frame(message.data):
                         self._answer(number, status, body)
@@ -233,7 +232,7 @@ class WebSocketLink:
             self._end(why)
 
     def _answer(self, number: int, status: int, body: dict[str, Any]) -> None:
-        asked = self._asked.pop(number, None)
+        asked = self._pending.pop(number, None)
         if asked is not None:
             if not asked[0].done():
                 asked[0].set_result(Answer(status, body))
@@ -255,10 +254,10 @@ class WebSocketLink:
             return
         self._lost = NodeLost(f"{self.address}: {why}")
         # Closing also ends the reader task. The node has `CLOSE_SECONDS` to send its close frame.
-        self._hanging_up = asyncio.create_task(self._socket.close(), name=f"mufakat leaves {self.address}")
+        self._closing = asyncio.create_task(self._socket.close(), name=f"mufakat disconnects from {self.address}")
         if self._watch is not None:
             self._watch.cancel()
-        asked, self._asked = self._asked, {}
+        asked, self._pending = self._pending, {}
         for answer, *_ in asked.values():
             if not answer.done():
                 answer.set_exception(NodeLost(str(self._lost)))
@@ -270,32 +269,32 @@ class WebSocketLink:
 
     # Timeouts and detection of a silent node
 
-    def _look_again(self) -> None:
+    def _schedule_check(self) -> None:
         # Without pending requests, the timer is needed only for pings.
-        self._watch_due_s = self._loop.time() + (LOOK_SECONDS if self._asked else PING_SECONDS)
-        self._watch = self._loop.call_at(self._watch_due_s, self._look)
+        self._watch_due_s = self._loop.time() + (CHECK_SECONDS if self._pending else PING_SECONDS)
+        self._watch = self._loop.call_at(self._watch_due_s, self._check_timeouts)
 
-    def _look(self) -> None:
+    def _check_timeouts(self) -> None:
         self._watch = None
-        if not self._asked and not self._events:
+        if not self._pending and not self._events:
             return
         now_s = self._loop.time()
-        if now_s - self._watch_due_s > LOOK_SECONDS:
+        if now_s - self._watch_due_s > CHECK_SECONDS:
             # This process was paused, so data from the node may be waiting unread in the socket.
-            self._heard_s = max(self._heard_s, now_s - PING_SECONDS)
-        silent_s = now_s - self._heard_s
+            self._received_s = max(self._received_s, now_s - PING_SECONDS)
+        silent_s = now_s - self._received_s
         if silent_s >= SILENT_SECONDS:
-            self._end(f"the node has said nothing for {silent_s:.0f} s")
+            self._end(f"the node has been silent for {silent_s:.0f} s")
             return
-        for number in [number for number, (_, due_s, *_) in self._asked.items() if due_s <= now_s]:
-            answer, _, undo, is_withdrawn = self._asked.pop(number)
+        for number in [number for number, (_, due_s, *_) in self._pending.items() if due_s <= now_s]:
+            answer, _, undo, is_cancelled = self._pending.pop(number)
             if not answer.done():
-                answer.set_exception(NodeLost(f"{self.address} did not answer in time"))
-                if not is_withdrawn:
-                    self._withdraw(number, undo)
+                answer.set_exception(NodeLost(f"{self.address} did not respond in time"))
+                if not is_cancelled:
+                    self._cancel(number, undo)
         if silent_s >= PING_SECONDS and self._writing is None:
             self._writing = asyncio.create_task(self._ping(), name=f"mufakat pings {self.address}")
-        self._look_again()
+        self._schedule_check()
 
     async def _ping(self) -> None:
         try:
@@ -318,11 +317,11 @@ class WebSocketEvents(Events):
 
     def allow(self, count: int) -> None:
         if self._end is None and not self._is_closed:
-            self._link.steer("$credit", self._number, count=count)
+            self._link.send_control("$credit", self._number, count=count)
 
     def close(self) -> list[dict[str, Any]]:
         if self._end is None and not self._is_closed:
-            self._link.steer("$cancel", self._number)
+            self._link.send_control("$cancel", self._number)
         return super().close()
 
 
@@ -366,8 +365,8 @@ async def open_websocket(
     except WSServerHandshakeError as error:
         if error.status in (401, 403):
             raise
-        if error.status in NOT_NOW:
-            raise Unreachable(f"{address} answers with status {error.status}") from error
-        raise NoWebSocket(f"{address} answers a WebSocket with status {error.status}") from error
+        if error.status in TEMPORARY_STATUSES:
+            raise Unreachable(f"{address} responded with status {error.status}") from error
+        raise NoWebSocket(f"{address} rejected the WebSocket with status {error.status}") from error
     except (OSError, ClientError, TimeoutError, msgspec.MsgspecError, ValueError, TypeError, KeyError) as error:
         raise Unreachable(f"{address}: {why(error)}") from error

@@ -11,8 +11,7 @@ class Backoff:
     """Exponential backoff: the delay starts at `first` seconds and grows by `factor` up to `longest` seconds.
 
     Attributes:
-        jitter: each delay varies randomly by up to this fraction, so that simultaneous failures are retried at
-            different times.
+        jitter: each delay varies randomly by up to this fraction, so that retries are spread out.
         max_attempts: the total number of attempts, or None for no limit.
     """
 

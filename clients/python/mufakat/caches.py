@@ -12,7 +12,7 @@ from string import Formatter
 from typing import Any, ParamSpec, TypeVar, overload
 
 from mufakat._arguments import seconds, several, text
-from mufakat._connection import Connection
+from mufakat._connection import ClientBase
 from mufakat._filling import Filling
 from mufakat._subscription import Subscription
 from mufakat._values import as_type, batches, returned_by
@@ -52,7 +52,7 @@ class Change:
 class Cache:
     """The cache, or the keys under one prefix. Use `Client.cache` to create it."""
 
-    def __init__(self, client: Connection, prefix: str) -> None:
+    def __init__(self, client: ClientBase, prefix: str) -> None:
         self._client = client
         self._prefix = prefix
 
@@ -107,7 +107,7 @@ class Cache:
             VersionMismatch: the current version differs from `if_version`.
             ValueError: the value contains NaN or infinity.
         """
-        body = {"key": self._name(key), "val": value, **_described(ttl, tags)}
+        body = {"key": self._name(key), "val": value, **_option_fields(ttl, tags)}
         if if_version is not None:
             body["if_version"] = if_version
         return int((await self._ask("cache.put", body))["version"])
@@ -116,8 +116,8 @@ class Cache:
         self, values: Mapping[str, Any], *, ttl: float | None = None, tags: Sequence[str] = ()
     ) -> None:
         """Writes several values. Each batch of up to 1,000 values or 512 KiB is written atomically."""
-        described = _described(ttl, tags)
-        items = ({"key": self._name(key), "val": value, **described} for key, value in values.items())
+        common = _option_fields(ttl, tags)
+        items = ({"key": self._name(key), "val": value, **common} for key, value in values.items())
         for batch in batches(items):
             await self._ask("cache.mput", {"items": batch})
 
@@ -133,8 +133,7 @@ class Cache:
         """Writes `values` and deletes the keys in `delete` atomically. The limit is 1,000 keys.
 
         Args:
-            if_versions: commit only if each of these keys has the given version. 0 means that the key must be
-                absent.
+            if_versions: commit only if each of these keys has the given version. 0 means absent.
 
         Returns:
             The version of all written values.
@@ -142,9 +141,9 @@ class Cache:
         Raises:
             VersionMismatch: a key has a different version than in `if_versions`.
         """
-        described = _described(ttl, tags)
+        common = _option_fields(ttl, tags)
         body = {
-            "items": [{"key": self._name(key), "val": value, **described} for key, value in (values or {}).items()],
+            "items": [{"key": self._name(key), "val": value, **common} for key, value in (values or {}).items()],
             "delete": [self._name(key) for key in several(delete, "delete")],
             "if_versions": {self._name(key): version for key, version in (if_versions or {}).items()},
         }
@@ -167,7 +166,7 @@ class Cache:
 
     async def incr(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
         """Adds `by` to a counter and returns the new value. An absent key counts as 0."""
-        body = {"key": self._name(key), "by": by, **_described(ttl, ())}
+        body = {"key": self._name(key), "by": by, **_option_fields(ttl, ())}
         return int((await self._ask("cache.incr", body))["value"])
 
     async def invalidate(self, tag: str) -> int:
@@ -210,7 +209,7 @@ class Cache:
             lambda: load(key),
             returned_by(load) if type is Any else type,
             lease=seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX),
-            described=_described(ttl, tags),
+            put_fields=_option_fields(ttl, tags),
             required=required,
         )
         return await filling.value()
@@ -289,7 +288,7 @@ class Cache:
 class _Watching:
     """One watch. It tracks its position, so that it can resume on another node."""
 
-    def __init__(self, client: Connection, what: Mapping[str, Any], since: str | None) -> None:
+    def __init__(self, client: ClientBase, what: Mapping[str, Any], since: str | None) -> None:
         self._what = what
         self._position = since
         self._taken = 0
@@ -319,16 +318,12 @@ class _Watching:
 
 
 def named_by(function: Callable[Arguments, Any], key: str) -> Callable[Arguments, str]:
-    """Returns a function that formats `key` with the arguments of a call to `function`.
-
-    Raises:
-        ValueError: `key` names an argument that the function does not have.
-    """
+    """Returns a function that formats `key` with a call's arguments. Raises `ValueError` for an unknown name."""
     signature = inspect.signature(function)
     for _, field, _, _ in Formatter().parse(key):
         if field is not None and re.split(r"[.[]", field)[0] not in signature.parameters:
             named = ", ".join(f"{{{name}}}" for name in signature.parameters) or "none"
-            raise ValueError(f"`key` names {{{field}}}, which is no argument of the function; there are: {named}.")
+            raise ValueError(f"`key` names {{{field}}}, but the function has no such argument; available: {named}.")
 
     def name_of(*args: Arguments.args, **options: Arguments.kwargs) -> str:
         bound = signature.bind(*args, **options)
@@ -340,11 +335,11 @@ def named_by(function: Callable[Arguments, Any], key: str) -> Callable[Arguments
 
 def check_kept(ttl: float | None, tags: Sequence[str], lease: float) -> None:
     """Validates the options of `cached`. Raises `TypeError` or `ValueError`."""
-    _described(ttl, tags)
+    _option_fields(ttl, tags)
     seconds(lease, "lease", above=True, most=LEASE_SECONDS_MAX)
 
 
-def _described(ttl: float | None, tags: Sequence[str]) -> dict[str, Any]:
+def _option_fields(ttl: float | None, tags: Sequence[str]) -> dict[str, Any]:
     body: dict[str, Any] = {}
     if ttl is not None:
         body["ttl"] = seconds(ttl, "ttl", above=True)

@@ -33,8 +33,15 @@ import mufakat
 from mufakat import sync
 from mufakat._adapters import acknowledge
 from mufakat._celery_address import client_of, with_token, without_token
-from mufakat._celery_intake import Bell, Intake
-from mufakat._celery_told import TOLD, Place, Told, is_for_answers, is_for_results, tell
+from mufakat._celery_intake import Prefetcher, Waker
+from mufakat._celery_told import (
+    CACHE_REPLY_SUFFIX,
+    Mailbox,
+    TransientMessage,
+    is_reply_queue,
+    is_result_queue,
+    publish,
+)
 from mufakat._link import Unreachable
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from mufakat.messages import END_SECONDS, Message
@@ -60,7 +67,7 @@ TRANSIENT_SECONDS = 86_400.0
 _REPLIES = re.compile(r"reply\..*\.pidbox")
 
 #: A received message. Both types have the same acknowledgement methods.
-Taken = Message[Any] | Told
+Taken = Message[Any] | TransientMessage
 #: Settles a message, for example by ack or nack.
 End = Callable[[Taken], Coroutine[Any, Any, object]]
 
@@ -70,7 +77,7 @@ class QoS(virtual.QoS):
 
     def restore_unacked_once(self, stderr: Any = None) -> None:
         """kombu calls this when a channel is closed, or at process exit if the channel is still open."""
-        self.channel.take_no_more()
+        self.channel.stop_fetching()
         super().restore_unacked_once(stderr)
 
 
@@ -88,25 +95,25 @@ class Channel(virtual.Channel):
         self._ending: set[Future[None]] = set()
 
     @cached_property
-    def _intake(self) -> Intake:
-        return Intake(self._transport.site, self._transport.visibility, self._transport.wake)
+    def _prefetcher(self) -> Prefetcher:
+        return Prefetcher(self._transport.site, self._transport.visibility, self._transport.wake)
 
     def has_delivered(self) -> bool:
         """Delivers one buffered message and returns True. If the buffer is empty, requests more and returns False."""
         if not self._active_queues:
             return False
-        taken = self._intake.next()
+        taken = self._prefetcher.next()
         if taken is None:
             room = self.qos.can_consume_max_estimate()
-            self._intake.ask(inf if room is None else room - len(self._ending))
+            self._prefetcher.ask(inf if room is None else room - len(self._ending))
             return False
         self._transport.deliver(taken)
         return True
 
-    def take_no_more(self) -> None:
+    def stop_fetching(self) -> None:
         """Stops fetching, and requeues the buffered messages."""
         for queue in self._active_queues:
-            if not self._transport.is_told(queue):
+            if not self._transport.is_transient(queue):
                 self._give_back(queue)
 
     def close(self) -> None:
@@ -126,10 +133,10 @@ class Channel(virtual.Channel):
             return callback(message)
 
         super().basic_consume(queue, no_ack, deliver, consumer_tag, **options)
-        if self._transport.is_told(queue):
+        if self._transport.is_transient(queue):
             self._transport.listen(queue)
         else:
-            self._intake.add(queue)
+            self._prefetcher.add(queue)
             self._transport.wake()
 
     def basic_cancel(self, consumer_tag: str) -> None:
@@ -137,8 +144,8 @@ class Channel(virtual.Channel):
         super().basic_cancel(consumer_tag)
         if queue is None or queue in self._active_queues:
             return
-        if self._transport.is_told(queue):
-            self._transport.listen_no_more(queue)
+        if self._transport.is_transient(queue):
+            self._transport.stop_listening(queue)
         else:
             self._give_back(queue)
 
@@ -168,8 +175,8 @@ class Channel(virtual.Channel):
 
     def _give_back(self, queue: str) -> None:
         if self._transport.is_own:
-            for taken in self._intake.remove(queue):
-                self._tell(taken.give_back())
+            for taken in self._prefetcher.remove(queue):
+                self._settle_in_background(taken.give_back())
 
     def _end(self, tag: str, end: End) -> None:
         ending = self._begin_end(tag, end)
@@ -179,15 +186,15 @@ class Channel(virtual.Channel):
     def _begin_end(self, tag: str, end: End) -> Future[None] | None:
         taken = self._transport.taken.pop(tag, None)
         # The message may already have been requeued when its channel was closed.
-        return None if taken is None else self._tell(end(taken))
+        return None if taken is None else self._settle_in_background(end(taken))
 
-    def _tell(self, end: Coroutine[Any, Any, object]) -> Future[None]:
+    def _settle_in_background(self, end: Coroutine[Any, Any, object]) -> Future[None]:
         """Sends an ack or nack in the background, so that it continues after the caller stops waiting."""
 
-        async def tell(client: mufakat.Client) -> None:
-            await asyncio.wait({client.background.start(end, "mufakat tells how a message ended")})
+        async def settle(client: mufakat.Client) -> None:
+            await asyncio.wait({client.background.start(end, "mufakat settles a message")})
 
-        ending = self._transport.site.begin(tell)
+        ending = self._transport.site.begin(settle)
         self._ending.add(ending)
         ending.add_done_callback(self._on_ended)
         return ending
@@ -210,7 +217,8 @@ class Channel(virtual.Channel):
         """Does nothing, because replies are not stored in a real queue."""
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
-        taken = self._transport.take_told(queue) if self._transport.is_told(queue) else self._intake.get(queue)
+        is_transient = self._transport.is_transient(queue)
+        taken = self._transport.take_transient(queue) if is_transient else self._prefetcher.get(queue)
         if taken is None:
             raise Empty
         return self._transport.tagged(taken)
@@ -223,12 +231,12 @@ class Channel(virtual.Channel):
         if ttl is not None and ttl - delay < SOON_SECONDS:
             # The task expires before it is due.
             return
-        name = queue.removesuffix(TOLD)
-        if is_for_answers(name) and (name != queue or not is_for_results(name)):
-            tell(self._transport.site, name, message, ttl)
+        name = queue.removesuffix(CACHE_REPLY_SUFFIX)
+        if is_reply_queue(name) and (name != queue or not is_result_queue(name)):
+            publish(self._transport.site, name, message, ttl)
             return
-        if is_for_results(properties.get("reply_to") or ""):
-            properties["reply_to"] += TOLD
+        if is_result_queue(properties.get("reply_to") or ""):
+            properties["reply_to"] += CACHE_REPLY_SUFFIX
         if ttl is None and properties.get("delivery_mode") == TRANSIENT:
             ttl = delay + TRANSIENT_SECONDS
         # An outage extends a delay, but does not move a date. However, a node checks a date against `ttl` and the
@@ -244,7 +252,7 @@ class Channel(virtual.Channel):
 
     def _size(self, queue: str) -> int:
         # Celery requests the size of the reply queue for each task that it sends, but ignores the result.
-        return 0 if self._transport.is_told(queue) else int(self._transport.site.queue(queue).stats()["ready"])
+        return 0 if self._transport.is_transient(queue) else int(self._transport.site.queue(queue).stats()["ready"])
 
     def _purge(self, queue: str) -> int:
         """Deletes all ready and delayed messages, and returns their number."""
@@ -269,7 +277,7 @@ class Channel(virtual.Channel):
             self._transport.fanouts[queue] = exchange
 
     def _put_fanout(self, exchange: str, message: Mapping[str, Any], routing_key: str, **options: Any) -> None:
-        tell(self._transport.site, exchange, message)
+        publish(self._transport.site, exchange, message)
 
 
 class Transport(virtual.Transport):
@@ -306,10 +314,10 @@ class Transport(virtual.Transport):
         self.exclusive: set[str] = set()
         #: Maps each broadcast queue to its fanout exchange.
         self.fanouts: dict[str, str] = {}
-        self._places: dict[str, Place] = {}
+        self._mailboxes: dict[str, Mailbox] = {}
         self._listening: dict[str, Future[None]] = {}
-        self._told: SimpleQueue[Told] = SimpleQueue()
-        self._bell: Bell | None = None
+        self._transients: SimpleQueue[TransientMessage] = SimpleQueue()
+        self._waker: Waker | None = None
         #: The event loop of the Celery worker, if there is one.
         self._loop: Any = None
         self._process = os.getpid()
@@ -345,18 +353,18 @@ class Transport(virtual.Transport):
             return
         super().close_connection(connection)
         for queue in tuple(self._listening):
-            self.listen_no_more(queue)
+            self.stop_listening(queue)
         for queue in self.exclusive:
-            if not self.is_told(queue):
+            if not self.is_transient(queue):
                 # The token's role may not allow this. The cluster removes an empty queue after a day anyway.
                 with suppress(MufakatError):
                     self.site.ask("queue.delete", {"queue": queue, "force": True})
         self.exclusive.clear()
-        if self._bell is not None:
-            if self._loop is not None and self._bell.fileno() in self._loop.readers:
-                self._loop.remove_reader(self._bell)
-            self._bell.close()
-            self._bell = None
+        if self._waker is not None:
+            if self._loop is not None and self._waker.fileno() in self._loop.readers:
+                self._loop.remove_reader(self._waker)
+            self._waker.close()
+            self._waker = None
 
     #: kombu calls this after a fork, and Celery calls it when it reconnects.
     _collect = close_connection
@@ -371,26 +379,25 @@ class Transport(virtual.Transport):
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
         """Makes the event loop of a Celery worker call `on_readable` when there is work."""
         self._loop = loop
-        loop.add_reader(self._open_bell(), self.on_readable, connection)
+        loop.add_reader(self._open_waker(), self.on_readable, connection)
 
     def on_readable(self, connection: Any, loop: Any = None) -> None:
-        """Delivers only one message, because the task may run inline and the worker must notice a shutdown between
-        tasks."""
+        """Delivers only one message, so that a worker that runs tasks inline notices a shutdown between them."""
         with suppress(TimeoutError):
             self.drain_events(connection, timeout=0)
             self.wake()
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
         """Delivers one message. Raises `TimeoutError` if no message arrives in time."""
-        bell = self._open_bell()
+        waker = self._open_waker()
         until_s = None if timeout is None else monotonic() + timeout
         while not self._has_delivered():
-            bell.wait(None if until_s is None else max(until_s - monotonic(), 0))
+            waker.wait(None if until_s is None else max(until_s - monotonic(), 0))
 
     def wake(self) -> None:
         """Wakes `drain_events` or the worker's event loop."""
-        if self._bell is not None:
-            self._bell.ring()
+        if self._waker is not None:
+            self._waker.notify()
 
     def deliver(self, taken: Taken) -> None:
         self._deliver(self.tagged(taken), taken.queue)
@@ -409,46 +416,46 @@ class Transport(virtual.Transport):
             if listening.done():
                 listening.result()
         with suppress(Empty):
-            told = self._told.get_nowait()
-            if told.queue in self._listening:
-                self.deliver(told)
+            transient = self._transients.get_nowait()
+            if transient.queue in self._listening:
+                self.deliver(transient)
                 return True
-            self.site.begin(lambda _: told.give_back())
+            self.site.begin(lambda _: transient.give_back())
         return any(channel.has_delivered() for channel in tuple(self.channels))
 
-    def _open_bell(self) -> Bell:
-        if self._bell is None:
-            self._bell = Bell()
-        return self._bell
+    def _open_waker(self) -> Waker:
+        if self._waker is None:
+            self._waker = Waker()
+        return self._waker
 
     # Transient messages
 
-    def is_told(self, queue: str) -> bool:
+    def is_transient(self, queue: str) -> bool:
         """Returns True for a broadcast or reply queue, which gets its messages through the cache."""
-        return queue in self.fanouts or is_for_answers(queue)
+        return queue in self.fanouts or is_reply_queue(queue)
 
     def listen(self, queue: str) -> None:
         if queue not in self._listening:
 
-            def on_told(told: Told) -> None:
-                self._told.put(told)
+            def on_message(transient: TransientMessage) -> None:
+                self._transients.put(transient)
                 self.wake()
 
-            self._listening[queue] = self.site.begin(lambda client: self._place(queue, client).listen(on_told))
+            self._listening[queue] = self.site.begin(lambda client: self._mailbox(queue, client).listen(on_message))
             self._listening[queue].add_done_callback(lambda _: self.wake())
 
-    def listen_no_more(self, queue: str) -> None:
+    def stop_listening(self, queue: str) -> None:
         if queue in self._listening:
             self._listening.pop(queue).cancel()
 
-    def take_told(self, queue: str) -> Told | None:
+    def take_transient(self, queue: str) -> TransientMessage | None:
         """Returns a stored reply, or None. Does not wait for one."""
-        return self.site.begin(lambda client: self._place(queue, client).take()).result()
+        return self.site.begin(lambda client: self._mailbox(queue, client).take()).result()
 
-    def _place(self, queue: str, client: mufakat.Client) -> Place:
-        if queue not in self._places:
-            self._places[queue] = Place(client, queue, self.fanouts.get(queue))
-        return self._places[queue]
+    def _mailbox(self, queue: str, client: mufakat.Client) -> Mailbox:
+        if queue not in self._mailboxes:
+            self._mailboxes[queue] = Mailbox(client, queue, self.fanouts.get(queue))
+        return self._mailboxes[queue]
 
 
 async def _reach(client: mufakat.Client) -> None:

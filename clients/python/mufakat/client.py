@@ -6,13 +6,13 @@ import asyncio
 import os
 from collections.abc import Sequence
 
-from mufakat._connection import TIMEOUT_SECONDS, Connection
+from mufakat._connection import TIMEOUT_SECONDS, ClientBase
 from mufakat.caches import Cache
 from mufakat.locks import Lock
 from mufakat.queues import Queue
 
 
-class Client(Connection):
+class Client(ClientBase):
     """An asyncio client for a cluster. It connects on the first call.
 
     Many tasks of one event loop can share the client, and their concurrent requests are batched. After that loop is
@@ -40,8 +40,7 @@ class Client(Connection):
         """Returns a lock for use in an `async with`.
 
         Args:
-            ttl: seconds after which the cluster frees the lock if this process dies. The lock is renewed
-                automatically.
+            ttl: seconds after which the cluster frees the lock if this process dies. Renewal is automatic.
             wait: seconds to wait for the lock, or None to wait without a limit.
             shared: hold the lock together with other shared holders.
             period: a label such as `2026-12-20`, for work that must run once per period. After a block has finished
@@ -65,7 +64,7 @@ class Client(Connection):
             ValueError: no key is given, or `ttl` is not positive and finite.
         """
         if not keys:
-            raise ValueError("No lock is named; give at least one key.")
+            raise ValueError("`locks` requires at least one key.")
         return Lock(self, *keys, ttl=ttl, wait=wait, shared=shared)
 
     def queue(self, name: str, *, visibility: float = 30.0) -> Queue:
@@ -90,8 +89,8 @@ class Client(Connection):
         """
         if not self.workers:
             raise RuntimeError(
-                "No worker was made by the queues of this client. Write `@queue.worker()` before a function, with a "
-                "queue of the client that runs, and import the module that has it."
+                "No worker is registered on this client. Decorate a function with `@queue.worker()`, using a queue "
+                "of this client, and import the module that defines it."
             )
         try:
             async with asyncio.TaskGroup() as group:
@@ -116,8 +115,7 @@ def connect(
             are enough, because the client discovers the others.
         token: the access token, if the cluster requires one.
         timeout: seconds that a call may take, in addition to its `wait`.
-        name: identifies this process to operators as a lock owner or consumer. The default is the host name and the
-            process id.
+        name: identifies this process as a lock owner or consumer. The default is the host name and process id.
         ca: the path of a CA file for `https://` addresses. The default is the file named by MUFAKAT_TLS_CA, or else
             the system's certificate authorities.
 

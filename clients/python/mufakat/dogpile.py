@@ -116,7 +116,7 @@ class MufakatBackend(BytesBackend):
     async def _keep(self, computed: Iterable[tuple[_Computing, Any]]) -> None:
         """Stores computed values. Slow writes continue in the background; the version check prevents stale writes."""
         putting = [
-            self._client.background.start(self._put(of.name, value, of.version), f"mufakat keeps {PREFIX}{of.name}")
+            self._client.background.start(self._put(of.name, value, of.version), f"mufakat stores {PREFIX}{of.name}")
             for of, value in computed
             if of.version is not None
         ]
@@ -128,7 +128,7 @@ class MufakatBackend(BytesBackend):
         refused = self._client.refused_values
         try:
             await self._cache.put(name, value, ttl=self._ttl, if_version=version)
-            refused.on_kept(PREFIX + name)
+            refused.on_stored(PREFIX + name)
         except VersionMismatch:
             pass
         except MufakatError as error:
@@ -178,8 +178,7 @@ class _Mutex(CacheMutex):
         self._ttl = ttl
 
     def acquire(self, wait: bool = True) -> bool:
-        """Acquires the lock. Also returns True if the cluster is unavailable, so that the caller computes the
-        value."""
+        """Acquires the lock. Also returns True during an outage, so that the caller computes the value."""
         begun = _Computing(self._name, current_thread(), os.getpid())
         try:
             self._portal.run(self._begin(begun, wait))
@@ -199,7 +198,7 @@ class _Mutex(CacheMutex):
     def release(self) -> None:
         """Releases the lock if it was granted. A forked child leaves the release to its parent."""
         begun = [each for each in tuple(self._computing) if each.name == self._name]
-        assert begun, "it was acquired"
+        assert begun, "the mutex was acquired"
         ended = next((each for each in begun if each.thread is current_thread()), begun[0])
         self._computing.remove(ended)
         if ended.held is not None and ended.process == os.getpid():
@@ -217,7 +216,7 @@ class _Mutex(CacheMutex):
     async def _begin(self, begun: _Computing, wait: bool) -> None:
         """Acquires the lock and records the key's version. Raises `LockTimeout` if another caller holds the lock."""
         client, key = self._client, PREFIX + self._name
-        if not client.cache_breaker.helps or key in client.refused_values:
+        if not client.cache_breaker.is_available or key in client.refused_values:
             # The value will not be stored, so other callers must not wait for it.
             return
         try:

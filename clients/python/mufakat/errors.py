@@ -108,6 +108,6 @@ _BY_REASON: dict[str, type[MufakatError]] = {
 def error_of(answer: Mapping[str, Any]) -> MufakatError:
     """Returns the exception for an error response."""
     reason = str(answer.get("reason", ""))
-    detail = str(answer.get("detail", "")) or f"The cluster refused this: {reason or 'it gave no reason'}."
+    detail = str(answer.get("detail", "")) or f"The request was rejected: {reason or 'no reason given'}."
     facts = {name: value for name, value in answer.items() if name not in ("ok", "reason", "detail")}
     return _BY_REASON.get(reason, Refused)(detail, reason=reason, facts=facts)

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 from mufakat._arguments import seconds, text
 from mufakat._calls import ANSWER_SECONDS, now_s
-from mufakat._connection import Connection, Holder, asker
+from mufakat._connection import ClientBase, Holder, asker
 from mufakat._tasks import Body
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import AlreadyDone, Deadlock, LockLost, LockTimeout, MufakatError, Unavailable
@@ -57,7 +57,7 @@ async def _for_each(keys: Iterable[str], ask: Callable[[str], Coroutine[Any, Any
 
 
 def lost_error(key: str) -> LockLost:
-    return LockLost(f"The lock `{key}` ended before its body did; somebody else may have it.")
+    return LockLost(f"The lock `{key}` was lost before the block ended; another owner may hold it.")
 
 
 class Held(Holder):
@@ -73,7 +73,7 @@ class Held(Holder):
 
     def __init__(
         self,
-        client: Connection,
+        client: ClientBase,
         key: str,
         owner: str,
         ttl: float,
@@ -153,7 +153,7 @@ class Held(Holder):
             ValueError: `done` is set, but the lock has no `period`.
         """
         if done and self._period is None:
-            raise ValueError(f"`done` says that a period is done, and `{self.key}` was locked without `period`.")
+            raise ValueError(f"`done` requires a period, but `{self.key}` was locked without `period`.")
         if not self._is_released:
             if self.lost:
                 # Record the loss now, because `lost` ignores the clock after the release.
@@ -175,11 +175,10 @@ class Held(Holder):
     def on_closed(self) -> None:
         """Marks the lock as lost and releases it, because a closed client cannot renew it."""
         if self._asker is asker():
-            # If the holder itself closes the client, do not cancel that call. `LockLost` is raised when the block
-            # ends.
+            # If the holder itself closes the client, do not cancel that call. `LockLost` is raised on exit.
             self._body = None
         self._on_lost()
-        self._client.background.start(self._release(), f"mufakat gives back {self.key}")
+        self._client.background.start(self._release(), f"mufakat releases {self.key}")
 
     async def _end_period(self) -> None:
         body = {"key": self.key, "client_id": self.owner, "token": self.token, "done": True}
@@ -203,8 +202,7 @@ class Held(Holder):
         self._body = body
 
     def _when_due(self) -> float:
-        """Returns the time of the next renewal, rounded up so that locks acquired together are renewed in one
-        frame."""
+        """Returns the next renewal time, rounded up so that locks acquired together are renewed in one frame."""
         step_s = self._ttl * RENEWED_SHARE * TOGETHER_SHARE
         left_s = self._until_s - self._ttl * (1 - DRIFT_SHARE - RENEWED_SHARE) - now_s()
         return ceil((self._loop.time() + max(left_s, 0.0)) / step_s) * step_s
@@ -218,7 +216,7 @@ class Held(Holder):
         try:
             is_held = all(await _for_each(self.tokens, self._renew_one))
         except MufakatError as error:
-            logger.warning("the lock %r is not renewed, and ends in %.1f s: %s", self.key, self.expires_in, error)
+            logger.warning("cannot renew the lock %r, which expires in %.1f s: %s", self.key, self.expires_in, error)
         if self._is_released or self.lost:
             return
         if is_held is False:
@@ -257,7 +255,7 @@ class Lock:
 
     def __init__(
         self,
-        client: Connection,
+        client: ClientBase,
         key: str,
         *more: str,
         ttl: float,
@@ -268,9 +266,9 @@ class Lock:
         take: int = 1,
     ) -> None:
         if not 1 <= take <= (1 if slots is None else slots):
-            raise ValueError(f"`take` is {take}, and must be from 1 to `slots`, which is {slots}.")
+            raise ValueError(f"`take` is {take}, but must be from 1 to `slots`, which is {slots}.")
         if shared and slots is not None:
-            raise ValueError("`slots` says how many may have the lock at one time; leave out `shared`.")
+            raise ValueError("`slots` and `shared` cannot be combined; omit `shared`.")
         #: The keys, without duplicates.
         self.keys: tuple[str, ...] = tuple(dict.fromkeys(text(each, "key") for each in (key, *more)))
         self.key: str = ", ".join(self.keys)
@@ -279,9 +277,9 @@ class Lock:
         self._ttl = seconds(ttl, "ttl", above=True)
         self._wait = None if wait is None else seconds(wait, "wait")
         #: Request fields that select the mode: exclusive, shared or slots.
-        self._beside: dict[str, object] = {"mode": "shared" if shared else "exclusive"}
+        self._mode: dict[str, object] = {"mode": "shared" if shared else "exclusive"}
         if slots is not None:
-            self._beside = {"slots": slots, "take": take}
+            self._mode = {"slots": slots, "take": take}
         #: Active blocks by task `id`. `Body` references the task, so the id cannot be reused.
         self._entered: dict[int, tuple[Held, Body]] = {}
 
@@ -310,15 +308,14 @@ class Lock:
             raise
 
     def lead(self) -> Leadership:
-        """Returns a context manager for leader election. It waits without a limit, and leads while the lock is
-        held."""
+        """Returns a context manager for leader election. It waits for the lock without a time limit."""
         return Leadership(self.for_leading())
 
     def for_leading(self) -> Lock:
         """Returns an exclusive copy of this lock that waits without a limit. Raises `ValueError` if it has `slots`.
         """
-        if "slots" in self._beside:
-            raise ValueError("One process leads, and `slots` lets several have the lock: leave it out.")
+        if "slots" in self._mode:
+            raise ValueError("`lead` requires an exclusive lock; omit `slots`.")
         return Lock(self._client, *self.keys, ttl=self._ttl, wait=None, shared=False)
 
     async def __aenter__(self) -> Held:
@@ -333,13 +330,13 @@ class Lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held, body = self._entered.pop(self._who_leaves(error))
+        held, body = self._entered.pop(self._exiting_caller(error))
         is_stopped = body.end(error)
         was_held = await held.release(done=self.period is not None and error is None)
         if is_stopped or (not was_held and error is None):
             raise lost_error(self.key) from None
 
-    def _who_leaves(self, error: BaseException | None) -> int:
+    def _exiting_caller(self, error: BaseException | None) -> int:
         """Returns the id of the task that entered the block which is now ending.
 
         Usually that is the current task. But a test fixture or an abandoned async generator can be entered by one
@@ -350,7 +347,7 @@ class Lock:
             return own
         if isinstance(error, GeneratorExit) and _ENTERED_BY.get() in self._entered:
             return _ENTERED_BY.get()
-        left_behind = (task for task, (_, body) in self._entered.items() if body.is_left_behind)
+        left_behind = (task for task, (_, body) in self._entered.items() if body.has_task_ended)
         return next(left_behind, next(iter(self._entered)))
 
     async def _acquire(self, owner: str) -> Held:
@@ -370,8 +367,7 @@ class Lock:
             raise
         except BaseException as error:
             if was_granted or isinstance(error, Unavailable | asyncio.CancelledError):
-                # The lock may still be granted. The owner name is unique, so releasing by name cannot affect
-                # another hold.
+                # The lock may still be granted. Releasing by the unique owner name cannot end another hold.
                 self._client.background.start(self._give_up(owner), f"mufakat gives up {self.key}")
             raise
 
@@ -379,8 +375,7 @@ class Lock:
         """Requests the lock and waits for it.
 
         Returns None if the lock was granted but its remaining TTL is uncertain, because the request waited, the
-        response was delayed or this process was paused. The caller then repeats the request, which restarts the
-        TTL.
+        response was delayed or this process was paused. Repeating the request restarts the TTL.
 
         Raises:
             LockTimeout: the lock was not free in time.
@@ -395,9 +390,9 @@ class Lock:
             operation = "lock.acquire"
             if len(self.keys) > 1:
                 operation = "lock.acquire_many"
-                body["locks"] = [{"key": key, **self._beside} for key in self.keys]
+                body["locks"] = [{"key": key, **self._mode} for key in self.keys]
             else:
-                body |= {"key": self.key, **self._beside}
+                body |= {"key": self.key, **self._mode}
             if self.period is not None:
                 body["period"] = self.period
             # No idempotency key is needed: a repeated request of the same owner continues its hold or its wait.
@@ -411,7 +406,7 @@ class Lock:
                 return None
             if answer["reason"] == "done":
                 self._client.owners.on_free(asker(), self.key, owner)
-                raise AlreadyDone(f"`{self.key}` was done for {self.period} already.", reason="done")
+                raise AlreadyDone(f"`{self.key}` is already done for {self.period}.", reason="done")
             if until_s is not None and now_s() + wait >= until_s:
                 for key in self.keys:
                     self._client.owners.on_free(asker(), key, owner)
@@ -427,14 +422,14 @@ class Lock:
     async def _pause(self, attempt: int, until_s: float | None) -> None:
         """Backs off after grants that arrived too late to be used. Raises `Unavailable` if the wait is over."""
         pause_s = BETWEEN_CALLS.delay(attempt)
-        told = (
-            f"Give `{self.key}` a longer `ttl` than {self._ttl:g} s: it was granted, and too much of that was over "
-            "each time before this program knew."
+        detail = (
+            f"Give `{self.key}` a longer `ttl` than {self._ttl:g} s: each time the lock was granted, too much "
+            "of the TTL had passed before the response arrived."
         )
         if until_s is None and attempt == 1:
-            logger.warning(told)
+            logger.warning(detail)
         elif until_s is not None and now_s() + pause_s >= until_s:
-            raise Unavailable(told)
+            raise Unavailable(detail)
         await asyncio.sleep(pause_s)
 
     async def _give_up(self, owner: str) -> None:

@@ -25,7 +25,7 @@ import msgspec
 
 from mufakat._arguments import seconds, several, text
 from mufakat._calls import Calls
-from mufakat._connection import Connection, Holder
+from mufakat._connection import ClientBase, Holder
 from mufakat._isolation import Isolation
 from mufakat._link import deliveries_in
 from mufakat._subscription import Subscription
@@ -114,7 +114,7 @@ class Message(Generic[Payload]):
 
     async def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
         """Requeues the message for redelivery after `delay` seconds. `reason` is stored for operators."""
-        return await self._end("queue.nack", {"delay": seconds(delay, "delay"), **_because(reason)})
+        return await self._end("queue.nack", {"delay": seconds(delay, "delay"), **_reason_field(reason)})
 
     async def give_back(self) -> bool:
         """Requeues an unprocessed message immediately. This delivery does not count as an attempt."""
@@ -122,7 +122,7 @@ class Message(Generic[Payload]):
 
     async def reject(self, *, reason: str | None = None) -> bool:
         """Moves the message to the dead letters. `reason` is stored with it."""
-        return await self._end("queue.reject", _because(reason))
+        return await self._end("queue.reject", _reason_field(reason))
 
     def on_entered(self) -> None:
         """Called at the start of a `with`, by the task or thread that runs its body."""
@@ -138,7 +138,7 @@ class Message(Generic[Payload]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        assert self._body is not None, "it was entered"
+        assert self._body is not None, "`__aenter__` was called"
         is_stopped = self._body.end(error)
         if not self._has_ended and not self._lost:
             await self.end_by(error)
@@ -170,23 +170,22 @@ class Message(Generic[Payload]):
         body = {"msg_id": self.id, "receipt": self._receipt, **more}
         client = self._consumer.client
         try:
-            answer = await _say(client.calls.ask, operation, body)
+            answer = await _ask_compatibly(client.calls.ask, operation, body)
         except (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown):
             # Retry in the background. Otherwise another consumer would repeat the work.
-            saying = _say(client.calls.ask_until_answered, operation, body)
-            client.background.start(saying, f"mufakat says again what became of {self!r}")
+            retrying = _ask_compatibly(client.calls.ask_until_answered, operation, body)
+            client.background.start(retrying, f"mufakat retries settling {self!r}")
             if may_stay:
                 self._consumer.on_ended()
             raise
         except Exception:
-            # The request was rejected or could not be encoded. It had no effect, so the program can still settle
-            # it.
+            # The request was rejected or could not be encoded. The program can still settle the message.
             self._has_ended = not may_stay
             raise
         if may_stay:
             self._consumer.on_ended()
         if "warning" in answer:
-            logger.warning("the messages that follow %r: %s", self, answer["warning"])
+            logger.warning("follow-up messages of %r: %s", self, answer["warning"])
         return bool(answer["ok"])
 
     async def extend(self, visibility: float) -> None:
@@ -194,7 +193,7 @@ class Message(Generic[Payload]):
         body = {"msg_id": self.id, "receipt": self._receipt, "visibility": seconds(visibility, "visibility")}
         if self._consumer.is_subscribed:
             body["consumed"] = True
-        answer = await _say(partial(self._consumer.client.calls.ask, changes=False), "queue.extend", body)
+        answer = await _ask_compatibly(partial(self._consumer.client.calls.ask, changes=False), "queue.extend", body)
         if not answer["ok"]:
             self.on_lost()
 
@@ -205,14 +204,14 @@ class Message(Generic[Payload]):
             # Free its credit now: the program may keep a reference while it waits for the next message.
             self._consumer.on_ended()
             # A handler that closes the client itself must not be cancelled during that call.
-            if self._body is not None and not (is_closed and self._body.is_here):
+            if self._body is not None and not (is_closed and self._body.is_current_task):
                 self._body.stop()
 
 
 class Consumer(Holder):
     """One subscription to a queue, and the messages that it has delivered."""
 
-    def __init__(self, client: Connection, queue: str, visibility: float, concurrency: int) -> None:
+    def __init__(self, client: ClientBase, queue: str, visibility: float, concurrency: int) -> None:
         self.client = client
         #: A copy, because the client replaces its `calls` in a new event loop and after a fork.
         self.calls: Calls = client.calls
@@ -263,9 +262,9 @@ class Consumer(Holder):
             message = self._waiting.popleft() if self._waiting else await receive()
             if message is None or message.lost:
                 continue
-            misfit = _misfit(message, kind)
-            if misfit is not None:
-                await message.reject(reason=misfit)
+            mismatch = _convert_payload(message, kind)
+            if mismatch is not None:
+                await message.reject(reason=mismatch)
             elif self.is_nested and self.isolation.is_in_handler:
                 # The second check is needed because the handler may have ended during the wait.
                 return self._begin(message)
@@ -288,7 +287,7 @@ class Consumer(Holder):
     async def _wait(self) -> Message[Any]:
         self._is_awaited = True
         try:
-            return self._came(await self._subscription.next())
+            return self._receive(await self._subscription.next())
         finally:
             self._is_awaited = False
 
@@ -300,12 +299,12 @@ class Consumer(Holder):
             messages = await self._take(count, min(wait, max(until_s - self._loop.time(), 0.0)))
             fitting = []
             for message in messages:
-                misfit = _misfit(message, kind)
-                if misfit is None:
+                mismatch = _convert_payload(message, kind)
+                if mismatch is None:
                     fitting.append(message)
                 else:
                     # Reject in the background: a cancellation during an await would lose the other messages.
-                    self.client.background.start(message.reject(reason=misfit), f"mufakat rejects {message!r}")
+                    self.client.background.start(message.reject(reason=mismatch), f"mufakat rejects {message!r}")
             if fitting or not messages:
                 return [*map(self._begin, fitting)]
 
@@ -332,33 +331,32 @@ class Consumer(Holder):
         """Fetches up to `count` messages with one request."""
 
         def undo(answer: Mapping[str, Any] | None) -> None:
-            for told in deliveries_in(answer or {}):
-                self.on_late({"data": told})
+            for delivery in deliveries_in(answer or {}):
+                self.on_late({"data": delivery})
 
         body = {"queue": self._queue, "visibility": self._visibility, "consumer": self.client.name}
         body |= {"wait": wait, "max": count}
         # No idempotency key is needed: the node requeues the messages if the caller has disconnected.
         answer = await self.client.calls.ask("queue.deq", body, changes=False, wait=wait, undo=undo)
-        return [self._came({"data": told}) for told in deliveries_in(answer)]
+        return [self._receive({"data": delivery}) for delivery in deliveries_in(answer)]
 
     def close(self) -> None:
-        """Unsubscribes and requeues the buffered messages. Messages in progress are extended until they are
-        settled."""
+        """Unsubscribes and requeues the buffered messages. Messages in progress are still extended."""
         self._is_closed = True
         self.pause()
-        self._rest()
+        self._stop_timer_if_finished()
 
     def pause(self) -> None:
         """Requeues the buffered messages, and receives no more until the program requests the next one."""
         self._window = 1
-        self._waiting.extend(map(self._came, self._subscription.close()))
+        self._waiting.extend(map(self._receive, self._subscription.close()))
         while self._waiting:
             self._return(self._waiting.popleft())
 
     def on_ended(self) -> None:
         self._count -= 1
         self._subscription.allow(1)
-        self._rest()
+        self._stop_timer_if_finished()
 
     def on_forgotten(self) -> None:
         """Called when an unsettled message is garbage-collected. It is redelivered after its visibility timeout."""
@@ -366,7 +364,7 @@ class Consumer(Holder):
             self._loop.call_soon_threadsafe(self.on_ended)
 
     def on_late(self, event: Mapping[str, Any]) -> None:
-        self._return(self._came(event))
+        self._return(self._receive(event))
 
     def on_closed(self) -> None:
         self.close()
@@ -381,7 +379,7 @@ class Consumer(Holder):
         for message in tuple(self.working):
             message.on_lost(is_closed=True)
 
-    def _came(self, event: Mapping[str, Any]) -> Message[Any]:
+    def _receive(self, event: Mapping[str, Any]) -> Message[Any]:
         self._count += 1
         return Message[Any](self, event["data"], event["data"]["payload"])
 
@@ -390,24 +388,24 @@ class Consumer(Holder):
 
     def _hint(self) -> None:
         is_entered = any(message.is_entered for message in self.working if not message.has_ended)
-        if self._room() or is_entered or self.isolation.is_active:
+        if self._capacity() or is_entered or self.isolation.is_active:
             return
         self._has_hinted = True
         logger.warning(
-            "the program waits for a message of %r, and none comes before it ends one of the %d that it has: work on "
-            "each in a `with message` (`async with`), which ends it, or call its `ack`",
+            "the consumer of %r is blocked by its %d unacknowledged message(s): handle each message in "
+            "`with message` or `async with message`, or call its `ack`",
             self._queue,
             self._count,
         )
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         return max(self._concurrency - self._count, 0)
 
     def _credit(self) -> int:
         """Returns the initial credit of a new subscription, limited by `_window`."""
-        room = self._room()
-        self._withheld = max(room - self._window, 0)
-        return room - self._withheld
+        capacity = self._capacity()
+        self._withheld = max(capacity - self._window, 0)
+        return capacity - self._withheld
 
     def _begin(self, message: Message[Any]) -> Message[Any]:
         self.working.add(message)
@@ -428,7 +426,7 @@ class Consumer(Holder):
         if self.calls.nodes.is_closed:
             return
         if not self._is_awaited:
-            self._waiting.extend(map(self._came, self._subscription.came()))
+            self._waiting.extend(map(self._receive, self._subscription.drain()))
         kept = [each for each in (*self.working, *self._waiting) if not each.has_ended and not each.lost]
         if kept:
             self.client.background.start(self._extend(kept), f"mufakat extends messages of {self._queue!r}")
@@ -441,7 +439,7 @@ class Consumer(Holder):
         """True if the node may still push messages."""
         return self.is_subscribed and not self._is_closed
 
-    def _rest(self) -> None:
+    def _stop_timer_if_finished(self) -> None:
         """Cancels the timer of a finished consumer. The timer would keep the consumer in memory, perhaps for hours.
         """
         if not self._count and not self._takes_more:
@@ -468,21 +466,21 @@ def reason_of(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}".encode("utf-8", "replace").decode()
 
 
-def _because(reason: str | None) -> dict[str, str]:
+def _reason_field(reason: str | None) -> dict[str, str]:
     return {} if reason is None else {"reason": text(reason, "reason")[:REASON_MAX]}
 
 
-def _misfit(message: Message[Any], kind: Any) -> str | None:
+def _convert_payload(message: Message[Any], kind: Any) -> str | None:
     """Converts the payload to `kind`. Returns None on success, otherwise the reason for rejecting the message."""
     try:
         message.payload = as_type(message.payload, kind)
         return None
     except msgspec.ValidationError as error:
-        logger.error("%r is no %s, and goes to the dead letters: %s", message, kind, error)
-        return f"its payload is no {kind}: {error}"
+        logger.error("%r does not match the type %s, and becomes a dead letter: %s", message, kind, error)
+        return f"the payload does not match the type {kind}: {error}"
 
 
-async def _say(
+async def _ask_compatibly(
     ask: Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]], operation: str, body: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Sends a request. If an older node rejects it, sends it again without `LATER_FIELDS`."""

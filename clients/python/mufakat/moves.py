@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from mufakat._arguments import text
-from mufakat._connection import Connection
+from mufakat._connection import ClientBase
 from mufakat.errors import Refused
 
 
@@ -39,7 +39,7 @@ class Moving:
     """Mixin that adds moves to `Queue`."""
 
     name: str
-    client: Connection
+    client: ClientBase
 
     async def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
         """Starts moving the ready messages of this queue. The move continues even if this program exits::
@@ -66,7 +66,7 @@ class Moving:
         answer = await self.client.calls.ask("queue.move", body)
         if not answer["ok"]:
             raise Refused(
-                f"The move {answer['move_id']} takes from `{self.name}`: wait for its end, or cancel it.",
+                f"The move {answer['move_id']} from `{self.name}` is still running: wait for it, or cancel it.",
                 reason=answer["reason"],
                 facts={"move_id": answer["move_id"]},
             )
@@ -78,13 +78,12 @@ class Moving:
         return [_move(each) for each in answer["moves"]]
 
     async def cancel_move(self, move_id: str) -> bool:
-        """Cancels a move from any queue. Returns False if it is not running. Moved messages stay in the target
-        queue."""
+        """Cancels a move from any queue. Returns False if it is not running. Moved messages stay moved."""
         return bool((await self.client.calls.ask("queue.cancel_move", {"move_id": text(move_id, "move_id")}))["ok"])
 
 
-def _move(told: dict[str, Any]) -> Move:
+def _move(row: dict[str, Any]) -> Move:
     return Move(
-        told["move_id"], told["queue"], told["to"], told["per_second"], datetime.fromisoformat(told["began"]),
-        told["count"], told["moved"], told["state"], told.get("trouble"),
+        row["move_id"], row["queue"], row["to"], row["per_second"], datetime.fromisoformat(row["began"]),
+        row["count"], row["moved"], row["state"], row.get("trouble"),
     )  # fmt: skip

@@ -18,7 +18,7 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Generic, Literal, ParamSpec, overload
 
 from mufakat._arguments import concurrency_of, key_of, seconds, several, text
-from mufakat._connection import Connection
+from mufakat._connection import ClientBase
 from mufakat._tasks import is_stopped_by
 from mufakat._threads import Threads
 from mufakat._values import BATCH_MAX, batches
@@ -57,23 +57,23 @@ class DeadLetter:
     headers: Mapping[str, Any] = field(default_factory=dict)
 
 
-def _dead_letter(told: Mapping[str, Any]) -> DeadLetter:
-    failed = told.get("failed", {})
+def _dead_letter(fields: Mapping[str, Any]) -> DeadLetter:
+    failed = fields.get("failed", {})
     return DeadLetter(
-        str(told["msg_id"]),
-        told["payload"],
-        int(told["deliveries"]),
-        float(told["age_s"]),
+        str(fields["msg_id"]),
+        fields["payload"],
+        int(fields["deliveries"]),
+        float(fields["age_s"]),
         failed.get("reason"),
         failed.get("consumer"),
-        told.get("headers", {}),
+        fields.get("headers", {}),
     )
 
 
 class DeadLetters:
     """The dead letters of one queue."""
 
-    def __init__(self, client: Connection, queue: str) -> None:
+    def __init__(self, client: ClientBase, queue: str) -> None:
         self._client = client
         self._queue = queue
 
@@ -82,8 +82,7 @@ class DeadLetters:
 
         Args:
             after: return only dead letters after the one with this id.
-            contains: return only dead letters that have this text in their payload as sent. The match is
-                case-sensitive.
+            contains: return only dead letters with this text in their payload as sent (case-sensitive).
         """
         found: list[DeadLetter] = []
         body: dict[str, Any] = {"queue": self._queue, "state": "dead"}
@@ -119,7 +118,7 @@ class Queue(Scheduling, Moving):
         dead: the dead letters, which are messages that were rejected or failed too often.
     """
 
-    def __init__(self, client: Connection, name: str, *, visibility: float) -> None:
+    def __init__(self, client: ClientBase, name: str, *, visibility: float) -> None:
         self.name: str = text(name, "name")
         self.dead: DeadLetters = DeadLetters(client, name)
         self.client = client
@@ -184,9 +183,9 @@ class Queue(Scheduling, Moving):
         Each batch of up to 1,000 messages or 512 KiB is enqueued atomically.
         """
         ids: list[str] = []
-        described = _described(delay, at, priority, ttl, group, headers)
+        common = _option_fields(delay, at, priority, ttl, group, headers)
         for batch in batches(several(payloads, "payloads")):
-            body = {"queue": self.name, "messages": [{"payload": each, **described} for each in batch]}
+            body = {"queue": self.name, "messages": [{"payload": each, **common} for each in batch]}
             answer = await self.client.calls.ask("queue.enq_batch", body)
             if "warning" in answer and not ids:
                 logger.warning("queue %r: %s", self.name, answer["warning"])
@@ -206,10 +205,9 @@ class Queue(Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> Draft:
-        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically. See `send` for the
-        arguments."""
-        described = _described(delay, at, priority, ttl, group, headers, dedup_id, dedup)
-        return Draft({"queue": self.name, "payload": payload, **described})
+        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically; see `send`."""
+        common = _option_fields(delay, at, priority, ttl, group, headers, dedup_id, dedup)
+        return Draft({"queue": self.name, "payload": payload, **common})
 
     async def cancel(self, *ids: str) -> dict[str, str]:
         """Cancels the messages with these ids, so that they are no longer delivered.
@@ -218,13 +216,13 @@ class Queue(Scheduling, Moving):
             The result for each id: `cancelled`, `in_flight` (a consumer has the message, and its handler is stopped
                 as for a lost message) or `not_found` (the message is already done or is a dead letter).
         """
-        told: dict[str, str] = {}
+        states: dict[str, str] = {}
         asked = [*dict.fromkeys(text(each, "ids") for each in ids)]
         for first in range(0, len(asked), BATCH_MAX):
             batch = asked[first : first + BATCH_MAX]
             results = (await self.client.calls.ask("queue.cancel", {"msg_ids": batch}))["results"]
-            told |= zip(batch, (str(each["state"]) for each in results), strict=True)
-        return told
+            states |= zip(batch, (str(each["state"]) for each in results), strict=True)
+        return states
 
     @overload
     def consume(self, *, concurrency: int = 1) -> AsyncGenerator[Message[Any], None]: ...
@@ -240,8 +238,7 @@ class Queue(Scheduling, Moving):
                     await deliver(message.payload)
 
         Args:
-            type: the type to convert payloads to, such as a dataclass. A message that does not match becomes a dead
-                letter.
+            type: the type to convert payloads to, such as a dataclass. Mismatches become dead letters.
             concurrency: the maximum number of unsettled messages. To process them concurrently, start a task for
                 each message or use `worker`.
         """
@@ -268,8 +265,7 @@ class Queue(Scheduling, Moving):
         redelivered only after its visibility timeout.
 
         Args:
-            type: the type to convert the payload to, such as a dataclass. A message that does not match becomes a
-                dead letter.
+            type: the type to convert the payload to, such as a dataclass. Mismatches become dead letters.
             wait: seconds to wait for a message.
 
         Returns:
@@ -334,7 +330,7 @@ class Queue(Scheduling, Moving):
         return await self.client.calls.ask("queue.stats", {"queue": self.name}, changes=False)
 
 
-def _described(
+def _option_fields(
     delay: float,
     at: datetime | None,
     priority: int,
@@ -350,7 +346,7 @@ def _described(
         body["delay"] = delay
     if at is not None:
         if delay:
-            raise ValueError("`delay` and `at` exclude each other: give one of them.")
+            raise ValueError("`delay` and `at` cannot be combined; pass only one of them.")
         body["not_before"] = _moment(at)
     if priority:
         body["priority"] = priority
@@ -358,25 +354,25 @@ def _described(
         body["group"] = text(group, "group")
     if headers is not None:
         if not isinstance(headers, Mapping):
-            raise TypeError(f'`headers` is {headers!r}, and must have names, such as {{"trace": "4bf9"}}.')
+            raise TypeError(f'`headers` is {headers!r}, but must be a mapping such as {{"trace": "4bf9"}}.')
         body["headers"] = {text(name, "headers"): value for name, value in headers.items()}
     if dedup_id is None and dedup != "until_done":
-        raise ValueError("`dedup` says how long a `dedup_id` is taken: give one.")
+        raise ValueError("`dedup` requires a `dedup_id`.")
     if dedup_id is not None:
         body |= {"dedup_id": text(dedup_id, "dedup_id"), "dedup": dedup}
     if ttl is not None:
         body["ttl"] = seconds(ttl, "ttl", above=True)
         if body["ttl"] <= delay:
-            raise ValueError(f"`ttl` is {ttl:g}, and must be longer than `delay`, which is {delay:g}.")
+            raise ValueError(f"`ttl` is {ttl:g}, but must be longer than `delay`, which is {delay:g}.")
     return body
 
 
 def _moment(at: datetime) -> str:
     """Formats a timezone-aware datetime as ISO 8601 in UTC."""
     if not isinstance(at, datetime):
-        raise TypeError(f"`at` is {at!r}, and must be a datetime.")
+        raise TypeError(f"`at` is {at!r}, but must be a datetime.")
     if at.utcoffset() is None:
-        raise ValueError(f"`at` is {at}, and must have a zone: `at.astimezone()` gives it that of this machine.")
+        raise ValueError(f"`at` is {at}, but must have a time zone; `at.astimezone()` adds the local one.")
     return at.astimezone(UTC).isoformat()
 
 
@@ -417,7 +413,7 @@ class Worker(Generic[Arguments]):
                 async for message in self.queue.consume(type=self._type, concurrency=self._concurrency):
                     group.create_task(self._work(message, threads), name=f"{self.__name__} {message.id}")
         except ExceptionGroup as errors:
-            # `_work` handles the errors of the function, so this error comes from the queue.
+            # `_work` handles the errors of the function, so the consumer raised this error.
             raise errors.exceptions[0] from None
         finally:
             threads.close()
@@ -454,7 +450,7 @@ class Worker(Generic[Arguments]):
                     raise
                 done, _ = await asyncio.wait({ending}, timeout=END_SECONDS)
                 if not done:
-                    logger.warning("%s was told to end, and does so once its thread has finished", self.__name__)
+                    logger.warning("%s is stopping, and waits for its thread to finish", self.__name__)
                     await asyncio.wait({ending})
         except asyncio.CancelledError:
             ending.cancel()

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, Literal
 
 from mufakat._arguments import seconds, text
-from mufakat._connection import Connection
+from mufakat._connection import ClientBase
 
 #: Selects which occurrences are still sent if they were due while the cluster was down.
 Missed = Literal["none", "last", "all"]
@@ -44,7 +44,7 @@ class Scheduling:
     """Mixin that adds schedules to `Queue`."""
 
     name: str
-    client: Connection
+    client: ClientBase
 
     async def schedule(
         self,
@@ -66,8 +66,7 @@ class Scheduling:
         Repeating the same call has no effect, so a program can make it at every start.
 
         Args:
-            name: the name of the schedule, unique across all queues. An existing schedule with this name is
-                replaced.
+            name: a name that is unique across all queues. An existing schedule with this name is replaced.
             cron: a cron expression: minute, hour, day of the month, month, day of the week.
             zone: the time zone of `cron`.
             every: an interval of at least 1 second, instead of `cron`.
@@ -78,7 +77,7 @@ class Scheduling:
             The due time of the first message.
         """
         if (cron is None) == (every is None):
-            raise ValueError("Give `cron` or `every`, and only one of them.")
+            raise ValueError("Pass exactly one of `cron` and `every`.")
         body: dict[str, Any] = {"name": text(name, "name"), "queue": self.name, "payload": payload, "missed": missed}
         if cron is not None:
             body |= {"cron": text(cron, "cron"), "zone": text(zone, "zone")}
@@ -105,13 +104,13 @@ class Scheduling:
             body["after"] = page["next"]
 
 
-def _schedule(told: dict[str, Any]) -> Schedule:
+def _schedule(fields: dict[str, Any]) -> Schedule:
     return Schedule(
-        told["name"], told["queue"], told["payload"], told["cron"], told["zone"], told["every"],
-        _moment(told["next_due"]), _moment(told["last_due"]), told["last_outcome"],
-        told["fired_total"], told["refused_total"],
+        fields["name"], fields["queue"], fields["payload"], fields["cron"], fields["zone"], fields["every"],
+        _moment(fields["next_due"]), _moment(fields["last_due"]), fields["last_outcome"],
+        fields["fired_total"], fields["refused_total"],
     )  # fmt: skip
 
 
-def _moment(told: str | None) -> datetime | None:
-    return None if told is None else datetime.fromisoformat(told)
+def _moment(fields: str | None) -> datetime | None:
+    return None if fields is None else datetime.fromisoformat(fields)

@@ -100,8 +100,7 @@ class Lock:
         self.key: str = lock.key
         self._portal = portal
         self._lock = lock
-        #: The hold of each thread. A thread that lost the lock may still be in its block when the next thread
-        #: enters.
+        #: The hold of each thread. A thread that lost the lock may still be inside when the next one enters.
         self._entered: dict[Thread, Held] = {}
 
     def acquire(self) -> Held:
@@ -129,8 +128,7 @@ class Lock:
             raise
 
     def lead(self) -> Leadership:
-        """Returns a context manager for leader election. It waits without a limit, and leads while the lock is
-        held."""
+        """Returns a context manager for leader election. It waits for the lock without a time limit."""
         return Leadership(self._portal, self._lock.for_leading())
 
     def __enter__(self) -> Held:
@@ -142,11 +140,11 @@ class Lock:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held = self._entered.pop(self._who_leaves())
+        held = self._entered.pop(self._exiting_caller())
         if not held.release(done=self._lock.period is not None and error is None) and error is None:
             raise lost_error(self.key)
 
-    def _who_leaves(self) -> Thread:
+    def _exiting_caller(self) -> Thread:
         """Returns the thread that entered the ending block: this thread, or else preferably a finished thread."""
         if current_thread() in self._entered:
             return current_thread()
@@ -446,8 +444,7 @@ class Client:
         return self._portal.begin(work(self._client))
 
     def run(self) -> None:
-        """Runs all registered workers until it is interrupted. It then waits for running handlers, unless it is
-        interrupted again."""
+        """Runs all workers until Ctrl-C, then waits for running handlers. A second Ctrl-C skips the wait."""
 
         async def start() -> asyncio.Task[None]:
             return asyncio.create_task(self._client.run())

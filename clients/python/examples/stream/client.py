@@ -53,12 +53,12 @@ class Mufakat:
 
     async def listen(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         async for frame in socket:
-            for number, status, told in frame.json() if frame.type is aiohttp.WSMsgType.TEXT else ():
+            for number, status, body in frame.json() if frame.type is aiohttp.WSMsgType.TEXT else ():
                 if status in (500, 503, 504):
                     return
                 _, answer = self.asked.get(number, (None, None))
                 if answer and not answer.done():
-                    answer.set_result(told) if status == 200 else answer.set_exception(RuntimeError(told["detail"]))
+                    answer.set_result(body) if status == 200 else answer.set_exception(RuntimeError(body["detail"]))
 
 
 async def main() -> None:
