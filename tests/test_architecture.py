@@ -48,8 +48,9 @@ CORE_MAY_IMPORT = (
 #: What a replicated machine must not reach, however indirectly: clocks, chance, the environment, the network. Apply
 #: is a pure function of the log (known bug 77).
 IMPURE = ("aiohttp", "asyncio", "datetime", "os", "random", "secrets", "socket", "threading", "time", "uuid")
-#: What differs from run to run, and the one module that a node has it from (services/node/environment.py). A simulation
-#: gives a node its chance, its wall clock and its threads: what a module took by itself would not be under its seed.
+#: What differs from run to run, and the one module that a node has it from (services/node/environment.py). A
+#: simulation gives a node its chance, its wall clock and its threads: what a module took by itself would not be under
+#: its seed.
 FROM_OUTSIDE = {
     "common.randomness": ("random", "secrets", "uuid", "os.urandom", "os.getrandom"),
     "common.clock": ("time.time", "time.time_ns", "datetime"),

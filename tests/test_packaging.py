@@ -122,7 +122,9 @@ def test_with_the_server_installed_help_lists_server_and_library_commands():
 
 def test_server_commands_do_not_import_the_library():
     """The library imports aiohttp, which would slow down the start of `mufakat up`."""
-    program = "import sys; from mufakat_server.services.cli import main; print({'aiohttp', 'mufakat'} & set(sys.modules))"
+    program = (
+        "import sys; from mufakat_server.services.cli import main; print({'aiohttp', 'mufakat'} & set(sys.modules))"
+    )
 
     assert "set()\n" == output(sys.executable, "-c", program)
 

@@ -19,7 +19,8 @@ def callers(frame):
 
 
 def test_a_lock_request_passes_through_at_most_twelve_modules():
-    """Counts the modules that pass the request on. Helpers that only return a value, such as parsers, do not count."""
+    """Counts the modules that pass the request on. Helpers that only return a value, such as parsers, do not
+    count."""
     stacks = {}
     with mufakat_world(seed=1, groups=("lock",)) as world:
         world.sleep(SETTLED_SECONDS)

@@ -79,7 +79,9 @@ async def by_library(
         clients = [await stack.enter_async_context(mufakat.connect(f"{host}:{port}")) for host, port in nodes]
         await asyncio.gather(*map(call, clients))
         began = perf_counter()
-        await asyncio.gather(*(ask_again(client, began + seconds) for client in clients for _ in range(CONCURRENT_CALLS)))
+        await asyncio.gather(
+            *(ask_again(client, began + seconds) for client in clients for _ in range(CONCURRENT_CALLS))
+        )
         return done / (perf_counter() - began)
 
 

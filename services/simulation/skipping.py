@@ -52,7 +52,7 @@ CALLS = {
     "aiohttp.helpers._weakref_handle",
     "aiohttp.web_protocol.RequestHandler._process_keepalive",
     "mufakat_server.common.listener.Listener._look_at_all",
-    "mufakat._websocket.WebSocketLink._look",
+    "mufakat._websocket.WebSocketLink._check_timeouts",
     "mufakat_server.raft.alarm.Alarm._on_timer",
     "mufakat_server.raft.transport.stream.Stream._ping",
     "mufakat_server.services.http.stream.stream.Stream._ping",

@@ -51,7 +51,10 @@ def started_by_systemd(settings: Path) -> tuple[list[str], dict[str, str]]:
     unit = unit.replace("/var/lib/mufakat", str(settings.with_suffix("")))
     (arguments,) = re.findall(r"^ExecStart=\S+/mufakat (.*)$", unit, re.MULTILINE)
     environ = dict(re.findall(r"^Environment=(\w+)=(.*)$", unit, re.MULTILINE))
-    return [sys.executable, "-m", "mufakat_server.services.cli", *arguments.split()], {"PATH": os.environ["PATH"], **environ}
+    return [sys.executable, "-m", "mufakat_server.services.cli", *arguments.split()], {
+        "PATH": os.environ["PATH"],
+        **environ,
+    }
 
 
 def back_up(settings: Path) -> None:

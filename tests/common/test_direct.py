@@ -1,4 +1,5 @@
-"""Tests the HTTP fast path (common/http_fast_path.py), which handles requests before they reach the aiohttp application.
+"""Tests the HTTP fast path (common/http_fast_path.py), which handles requests before they reach the aiohttp
+application.
 
 Ordering, timeouts and shutdown must work the same as for requests that the application handles.
 """

@@ -77,8 +77,8 @@ def test_no_log_is_kept_and_no_proposal_rejected_without_a_lagging_follower() ->
 
 
 def test_proposals_are_rejected_before_the_log_kept_for_a_follower_is_too_large() -> None:
-    """The limit starts at a quarter of `CATCH_UP_BYTES` and grows as the snapshot transfer advances. Time entries are still
-    accepted, because expiry must not wait for a follower."""
+    """The limit starts at a quarter of `CATCH_UP_BYTES` and grows as the snapshot transfer advances. Time entries are
+    still accepted, because expiry must not wait for a follower."""
     leader, _ = leader_that_sends_b_a_snapshot()
 
     for share, more in ((0.0, 2), (0.5, 3), (1.0, 3)):
@@ -86,12 +86,16 @@ def test_proposals_are_rejected_before_the_log_kept_for_a_follower_is_too_large(
         write(leader, more)
         assert refuses(leader)
 
-    assert leader.core.log.counted_bytes(catching_up.needed_from(leader.core) - 1, leader.core.log.last_index) <= CATCH_UP_BYTES
+    assert (
+        leader.core.log.counted_bytes(catching_up.needed_from(leader.core) - 1, leader.core.log.last_index)
+        <= CATCH_UP_BYTES
+    )
     assert leader.core.propose_advance(leader.now_ms) == leader.core.log.last_index
 
 
 def test_entries_from_before_the_snapshot_transfer_do_not_block_writers() -> None:
-    """The log since the last snapshot may already fill half of `CATCH_UP_BYTES` when a follower needs the snapshot."""
+    """The log since the last snapshot may already fill half of `CATCH_UP_BYTES` when a follower needs the
+    snapshot."""
     leader, _ = leader_that_sends_b_a_snapshot(newer=4)
 
     assert not refuses(leader)

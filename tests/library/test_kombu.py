@@ -16,7 +16,7 @@ from kombu import Connection, Consumer, Exchange, Message, Queue
 from kombu.exceptions import OperationalError
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
-from mufakat import _celery_told, sync
+from mufakat import _celery_transient, sync
 from tests.library.scripted import ScriptedNode
 
 
@@ -217,7 +217,7 @@ def test_exclusive_queue_is_deleted_with_its_connection(url, key, mk):
 
 def test_anonymous_queue_creates_no_queue_in_the_cluster(url, mk, monkeypatch):
     """An anonymous queue must not outlive its program, even after a crash. Senders know it from `reply_to`."""
-    monkeypatch.setattr(_celery_told, "PAGE_MAX", 2)
+    monkeypatch.setattr(_celery_transient, "PAGE_MAX", 2)
     with Connection(url) as connection, Connection(url) as other:
         queue = Queue("", exclusive=True)(connection.default_channel)
         queue.declare()

@@ -1,4 +1,5 @@
-"""Tests flow control for commands: the quota of each client and the limit on large commands (raft/flow_control.py)."""
+"""Tests flow control for commands: the quota of each client and the limit on large commands
+(raft/flow_control.py)."""
 
 import asyncio
 from functools import partial

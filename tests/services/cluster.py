@@ -193,7 +193,9 @@ class Cluster:
         }
         for node in nodes:
             replica = Replica(node, self.log)
-            context = NodeContext(load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica})
+            context = NodeContext(
+                load_settings({"MUFAKAT_NODE_ID": node, **settings}), Metrics(), "boot", {service: replica}
+            )
             self.log.service.attach(context, replica)
             app = application(context, OPERATIONS)
             self.hosts[node] = context

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from mufakat._arguments import trusting
+from mufakat._arguments import ssl_context_for
 from mufakat_server.common.config import load_settings
 from mufakat_server.common.tls import Tls, TlsFiles
 from mufakat_server.services.cli.main import main
@@ -68,7 +68,7 @@ def test_a_ca_without_key_usage_is_accepted(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(ssl, "create_default_context", create_strict)
 
     Tls(files, mutual_name="node1")
-    command, library = _trusting(files.ca, is_name_checked=True), trusting(files.ca)
+    command, library = _trusting(files.ca, is_name_checked=True), ssl_context_for(files.ca)
     assert library is not None
     for client in (command, library):
         shake_hands(client, Tls(files).server, "node1")

@@ -181,7 +181,9 @@ async def test_the_undo_hook_runs_if_the_response_cannot_be_built():
         return msgspec.convert({"ok": True}, Counted)
 
     settings = load_settings({}, {"groups": "lock"})
-    app = application(NodeContext(settings=settings, metrics=Metrics(), boot="b", nodes={}), Table([*OPERATIONS, *failing]))
+    app = application(
+        NodeContext(settings=settings, metrics=Metrics(), boot="b", nodes={}), Table([*OPERATIONS, *failing])
+    )
     async with serving(app) as client:
         response = await client.post("/lock/fail", json={"text": "a"})
 

@@ -43,7 +43,8 @@ NOON_US = 1_800_000_000 * SECOND_US
 
 
 def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path: Path) -> None:
-    """The new identity lets the group detect a node with old data from the start (see tests/node/test_group_identity.py)."""
+    """The new identity lets the group detect a node with old data from the start (see
+    tests/node/test_group_identity.py)."""
     group = load_backup(backup_in(tmp_path, "lock"))
 
     meta = write_group(group, tmp_path / "lock", voters=VOTERS)
@@ -148,7 +149,11 @@ def test_a_clearly_wrong_clock_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_
 
 @pytest.mark.parametrize(
     "wrong",
-    [lambda _: "r0", lambda _: group_identity.given_life(), lambda folder: load_backup(backup_in(folder, "lock")).life],
+    [
+        lambda _: "r0",
+        lambda _: group_identity.given_life(),
+        lambda folder: load_backup(backup_in(folder, "lock")).life,
+    ],
     ids=["malformed", "not from a restore", "from another backup"],
 )
 def test_a_group_identity_from_another_source_is_rejected(

@@ -7,7 +7,8 @@ A client uses four kinds of keys:
     count     incremented by one and never removed
     ttl       written with a TTL
 
-The clients record their operations in `run.caches`. `tests.simulation.cache_checker` checks them at the end of the run.
+The clients record their operations in `run.caches`. `tests.simulation.cache_checker` checks them at the end of the
+run.
 """
 
 from __future__ import annotations
@@ -88,7 +89,9 @@ class CacheClient(Client):
         self.run.caches.deeds.append(deed)
         return deed
 
-    async def change(self, path: str, body: dict[str, Any], *deeds: CacheOperation, claim: str = "") -> dict[str, Any]:
+    async def change(
+        self, path: str, body: dict[str, Any], *deeds: CacheOperation, claim: str = ""
+    ) -> dict[str, Any]:
         """Sends a write and records it in `deeds`. `claim` is an idempotency key. Raises `NotDone` or `Unknown`."""
         key = claim or (self.new_key() if self.random.random() < KEYED else None)
         try:
@@ -118,7 +121,9 @@ class CacheClient(Client):
         value = (found["val"] if "val" in found else found["value"]) if is_hit else None
         version = found["version"] if is_hit else 0
         is_stale = told.get("stale", False)
-        deed = CacheOperation(self.name, "read", key, asked_us, value, fate="done", told_us=self.now_us, version=version)
+        deed = CacheOperation(
+            self.name, "read", key, asked_us, value, fate="done", told_us=self.now_us, version=version
+        )
         deed.is_stale = is_stale
         self.run.caches.deeds.append(deed)
         if not is_stale:

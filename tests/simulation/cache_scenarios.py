@@ -92,7 +92,10 @@ async def a_retry_keeps_its_lease(run: Run, probe: CacheProbe) -> bool:
         each.delay_us = LATE_US
     claim = probe.new_key()
     body = {"key": f"retried {claim}", "lease_ttl": LEASE_S, "wait": WAIT_S}
-    first, second = DisconnectingClient(run, f"first {claim}", late.name), DisconnectingClient(run, f"second {claim}", leader.name)
+    first, second = (
+        DisconnectingClient(run, f"first {claim}", late.name),
+        DisconnectingClient(run, f"second {claim}", leader.name),
+    )
     asking = first.ask_and_leave("/cache/get", body, random.random() * REQUEST_S * 2, claim)
     try:
         _, told = await asyncio.gather(asking, second.ask("/cache/get", body, wait_s=WAIT_S, key=claim))

@@ -90,7 +90,8 @@ class Wire(asyncio.Protocol):
             self.transport.abort()
 
     async def _next_chunk(self) -> bytes:
-        """Returns the next chunk, or b"" at the end of the response. Raises `ConnectionClosed` if the connection closed."""
+        """Returns the next chunk, or b"" at the end of the response. Raises `ConnectionClosed` if the connection
+        closed."""
         if not self._chunks:
             if self.is_over:
                 raise ConnectionClosed

@@ -123,7 +123,8 @@ class Plan:
     buffer_max: int
     #: Work budget for applying entries in one turn (`Replica.turn_work_max`).
     turn_work_max: int = TURN_WORK_MAX
-    #: Quota of pending proposals for one stream: when it is alone, and when it competes with others (`raft.flow_control`).
+    #: Quota of pending proposals for one stream: when it is alone, and when it competes with others
+    #: (`raft.flow_control`).
     share: tuple[int, int] = (ALONE_MAX, BESIDE_MAX)
     #: The last fault before healing (`Nemesis.end`), injected while clients are still waiting. Empty means none.
     ending: str = ""
@@ -174,7 +175,9 @@ def draw_plan(seed: int, group: str = "") -> Plan:
             if random.random() < 0.4
         },
         manners={
-            kind: permille * random.choice((1, 1, 3)) for kind, permille in BEHAVIOURS.items() if random.random() < 0.6
+            kind: permille * random.choice((1, 1, 3))
+            for kind, permille in BEHAVIOURS.items()
+            if random.random() < 0.6
         },
     )
     random = Random(f"plan {seed}, the rest")

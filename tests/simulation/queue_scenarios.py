@@ -211,7 +211,9 @@ Trial = Callable[["Run", QueueClient], Coroutine[Any, Any, bool]]
 
 def trials_of(producer: QueueClient) -> tuple[Trial, ...]:
     """Returns the trials of one run, in order. The run repeats each trial until it returns True."""
-    leaving = producer.random.choice((undelivered_messages_are_requeued, next_consumer_wakes, closed_stream_requeues_messages))
+    leaving = producer.random.choice(
+        (undelivered_messages_are_requeued, next_consumer_wakes, closed_stream_requeues_messages)
+    )
     return consumers_wake, leaving, nothing_is_left
 
 

@@ -225,7 +225,9 @@ class Run:
         self.world.heal()
         self._until(lambda: not self.operator.is_busy, MEMBERS_S, "all nodes are members")
         # A node that is still stopping has to end and start again first. `Nemesis.check_stop` limits its time.
-        replicas = [each for node in self.world.nodes.values() if node.context for each in node.context.nodes.values()]
+        replicas = [
+            each for node in self.world.nodes.values() if node.context for each in node.context.nodes.values()
+        ]
         stop_s = STOP_US_MAX / 1_000_000 + max(RESTART_S) if any(each.closed for each in replicas) else 0
         self._until(self.world.all_serve, SERVE_S + stop_s, "all nodes serve again")
 

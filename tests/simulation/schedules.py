@@ -75,4 +75,6 @@ class ScheduleClient(Client):
 
     def _now_s(self) -> float:
         """Returns the time of the wall clock that is furthest behind."""
-        return min(node.context.environment.wall_us() for node in self.world.nodes.values() if node.context) / 1_000_000
+        return (
+            min(node.context.environment.wall_us() for node in self.world.nodes.values() if node.context) / 1_000_000
+        )

@@ -17,7 +17,9 @@ def deed(kind: Any, key: str, asked_ms: int, told_ms: int | None, value: Any = N
     return CacheOperation("c", kind, key, asked_ms * MS, value, told_us=told_us, **{"fate": fate, **more})
 
 
-def found(*deeds: CacheOperation, leases: tuple[Lease, ...] = (), told: tuple[WatchEvent, ...] = (), prefix: str = "") -> str:
+def found(
+    *deeds: CacheOperation, leases: tuple[Lease, ...] = (), told: tuple[WatchEvent, ...] = (), prefix: str = ""
+) -> str:
     record = Record()
     record.deeds += deeds
     record.leases += leases

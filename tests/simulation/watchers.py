@@ -48,7 +48,8 @@ class Watcher(Client):
             await asyncio.sleep(self.random.uniform(*RETRY_S))
 
     async def _watch_once(self) -> None:
-        """Watches over one connection. Raises `OSError` (including `TimeoutError`) or `ConnectionClosed` if it breaks."""
+        """Watches over one connection. Raises `OSError` (including `TimeoutError`) or `ConnectionClosed` if it
+        breaks."""
         node = self.world.nodes[self.any_node()]
         if self._last_id and self.random.random() < ANEW:
             self._last_id = ""

@@ -95,7 +95,7 @@ class Cluster:
             click.BadParameter: one is no address, the token is none, or nobody is trusted.
         """
         # Imported here: it takes a moment, and help needs none of it.
-        from mufakat._arguments import addresses_of, token_of, trusting
+        from mufakat._arguments import addresses_of, ssl_context_for, token_of
 
         here = None if self._nodes else find_here()
         if here is None and not self._nodes:
@@ -109,7 +109,7 @@ class Cluster:
         with _given_by("--token"):
             token_of(self._token or None)
         with _given_by("--ca"):
-            trusting(ca)
+            ssl_context_for(ca)
         return Here(tuple(addresses), self._token or (here.token if here else None), ca)
 
     @functools.cached_property

@@ -14,7 +14,7 @@ from typing import Any
 
 from aiohttp import WSServerHandshakeError
 
-from mufakat._arguments import trusting
+from mufakat._arguments import ssl_context_for
 from mufakat._link import NodeLost, Unreachable
 from mufakat._nodes import open_session
 from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
@@ -50,7 +50,7 @@ class Site:
     def __init__(self, where: Here) -> None:
         self._addresses = [*where.addresses]
         self._headers = {} if where.token is None else {"Authorization": f"Bearer {where.token}"}
-        self._trust = trusting(where.ca)
+        self._trust = ssl_context_for(where.ca)
         self._door: WebSocketLink | None = None
         self._streams: dict[str, WebSocketLink] = {}
 

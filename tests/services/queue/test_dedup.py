@@ -105,7 +105,9 @@ def test_dedup_id_stays_reserved_for_the_window_even_after_an_ack(is_restarted: 
 def test_memory_for_dedup_windows_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Duplicates are still detected at the limit. Deleting a queue frees the memory of its ids."""
     queue = Driver()
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.capacity.DEDUP_BYTES_MAX", 2 * (300 + len("order-1")))
+    monkeypatch.setattr(
+        "mufakat_server.services.queue.replicated.capacity.DEDUP_BYTES_MAX", 2 * (300 + len("order-1"))
+    )
     queue(once(until_done=False))
     queue(Enqueue("q", b"", dedup_id="order-2"))
 

@@ -96,7 +96,9 @@ def test_label_bytes_are_limited_per_queue_and_in_total(monkeypatch) -> None:
 
     assert label("q", a=long)
     assert not label("q", b="")
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.capacity.LABEL_BYTES_MAX", LABEL_BYTES_PER_QUEUE_MAX + 300)
+    monkeypatch.setattr(
+        "mufakat_server.services.queue.replicated.capacity.LABEL_BYTES_MAX", LABEL_BYTES_PER_QUEUE_MAX + 300
+    )
     assert not label("other", a="x" * 300)
     assert "other" not in queue.machine.store.queues, "a rejected command changes nothing"
     assert label("q", a=long[1:])

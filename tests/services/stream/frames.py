@@ -119,7 +119,9 @@ class Client:
 
     async def _vanish(self) -> None:
         """Aborts the connection in the middle of a frame."""
-        await self._write(generators.raw(WSMsgType.TEXT, b'[[1, "lock', length=self._random.choice((11, 200, 70_000))))
+        await self._write(
+            generators.raw(WSMsgType.TEXT, b'[[1, "lock', length=self._random.choice((11, 200, 70_000)))
+        )
         self._transport.abort()
 
     async def _break(self) -> None:

@@ -115,7 +115,9 @@ class Served:
 
 @asynccontextmanager
 async def toy_node(**settings: str) -> AsyncIterator[Served]:
-    context = NodeContext(settings=load_settings({}, {"groups": "lock", **settings}), metrics=Metrics(), boot="b", nodes={})
+    context = NodeContext(
+        settings=load_settings({}, {"groups": "lock", **settings}), metrics=Metrics(), boot="b", nodes={}
+    )
     context.parts[Toys] = Toys()
     async with serving(application(context, Table([*toys]))) as client:
         yield Served(client, context)
