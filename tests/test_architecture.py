@@ -39,26 +39,25 @@ LAYERS = (
 FUNCTION_LINES_MAX = 70
 MODULE_LINES_MAX = 500
 
-#: All that the consensus core may use besides itself: no clock, socket, file, task or logger. (Each write makes a
-#: dozen objects, and msgspec's cost a fraction of a dataclass's.)
+#: The only imports that the Raft core may use: no clock, socket, file, task or logger. `msgspec` is allowed because
+#: each write creates a dozen objects, and its structs are much cheaper than dataclasses.
 CORE_MAY_IMPORT = (
     "__future__", "abc", "bisect", "collections", "dataclasses", "enum", "functools", "itertools", "math", "msgspec",
     "operator", "random.Random", "typing",
 )  # fmt: skip
-#: What a replicated machine must not reach, however indirectly: clocks, chance, the environment, the network. Apply
-#: is a pure function of the log (known bug 77).
+#: A state machine must not import these, even indirectly, because `apply` is a pure function of the log (known bug
+#: 77).
 IMPURE = ("aiohttp", "asyncio", "datetime", "os", "random", "secrets", "socket", "threading", "time", "uuid")
-#: What differs from run to run, and the one module that a node has it from (services/node/environment.py). A
-#: simulation gives a node its chance, its wall clock and its threads: what a module took by itself would not be under
-#: its seed.
-FROM_OUTSIDE = {
+#: Sources of nondeterminism, and the only module that may import each. The simulation replaces them through
+#: `services/node/environment.py`. A direct import would make a seed unrepeatable.
+NONDETERMINISTIC = {
     "common.randomness": ("random", "secrets", "uuid", "os.urandom", "os.getrandom"),
     "common.clock": ("time.time", "time.time_ns", "datetime"),
     "common.threads": ("threading", "queue", "_thread"),
 }
-#: What of it anyone may name: types, and no source.
+#: Types from these modules, which every module may import.
 NO_SOURCE = {"random", "random.Random", "queue", "queue.Empty", "queue.Full"}
-#: What runs beside nodes or before them.
+#: Tools that run outside a node.
 NO_PART_OF_A_NODE = (
     "services.launcher", "services.cli", "services.offline", "services.simulation.python",
     "services.simulation.cluster",
@@ -88,7 +87,7 @@ def tree(module: str) -> ast.Module:
 
 
 def nodes_of(node: ast.AST, *, types: bool) -> Iterator[ast.AST]:
-    """The whole tree; without `types`, less what is for type checkers only."""
+    """Yields all nodes of the tree. Skips `if TYPE_CHECKING` blocks unless `types` is true."""
     yield node
     for child in ast.iter_child_nodes(node):
         if types or not (isinstance(child, ast.If) and ast.unparse(child.test) == "TYPE_CHECKING"):
@@ -96,7 +95,7 @@ def nodes_of(node: ast.AST, *, types: bool) -> Iterator[ast.AST]:
 
 
 def names_in(node: ast.AST, *, types: bool = True) -> frozenset[str]:
-    """What it names of other modules, in full: `os.urandom`, however it was imported."""
+    """Returns the full names, such as `os.urandom`, that this code uses from other modules."""
     modules_by_name: dict[str, str] = {}
     found: set[str] = set()
     nodes = list(nodes_of(node, types=types))
@@ -115,12 +114,12 @@ def names_in(node: ast.AST, *, types: bool = True) -> frozenset[str]:
 
 @cache
 def names(module: str, *, types: bool = True) -> frozenset[str]:
-    """What a module of ours names of others."""
+    """Returns the full names that one of our modules uses from other modules."""
     return names_in(tree(module), types=types)
 
 
 def module_of(name: str) -> str:
-    """The module of ours that a name is of; empty if it is none."""
+    """Returns our module that defines this name, or "" if the name is not ours."""
     while name and name not in all_modules():
         name = name.rpartition(".")[0]
     return name
@@ -128,7 +127,7 @@ def module_of(name: str) -> str:
 
 @cache
 def reached(module: str) -> frozenset[str]:
-    """Everything that is named where `module` is imported, by it and by all of ours that it imports."""
+    """Returns the names that `module` uses at run time, directly or through our other modules."""
     seen, found, todo = set(), set(), [module]
     while todo:
         current = todo.pop()
@@ -156,7 +155,7 @@ def of_machines() -> list[str]:
 
 
 def offenders(importers: list[str], is_wrong: Callable[[str], bool], of: Callable = names) -> dict[str, set[str]]:
-    """What each names and must not, for those that do."""
+    """Returns the forbidden names that each importer uses. Omits importers that use none."""
     found = {module: {name for name in of(module) if is_wrong(name)} for module in importers}
     return {module: wrong for module, wrong in found.items() if wrong}
 
@@ -169,18 +168,19 @@ def is_in(*packages: str) -> Callable[[str], bool]:
     return lambda name: within(name, *packages)
 
 
-#: Who must not name what; and whether what they import counts, too.
+#: Each rule has the modules to check, a predicate for forbidden names, and the function that lists a module's
+#: names.
 RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
-    "the core uses itself and a short list": (
+    "the core imports only allowed modules": (
         modules_in("raft.core"), lambda name: not within(name, "raft.core", *CORE_MAY_IMPORT), names
     ),
-    "a node could do without the front for Redis's clients": (
+    "only the application imports the Redis protocol": (
         modules_in(*PACKAGES, but=("services.redis", "services.app")), is_in("services.redis"), names
     ),
-    "and that front is the cache's alone": (
+    "the Redis protocol uses only the cache": (
         modules_in("services.redis"), is_in("services.lock", "services.queue"), names
     ),
-    "operations know no HTTP, and could be asked in any way": (
+    "operations do not import aiohttp": (
         modules_in(
             "services",
             but=("services.http", "services.app", "services.web_app", "services.sqs.call", "services.sqs.route"),
@@ -188,28 +188,30 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
         is_in("aiohttp"),
         names_at_runtime,
     ),
-    "nor do they reach it": (modules_in("services.api", but=("services.api.other_nodes",)), is_in("aiohttp"), reached),
-    "core and storage do not reach the web": (modules_in("raft.core", "raft.storage"), is_in("aiohttp"), reached),
-    "machines are pure": (of_machines(), is_in(*IMPURE), reached),
-    # Limits and errors are decided once.
-    "msgpack has one door": (modules_in(*PACKAGES, but=("common.wire",)), is_in("msgpack"), names),
+    "calls do not load aiohttp": (
+        modules_in("services.api", but=("services.api.other_nodes",)), is_in("aiohttp"), reached
+    ),
+    "core and storage do not load aiohttp": (modules_in("raft.core", "raft.storage"), is_in("aiohttp"), reached),
+    "state machines are pure": (of_machines(), is_in(*IMPURE), reached),
+    # Size limits and error handling live in one module.
+    "one module imports msgpack": (modules_in(*PACKAGES, but=("common.wire",)), is_in("msgpack"), names),
     # Reading a pickle runs code.
     "nothing is unpickled": (modules_in(*PACKAGES), is_in("pickle", "marshal", "shelve", "dill"), names),
-    # Before Python 3.12 it swallows a cancellation that comes in the turn in which the wait is over: a loop around it
-    # then goes on for ever. `asyncio.timeout` does not.
+    # Before Python 3.12, `wait_for` swallows a cancellation that arrives as the wait completes. A loop around it
+    # then never ends. `asyncio.timeout` does not have this bug.
     "no wait loses its cancellation": (modules_in(*PACKAGES), is_in("asyncio.wait_for"), names),
-    "what runs needs no test": (modules_in(*PACKAGES), is_in("tests", "bench"), names),
+    "the product imports no test code": (modules_in(*PACKAGES), is_in("tests", "bench"), names),
     **{
-        f"{door} is the one door": (
-            modules_in(*PACKAGES, but=(door, *NO_PART_OF_A_NODE)),
+        f"only {gateway} imports its source": (
+            modules_in(*PACKAGES, but=(gateway, *NO_PART_OF_A_NODE)),
             lambda name, sources=sources: name not in NO_SOURCE and within(name, *sources),
             names,
         )
-        for door, sources in FROM_OUTSIDE.items()
+        for gateway, sources in NONDETERMINISTIC.items()
     },
-    # Concrete classes are known where things are wired.
+    # Only the wiring code imports these concrete classes.
     **{
-        f"{known} is known to few": (modules_in(*PACKAGES, but=wiring), is_in(known), names_at_runtime)
+        f"{known} is imported only by the wiring": (modules_in(*PACKAGES, but=wiring), is_in(known), names_at_runtime)
         for known, wiring in {
             "raft.core.raft": ("raft",),
             "raft.disk": ("raft", "services.app"),
@@ -225,15 +227,15 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_nobody_names_what_he_must_not(rule):
+def test_modules_avoid_forbidden_imports(rule):
     importers, is_wrong, of = RULES[rule]
 
     assert importers
     assert offenders(importers, is_wrong, of) == {}
 
 
-def ring(graph: dict[str, set[str]]) -> list[str]:
-    """Modules that know each other in a ring, the first one again at its end; empty where there is no ring."""
+def find_cycle(graph: dict[str, set[str]]) -> list[str]:
+    """Returns one import cycle, with its first module repeated at the end, or an empty list."""
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
@@ -245,7 +247,7 @@ def test_there_is_no_import_cycle():
     """Imports inside functions and imports for type checkers count, too."""
     graph = {module: {*map(module_of, names(module))} - {module, ""} for module in all_modules()}
 
-    assert ring(graph) == []
+    assert find_cycle(graph) == []
 
 
 @pytest.mark.parametrize("package", [package for layer in LAYERS for package in layer])
@@ -268,8 +270,8 @@ def test_the_client_library_does_not_import_the_server():
 
 
 @pytest.mark.parametrize("module", modules_in("raft.core"))
-def test_the_core_makes_no_chance_file_or_task_of_its_own(module):
-    """`random` lends its type only: a generator of the core's own would not be under the simulator's seed."""
+def test_the_core_creates_no_random_generator_file_or_task(module):
+    """The core imports `Random` only as a type. Its own generator would ignore the simulator's seed."""
     nodes = list(ast.walk(tree(module)))
     calls = {ast.unparse(node.func) for node in nodes if isinstance(node, ast.Call)}
 
@@ -278,12 +280,12 @@ def test_the_core_makes_no_chance_file_or_task_of_its_own(module):
 
 
 def unseeded(node: ast.Module) -> list[int]:
-    """Lines on which a `Random` is made that begins by itself: it asks the system."""
+    """Returns the line numbers that create a `Random` without a seed."""
     calls = [each for each in ast.walk(node) if isinstance(each, ast.Call) and not each.args]
     return [each.lineno for each in calls if ast.unparse(each.func) in ("Random", "random.Random")]
 
 
-def test_no_generator_of_a_node_begins_by_itself():
+def test_a_node_has_no_unseeded_random_generator():
     nodes = modules_in(*PACKAGES, but=NO_PART_OF_A_NODE)
 
     assert {module: lines for module in nodes if (lines := unseeded(tree(module)))} == {}
@@ -305,9 +307,9 @@ def test_server_modules_are_imported_by_their_full_name():
     assert [name for name in wrong if not name.startswith(MAY_USE_SHORT_IMPORTS)] == []
 
 
-def test_commands_have_one_way_into_the_log():
-    """services/replicated/envelope.py: what not every member of the group knows is held up there. What raises the
-    version that they know goes another way, which is raft's (services/node/versions.py)."""
+def test_services_propose_commands_through_one_function():
+    """That function rejects commands that some member does not support. Only the command that raises the log
+    version bypasses it (services/node/versions.py)."""
     services = {module: list(ast.walk(tree(module))) for module in modules_in("services")}
 
     proposing = {
@@ -321,10 +323,9 @@ def test_commands_have_one_way_into_the_log():
     assert encoding == {"services.node.versions"}
 
 
-def test_third_parties_are_declared():
-    """A package that is imported stands in pyproject.toml (docs/dependencies.md says why)."""
+def test_third_party_imports_are_declared_in_pyproject():
     declared = (ROOT / "pyproject.toml").read_text("utf-8").replace("-", "_")
-    #: aiohttp brings the first two along, and its headers are made of them; `mufakat` brings its command.
+    #: aiohttp installs the first two, and its headers use their types. `mufakat` installs the third.
     brought_along = {"multidict", "yarl", "mufakat_cli"}
 
     used = {name.split(".")[0] for module in modules() for name in names(module, types=False)}
@@ -341,8 +342,8 @@ def test_third_parties_are_declared():
     ],
     ids=["role, term, vote and leader", "progress"],
 )
-def test_state_is_assigned_by_its_owner_alone(attributes, owner, of):
-    """Whoever looks for the reason of a change has one file to read."""
+def test_state_is_assigned_in_one_module(attributes, owner, of):
+    """A reader then finds every change of this state in one file."""
     assigned = [
         (module, target)
         for module in modules_in("raft", but=(owner,))
@@ -358,7 +359,7 @@ def test_state_is_assigned_by_its_owner_alone(attributes, owner, of):
     ] == []
 
 
-# Size and manners
+# Size and style
 
 
 def test_modules_and_functions_stay_readable():
@@ -374,7 +375,8 @@ def test_modules_and_functions_stay_readable():
 
 
 def swallows(node: ast.AST) -> bool:
-    """Whether errors end here unseen: a bare `except`, or everything is caught only to pass on."""
+    """Returns whether the node hides errors: a bare `except`, or a handler that catches everything and does
+    nothing."""
     everything = {"Exception", "BaseException"}
     if isinstance(node, ast.ExceptHandler):
         silent = all(isinstance(line, ast.Pass | ast.Continue) for line in node.body)
@@ -384,30 +386,30 @@ def swallows(node: ast.AST) -> bool:
     return False
 
 
-def test_no_error_is_swallowed_unseen():
+def test_no_error_is_silently_swallowed():
     nodes = [(module, node) for module in modules() for node in ast.walk(tree(module))]
 
     assert [f"{module}:{node.lineno}" for module, node in nodes if swallows(node)] == []
 
 
-def test_every_module_says_what_lives_in_it():
+def test_every_module_has_a_docstring():
     silent = [m for m, path in modules().items() if path.stat().st_size and not ast.get_docstring(tree(m))]
 
     assert silent == []
 
 
-#: What a checker is told not to look at, and why. Without a code it would hide the next mistake on its line as well.
+#: A `type: ignore` needs an error code and a reason. Without a code, it would also hide later errors on its line.
 REASONED_IGNORE = re.compile(r"# type: ignore\[[a-z, -]+\]  # \S")
 
 
-def test_a_type_is_left_unchecked_for_one_error_and_with_a_reason():
+def test_each_type_ignore_has_a_code_and_a_reason():
     lines = [(module, line) for module, path in modules().items() for line in path.read_text("utf-8").splitlines()]
 
     assert [each for each in lines if "type: ignore" in each[1] and not REASONED_IGNORE.search(each[1])] == []
 
 
 def test_assertions_are_never_switched_off():
-    """Asserts guard the log: nothing of ours starts Python with -O."""
+    """Assertions protect the log, so no script may start Python with -O."""
     places = [ROOT / "Makefile", *(ROOT / "docker").rglob("*"), *(ROOT / ".ci").rglob("*")]
 
     for path in (place for place in places if place.is_file() and place.suffix not in (".whl", ".pyc")):
@@ -415,8 +417,8 @@ def test_assertions_are_never_switched_off():
         assert "PYTHONOPTIMIZE" not in text and "python -O" not in text, path
 
 
-def test_the_checks_see_what_they_look_for():
-    """A check that finds nothing anywhere may be blind: each is shown one offender."""
+def test_each_check_detects_a_violation():
+    """A check that never finds anything could be broken, so each one gets an example."""
     swallowing = ast.parse("try:\n    x()\nexcept Exception:\n    pass")
     handling = ast.parse("try:\n    x()\nexcept OSError:\n    pass")
     for_types = ast.parse("if TYPE_CHECKING:\n    import secrets")
@@ -429,12 +431,12 @@ def test_the_checks_see_what_they_look_for():
     assert within("raft.core.raft", "raft.core") and not within("raft.corex", "raft.core")
     assert offenders(["services.app"], is_in("aiohttp"), reached).keys() == {"services.app"}
     assert offenders(["common.clock"], is_in("time.time_ns", "time.time")).keys() == {"common.clock"}
-    for door, sources in FROM_OUTSIDE.items():
-        assert offenders([door], is_in(*sources)), f"{door} is used"
+    for gateway, sources in NONDETERMINISTIC.items():
+        assert offenders([gateway], is_in(*sources)), f"{gateway} is used"
     assert "os.urandom" in names_in(ast.parse("import os as o\no.urandom(1)"))
     assert "secrets.token_hex" in names_in(ast.parse("from secrets import token_hex as name"))
     assert (names_in(for_types), names_in(for_types, types=False)) == ({"secrets"}, set())
     assert unseeded(ast.parse("a = Random(1)\nb = Random()")) == [2]
-    assert ring({"a": {"b"}, "b": {"c"}, "c": {"b"}})[1:] in (["c", "b"], ["b", "c"])
-    assert ring({"a": {"b", "c"}, "b": {"c"}, "c": set()}) == []
+    assert find_cycle({"a": {"b"}, "b": {"c"}, "c": {"b"}})[1:] in (["c", "b"], ["b", "c"])
+    assert find_cycle({"a": {"b", "c"}, "b": {"c"}, "c": set()}) == []
     assert {"raft.core.replication", "raft.core.server"} <= {*map(module_of, names("raft.core.raft"))}

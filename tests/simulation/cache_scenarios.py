@@ -148,6 +148,7 @@ async def _read(reader: DisconnectingClient, body: dict[str, object]) -> int:
 
 
 TRIALS = (
-    old_value_is_not_served, old_read_leases_are_respected, undelivered_lease_is_released, a_retry_keeps_its_lease, waiting_readers_get_the_value,
+    old_value_is_not_served, old_read_leases_are_respected, undelivered_lease_is_released, a_retry_keeps_its_lease,
+    waiting_readers_get_the_value,
     every_node_serves_redis,
 )  # fmt: skip
