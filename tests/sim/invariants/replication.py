@@ -188,7 +188,7 @@ class WritersSlowedBriefly(Observer):
     """A leader throttles writes for a lagging follower only for a bounded time. A group must make progress with its
     majority, even if one follower never catches up."""
 
-    section = "docs/design.md, Coming back"
+    section = "docs/design.md, Restart"
 
     def __init__(self, world) -> None:
         super().__init__(world)
