@@ -1,4 +1,4 @@
-"""The cache service: commands (what can be said), machine (what it does), routes (how HTTP says it)."""
+"""The cache service: a replicated key-value store with MESI coherence between the nodes."""
 
-#: The group that carries this service.
+#: The Raft group that hosts this service.
 GROUP = "cache"

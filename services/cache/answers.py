@@ -1,4 +1,4 @@
-"""What the cache answers. Values are any JSON, passed through as text."""
+"""Defines the response bodies of the cache API. Values are arbitrary JSON and are passed through unparsed."""
 
 from collections.abc import Callable
 from typing import Any, Literal
@@ -14,22 +14,22 @@ from mufakat_server.services.cache.local.held import HeldLine
 from mufakat_server.services.cache.replicated.directory import State
 from mufakat_server.services.cache.replicated.line import Line
 
-#: Where a value was found: in this node's memory, by way of the log, or in what this node has applied (`stale_ok`).
+#: Source of a value: a local hit, a read through the log, or this node's possibly stale replica (`stale_ok`).
 Source = Literal["local", "fill", "replica"]
-#: Why a node tells nothing more to who watches.
+#: Reasons for which a node ends a watch.
 EndReason = Literal["no_leader", "no_quorum", "storage_failed", "stopping"]
 
 
 class Written(Answer, kw_only=True):
-    """This node holds it in state M."""
+    """The write succeeded. This node holds the line in state M."""
 
     version: int
     state: State
 
 
 class Committed(Answer, kw_only=True):
-    """This node holds what was written in that state, `I` where nothing was. `deleted`: so many of the keys were
-    there."""
+    """The commit succeeded. `state` is this node's state of the written lines, or `I` if no line was written.
+    `deleted` counts the keys in `delete` that existed."""
 
     version: int
     state: State
@@ -37,7 +37,7 @@ class Committed(Answer, kw_only=True):
 
 
 class Counted(Answer, kw_only=True):
-    """`value` is the sum; the line keeps its tags."""
+    """`value` is the new number. The line keeps its tags."""
 
     value: int
     version: int
@@ -45,19 +45,19 @@ class Counted(Answer, kw_only=True):
 
 
 class Deleted(Answer, kw_only=True):
-    """`deleted` is false where there was nothing."""
+    """`deleted` is false if the key did not exist."""
 
     deleted: bool
 
 
 class Invalidated(Answer, kw_only=True):
-    """So many lines went."""
+    """`invalidated` is the number of removed lines."""
 
     invalidated: int
 
 
 class Hit(Answer, kw_only=True):
-    """`state` is what this node holds of it."""
+    """The key exists. `state` is the MESI state of its line at this node."""
 
     hit: bool
     val: Raw
@@ -68,7 +68,8 @@ class Hit(Answer, kw_only=True):
 
 
 class NotFound(NotDone, kw_only=True):
-    """Absent. Of a read with `wait` or `lease_ttl`: the `lease` to fill it, or `filling`: somebody else has it."""
+    """The key does not exist. A read with `wait` or `lease_ttl` also gets the fill `lease`, or `filling` if another
+    client holds that lease."""
 
     reason: Literal["not_found"] = "not_found"
     stale: bool | UnsetType = UNSET
@@ -79,13 +80,14 @@ class NotFound(NotDone, kw_only=True):
 
 
 class NoLine(NotDone, kw_only=True):
-    """There is no such line."""
+    """The line does not exist."""
 
     reason: Literal["not_found"] = "not_found"
 
 
 class Miss(NotFound, kw_only=True):
-    """Absent, as by a read; `hit` is false, `val` null and `state` `I`."""
+    """The key does not exist. Has the fields of a failed read; also, `hit` is false, `val` is null and `state` is
+    `I`."""
 
     hit: bool = False
     val: None = None
@@ -99,7 +101,7 @@ class Value(Struct):
 
 
 class Read(Answer, kw_only=True):
-    """`value` is what was found, with its state at this node."""
+    """`value` contains the value, its version and its MESI state at this node."""
 
     value: Value
     stale: bool | UnsetType = UNSET
@@ -115,13 +117,13 @@ class Item(Struct):
 
 
 class Items(Answer, kw_only=True):
-    """Each as by a get, in the order of the request."""
+    """Has one item per key, in the order of the request. Each item looks like the response to a get."""
 
     items: list[Item]
 
 
 class Row(Struct, kw_only=True):
-    """One line."""
+    """The directory entry of one cache line."""
 
     key: str
     version: int
@@ -133,29 +135,29 @@ class Row(Struct, kw_only=True):
 
 
 class LineShown(Row, kw_only=True):
-    """A line as the directory knows it: `states` by node; `pending`: nodes that invalidations of it wait for, null
-    where no leader can tell."""
+    """The directory entry of a line. `states` has its MESI state at each node. `pending` lists the nodes that have
+    not acknowledged an invalidation yet, or is null if no leader replied."""
 
     ok: bool = True
 
 
 class Listed(Answer, kw_only=True):
-    """Each as by `/cache/line`, in the order of their keys; `next` is the `after` of the next page, null at the
-    end."""
+    """A page of lines, sorted by key, in the format of `/cache/line`. Pass `next` as `after` to get the next page.
+    `next` is null on the last page."""
 
     lines: list[Row]
     next: str | None
 
 
 class Ready(Struct):
-    """From behind `position` on changes are told."""
+    """The watch has started and reports all changes after `position`."""
 
     position: str
     node: str
 
 
 class Changed(Struct):
-    """A line changed; who is not named among the states has none of it."""
+    """A line changed. Nodes that are not listed in the states are in state `I`."""
 
     key: str
     version: int
@@ -165,41 +167,41 @@ class Changed(Struct):
 
 
 class Missed(Struct):
-    """Changes are missing here: read anew what matters."""
+    """Changes were missed. Read the keys that you need again."""
 
     reason: GapReason
     position: str
 
 
 class End(Struct):
-    """The node stops, or has no leader: ask another."""
+    """The node is stopping or has no leader. Connect to another node."""
 
     reason: EndReason
 
 
 _NULL = Raw(b"null")
-#: What a read finds, with `val` as raw JSON.
+#: The result of a read, with `val` as raw JSON.
 Found = dict[str, Any]
 
 
 def hit_of(coherence: Coherence, line: Line) -> Found:
-    """What is found where this node serves the line itself."""
+    """Returns the read result for a local hit on `line`."""
     state = line.directory.state_of(coherence.node_id)
     return {"hit": True, "val": Raw(line.value), "state": state, "version": line.version, "source": "local"}
 
 
 def get_answer_of(found: Found) -> Hit | Miss:
-    """What was found, in the words of a get."""
+    """Converts a read result to the response of `/cache/get`."""
     return msgspec.convert(found, Hit) if found["hit"] else msgspec.convert(found, Miss)
 
 
 def item_of(key: str, found: Found) -> Item:
-    """What was found of one of many keys."""
+    """Converts a read result to an item of `/cache/mget`."""
     return msgspec.convert({"key": key, **found} if found["hit"] else {"key": key, **found, "val": _NULL}, Item)
 
 
 def read_answer_of(found: Found) -> Read | NotFound:
-    """What was found, in the words of a read."""
+    """Converts a read result to the response of `/cache/read`."""
     if not found["hit"]:
         return msgspec.convert(found, NotFound)
     value = Value(found["state"], found["val"], found["version"])
@@ -209,7 +211,7 @@ def read_answer_of(found: Found) -> Read | NotFound:
 def encoded_hit(
     coherence: Coherence, held: HeldLine, kept: Literal["get_answer", "read_answer"], word: Callable[[Found], Any]
 ) -> bytes:
-    """What is answered to a hit, in the words of `word`, from where it is kept beside the line."""
+    """Returns the encoded response to a local hit, and caches it in the given attribute of the line."""
     answered: bytes = getattr(held, kept)
     if answered:
         return answered

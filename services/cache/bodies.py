@@ -1,6 +1,6 @@
-"""What clients may say to the cache: bodies and queries, and how their fields become a command's.
+"""Defines and validates the request bodies and queries of the cache API, and converts them to command fields.
 
-The rule of this file: plain data and checks; whatever is refused is refused here, with the field named.
+Each validation error names the invalid field.
 """
 
 from typing import Annotated, ClassVar
@@ -21,9 +21,9 @@ from mufakat_server.services.cache.replicated.machine import INTEGER_MAX, INTEGE
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.node.context import NodeContext
 
-#: Rows that one `/cache/lines` answers.
+#: Maximum number of rows in one response of `/cache/lines`.
 LINES_LIMIT_MAX = 1000
-#: Longest wait for somebody else's fill, seconds.
+#: Maximum wait for another client's fill, in seconds.
 WAIT_S_MAX = 300
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_MS_MAX / 1000)]
@@ -57,7 +57,7 @@ class PutManyBody(Struct, forbid_unknown_fields=True):
 
 
 class CommitBody(Struct, forbid_unknown_fields=True):
-    """Up to 1,000 different keys in all."""
+    """A commit may name up to 1,000 different keys in total."""
 
     items: Annotated[list[ItemBody], Meta(max_length=KEYS_MAX, description="written, each as in an mput")] = []
     delete: Annotated[list[Name], Meta(max_length=KEYS_MAX, description="keys to remove")] = []
@@ -72,8 +72,9 @@ class KeyBody(Struct, forbid_unknown_fields=True):
 
 
 class ReadBody(Struct, forbid_unknown_fields=True):
-    """A read. With `stale_ok` it never waits for anybody, and what may be out of date says so; with `wait` or
-    `lease_ttl` (seconds both) it takes the lease to fill an absent key, or waits for whoever has it."""
+    """Reads one key. With `stale_ok`, the read never waits, and a result that may be outdated is marked. With
+    `wait` or `lease_ttl` (both in seconds), a read of a missing key takes its fill lease or waits for the lease
+    holder."""
 
     NOT_BOTH: ClassVar = (("stale_ok", "wait"), ("stale_ok", "lease_ttl"))
 
@@ -120,7 +121,7 @@ class LinesQuery(Struct, forbid_unknown_fields=True):
 
 
 class WatchQuery(Struct, forbid_unknown_fields=True):
-    """Of one key, or of all keys that begin so."""
+    """Selects one key, or all keys with a prefix."""
 
     ONE_OF: ClassVar = (("key", "prefix"),)
 
@@ -130,7 +131,7 @@ class WatchQuery(Struct, forbid_unknown_fields=True):
 
 
 def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | None, int | None, tuple[str, ...]]:
-    """The checked `(key, value, ttl_ms, if_version, tags)` of one write."""
+    """Validates one write and returns `(key, value, ttl_ms, if_version, tags)`."""
     key = key_of(context, body.key, is_new=True)
     val, value = bytes(body.val), bytes(body.value)
     if bool(val) == bool(value):
@@ -144,7 +145,7 @@ def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | Non
 
 
 def commit_of(context: NodeContext, body: CommitBody) -> Commit:
-    """The checked command."""
+    """Validates the body and returns its `Commit` command."""
     versions = {key_of(context, key, "if_versions"): version for key, version in body.if_versions.items()}
     changes: list[Change] = []
     for item in body.items:
@@ -165,12 +166,12 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
 
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:
-    """A checked name; `is_new` as in `check_name`."""
+    """Validates a key or tag and returns it. See `check_name` for `is_new`."""
     return check_name(key, field, context.settings.name_bytes_max, is_new=is_new)
 
 
 def tags_of(context: NodeContext, tags: list[str]) -> tuple[str, ...]:
-    """Each once, in the order in which they came."""
+    """Validates the tags and removes duplicates. The order is preserved."""
     return tuple(dict.fromkeys(key_of(context, tag, "tags", is_new=True) for tag in tags))
 
 

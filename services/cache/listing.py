@@ -1,7 +1,8 @@
-"""Rows of the directory.
+"""Builds the directory rows for `/cache/line` and `/cache/lines`.
 
-The rule of this file: it waits for nobody but a ReadIndex, so a row may name a version whose write is still held. Who
-is waited for is the leader's to say, and is asked of it in the end, once for all rows: null where no leader answers.
+A listing does not wait for invalidations, only for a ReadIndex round. So a row may show a version whose write has
+not been acknowledged yet. Only the leader knows the nodes with pending invalidations. One query fetches them for
+all rows, and `pending` is null if no leader replies.
 """
 
 from collections.abc import Iterable
@@ -17,14 +18,14 @@ from mufakat_server.services.node.context import NodeContext
 
 
 async def row_of(call: Call, key: str) -> Row | None:
-    """One row; None where there is none."""
+    """Returns the row of `key`, or None if the key does not exist."""
     machine = await call.linearizable()
     rows = await _with_pending(call.context, _rows(call.context, machine, [key]))
     return rows[0] if rows else None
 
 
 async def page_of(call: Call, asked: LinesQuery) -> tuple[list[Row], str | None]:
-    """Rows in the order of their keys, and the `after` of the next page."""
+    """Returns one page of rows, sorted by key, and the cursor of the next page."""
     machine = await call.linearizable()
     page = machine.page(asked.prefix, asked.after, asked.limit + 1)
     rows = _rows(call.context, machine, page[: asked.limit])
@@ -40,14 +41,15 @@ async def _with_pending(context: NodeContext, rows: list[Row]) -> list[Row]:
 
 
 def _rows(context: NodeContext, machine: CacheMachine, keys: Iterable[str]) -> list[Row]:
-    """Those of the lines that are there. The machine knows the time of its last entry alone."""
+    """Returns the rows of the keys that exist. Checks expiry again, because the state machine knows only the time
+    of its last entry."""
     now_ms = context.nodes[GROUP].cluster_time_ms()
     found = filter(None, map(machine.line, keys))
     return [_row(context, line, now_ms) for line in found if line.is_live(now_ms)]
 
 
 def _row(context: NodeContext, found: Line, now_ms: int) -> Row:
-    """The directory's row of one line: its state at every node of the cluster."""
+    """Returns the row of one line, with its state at every node of the cluster."""
     nodes = sorted({*context.settings.cluster, *(node for node, _ in found.directory.holders)})
     return Row(
         key=found.key,

@@ -1,8 +1,8 @@
-"""Everything that can be asked of the cache, in the order of the docs.
+"""Defines the operations of the cache API, in the order in which the docs list them.
 
-The rule of this file: an operation checks what it is asked, says one command, and words the answer, which comes from
-`apply` and never from a later look at the machine. How it is read is in `reading`, rows of the directory are in
-`listing`, changes in `watching`.
+An operation validates its request, proposes one command and builds the response. The response always comes from the
+result of `apply`, never from a later read of the state machine. See `reading` for reads, `listing` for directory
+rows and `watching` for change events.
 """
 
 from collections.abc import AsyncIterator
@@ -46,7 +46,8 @@ cache = Operations(GROUP)
 
 
 def attach(context: NodeContext, node: RaftNode) -> None:
-    """Let this node keep its grants and, while it leads, the account of invalidations, from its first entry on."""
+    """Sets up the node's local cache state and the leader's invalidation tracking, before the first entry is
+    applied."""
     coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_held_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
     context.parts[WriteBatcher] = WriteBatcher(context)
@@ -57,7 +58,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
 
 
 def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) -> None:
-    """Whoever waits or watches at this node, and what is counted of it."""
+    """Sets up the fill wait lists, the watchers and their metrics."""
     metrics = context.metrics
     fills = context.parts[FillLines] = FillLines(node, f"{context.node_id}:{context.boot}", context.background)
     changes = context.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
@@ -77,9 +78,6 @@ def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) ->
     node.subscribe(INVALIDATED_TOPIC, on_invalidated)
 
 
-# Writes
-
-
 @cache.answers(
     "cache.put",
     post("/cache/put", "/cache/write", elsewhere=("/cache/set",)),
@@ -87,7 +85,7 @@ def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) ->
     example=_KEY | {"val": _VALUE},
 )
 async def put(call: Call, body: bodies.PutBody) -> answers.Written | NotKept:
-    """Write a value; with `if_version` only over that version."""
+    """Write a value. With `if_version`, write only if the key has that version."""
     context = call.context
     key, value, ttl_ms, if_version, tags = bodies.item_of(context, body)
     return await _write(call, Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease), answers.Written)
@@ -99,8 +97,8 @@ async def put(call: Call, body: bodies.PutBody) -> answers.Written | NotKept:
 async def get_value(call: Call, body: bodies.ReadBody) -> answers.Hit | answers.Miss | Raw:
     """Read a value.
 
-    Linearizable, a hit in this node's memory included. With `wait` or `lease_ttl`, one caller of all nodes gets the
-    lease to fill an absent key, and the others wait for it.
+    The read is linearizable, even if this node serves it from its own memory. If the key is missing and `wait` or
+    `lease_ttl` is set, one caller in the cluster gets the fill lease and the others wait for its value.
     """
     held = find(call, body)
     if held is not None:
@@ -110,7 +108,7 @@ async def get_value(call: Call, body: bodies.ReadBody) -> answers.Hit | answers.
 
 @cache.answers("cache.read", get("/cache/read"), refuses=WRITE, has_head=False, example=_KEY)
 async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotFound | Raw:
-    """Read a value, by `GET`."""
+    """Read a value with `GET`."""
     held = find(call, body)
     if held is not None:
         return Raw(answers.encoded_hit(call.context.parts[Coherence], held, "read_answer", answers.read_answer_of))
@@ -121,7 +119,7 @@ async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotF
     "cache.delete", post("/cache/delete"), refuses=(*WRITE, "version_mismatch", "lease_lost"), example=_KEY
 )
 async def delete(call: Call, body: bodies.DeleteBody) -> answers.Deleted | NotKept:
-    """Remove a value; with `if_version` only that version."""
+    """Remove a value. With `if_version`, remove it only if it has that version."""
     key = bodies.key_of(call.context, body.key)
     return await _write(call, Delete(key, body.if_version, body.lease), answers.Deleted)
 
@@ -133,7 +131,7 @@ async def delete(call: Call, body: bodies.DeleteBody) -> answers.Deleted | NotKe
     example={"key": "visits", "by": 1},
 )
 async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
-    """Add to a number; an absent one is 0."""
+    """Add to an integer. A missing key counts as 0."""
     context = call.context
     key = bodies.key_of(context, body.key, is_new=True)
     return await _write(call, Incr(key, body.by, context.node_id, bodies.ttl_ms_of(body.ttl)), answers.Counted)
@@ -143,10 +141,10 @@ async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
     "cache.mget", post("/cache/mget"), refuses=(*READ, "quota"), right="reader", example={"keys": ["a", "b"]}
 )
 async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
-    """Read many values.
+    """Read several values.
 
-    It takes at most one log entry. Each is linearizable; together they are not one moment's picture. It takes no
-    leases.
+    The request takes at most one log entry and no fill leases. Each read is linearizable, but the values are not an
+    atomic snapshot.
     """
     return answers.Items(items=await read_many(call, body))
 
@@ -158,12 +156,12 @@ async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
     example={"items": [{"key": "a", "val": 1}, {"key": "b", "val": 2}]},
 )
 async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKept:
-    """Write many values, all or none.
+    """Write several values atomically.
 
-    They are one log entry.
+    The request takes one log entry.
     """
     context = call.context
-    # Without tags an item is as it always was: a node of the version before can read it.
+    # Omit empty tags, so that nodes of older releases can decode the item.
     items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(context, each) for each in body.items))
     if len({key for key, *_ in items}) < len(items):
         raise bad_request("The field `items` names a key twice; name each key once.")
@@ -177,9 +175,9 @@ async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKep
     example={"if_versions": {"a": 0}, "items": [{"key": "b", "val": 2}], "delete": ["c"]},
 )
 async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | NotKept:
-    """Write and remove many values, all or none.
+    """Write and remove several values atomically.
 
-    It is one log entry.
+    The request takes one log entry.
     """
     asked = bodies.commit_of(call.context, body)
     result = await write(call, asked)
@@ -190,14 +188,14 @@ async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | Not
 
 @cache.answers("cache.invalidate", post("/cache/invalidate"), refuses=WRITE, example={"tag": "users"})
 async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalidated | NotKept:
-    """Remove every value with a tag.
+    """Remove all values that have a tag.
 
-    It is one log entry.
+    The request takes one log entry.
     """
     asked = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
     node = call.node()
     call.context.parts[WriteBatcher].close()
-    # As long as not every node knows better, values that were gone already count, too.
+    # Until all nodes support `exact`, the count includes dead lines that have not been swept yet.
     exact = machine_of(node).version >= Invalidate.FIELDS_SINCE["exact"]
     return done_of(await call.replicate_at(node, replace(asked, exact=exact), asked), answers.Invalidated)
 
@@ -206,12 +204,9 @@ async def _write(call: Call, command: Any, done: type[Done]) -> Done | NotKept:
     return done_of(await write(call, command), done)
 
 
-# The directory
-
-
 @cache.answers("cache.line", get("/cache/line"), refuses=READ, example=_KEY)
 async def line(call: Call, body: bodies.KeyBody) -> answers.LineShown | answers.NoLine:
-    """Show one line as the directory knows it."""
+    """Show the directory entry of one line."""
     row = await row_of(call, bodies.key_of(call.context, body.key))
     return answers.NoLine() if row is None else msgspec.convert(row, answers.LineShown, from_attributes=True)
 
@@ -220,7 +215,7 @@ async def line(call: Call, body: bodies.KeyBody) -> answers.LineShown | answers.
 async def lines(call: Call, body: bodies.LinesQuery) -> answers.Listed:
     """List lines.
 
-    A page may have fewer rows than `limit` although more follow: a key whose line is gone is left out.
+    Expired and invalidated lines are skipped, so a page may have fewer than `limit` rows even if more pages follow.
     """
     rows, following = await page_of(call, body)
     return answers.Listed(lines=rows, next=following)
@@ -234,9 +229,9 @@ async def lines(call: Call, body: bodies.LinesQuery) -> answers.Listed:
     example={"prefix": "user:"},
 )
 async def watch(call: Call, body: bodies.WatchQuery) -> AsyncIterator[list[Event]]:
-    """Watch what happens to one key, or to all keys that begin so.
+    """Watch the changes of one key, or of all keys with a prefix.
 
-    It is told as this node applies it.
+    This node sends each change when it applies the change.
     """
     async with aclosing(watch_changes(call, body)) as events:
         async for told_now in events:

@@ -1,11 +1,11 @@
-"""How the cache is read.
+"""Implements cache reads. A read takes one of three paths:
 
-The rule of this file: whether a read is a hit is decided by `services.cache.local.coherence` alone; what a fill
-answers comes from `apply`, never from a later look at the machine.
+- A locally cached line is served from memory, with no message (`source: local`).
+- A missing key costs a ReadIndex round and no log entry (`hit: false`).
+- Any other read is a `Fill` command in the log. This includes a read that may take a fill lease.
 
-A key that this node holds is answered from memory (`source: local`) with no message at all, an absent key with
-`hit: false` at the cost of a ReadIndex round and no log entry. Anything else is a `Fill`; so is a read that would
-take the lease to fill an absent key.
+Only `services.cache.local.coherence` decides whether a read is a local hit. The result of a fill comes from
+`apply`, never from a later read of the state machine.
 """
 
 from collections.abc import Collection
@@ -29,25 +29,25 @@ from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Barrier,
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.node.context import NodeContext
 
-#: Bytes of values that one `/cache/mget` answers.
+#: Maximum total size of the values in one response of `/cache/mget`.
 MGET_BYTES_MAX = 16 * 1024 * 1024
 
-#: A fill whose outcome is unknown is sent again so many times.
+#: Maximum number of retries of a fill whose outcome is unknown.
 FILLED_AGAIN_MAX = 3
 
-#: Longest time after which a caller that is told to come back is told to do so.
+#: Upper limit of `retry_in_s` in a `filling` response.
 RETRY_S_MAX = 1.0
 
 _ABSENT = {"hit": False, "val": None, "state": "I"}
-#: As much of a hit in this node's memory as is counted.
+#: A minimal result that stands in for a local hit in `_count_reads`.
 _HELD = {"hit": True}
 
 
 def find(call: Call, asked: ReadBody) -> HeldLine | None:
-    """The line, where this node may serve it at once.
+    """Returns the locally cached line if this node may serve it, otherwise None.
 
     Raises:
-        ApiError: 400, 403, the read is not in order.
+        ApiError: 400 or 403 if the request is invalid or not permitted.
     """
     context = call.context
     _check_guard(call, asked)
@@ -59,7 +59,7 @@ def find(call: Call, asked: ReadBody) -> HeldLine | None:
 
 
 async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
-    """What a read finds where this node may not serve the line at once (`find`), with `val` as raw JSON."""
+    """Reads a key for which `find` had no local hit. Returns the result with `val` as raw JSON."""
     context = call.context
     key = key_of(context, asked.key)
     coherence = context.parts[Coherence]
@@ -73,17 +73,17 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
         result = _filled(coherence, key, await _replicate_read(call, Fill(key, context.node_id)))
     _count_reads(context, [result])
     if "lease" in result:
-        # If the client has gone, it does not get the lease, and another must.
+        # If the response cannot be delivered, another caller must get the lease.
         call.undo = partial(context.parts[FillLines].undo, key, result["lease"])
     return result
 
 
 async def read_many(call: Call, asked: KeysBody) -> list[Item]:
-    """What a read of many keys finds, by at most one log entry for all of them. Each is linearizable; together they
-    are not one moment's picture.
+    """Reads several keys with at most one log entry. Each read is linearizable, but they are not an atomic
+    snapshot.
 
     Raises:
-        ApiError: 413, the values are too long together.
+        ApiError: 413 if the values are too large in total.
     """
     context = call.context
     keys = [key_of(context, key, "keys") for key in asked.keys]
@@ -102,19 +102,18 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
 
 
 class Passed(Struct, frozen=True):
-    """What a read found of a line that has changed since. When it was to expire is not known any more."""
+    """The result of a read whose line has changed since. Its expiry time is no longer known."""
 
     value: bytes
     version: int
     tags: tuple[str, ...] = ()
 
 
-#: What a read finds of one key.
 Row = Line | Passed
 
 
 async def read_rows(call: Call, keys: Collection[str]) -> dict[str, Row | None]:
-    """The rows of these keys, each as by a read of its own; None if the key does not exist."""
+    """Reads each key linearizably, but not as an atomic snapshot. A missing key maps to None."""
     coherence = call.context.parts[Coherence]
     rows: dict[str, Row | None] = {key: coherence.may_serve(key) for key in keys}
     results = await _ask_log(call, coherence, [key for key, row in rows.items() if row is None])
@@ -129,8 +128,7 @@ async def read_rows(call: Call, keys: Collection[str]) -> dict[str, Row | None]:
 
 
 async def _ask_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[str, dict[str, Any]]:
-    """What is found of keys that this node may not serve itself, by at most one log entry for as many as it may name.
-    """
+    """Reads keys that had no local hit. Takes at most one log entry per `KEYS_MAX` keys."""
     results = {key: dict(_ABSENT) for key in await _absent(call, coherence, keys)}
     missing = [key for key in keys if key not in results]
     for first in range(0, len(missing), KEYS_MAX):
@@ -140,9 +138,9 @@ async def _ask_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[st
 
 
 async def existing_keys(call: Call, keys: list[str]) -> list[str]:
-    """Filters one page of a listing. Returns only when no node serves a key that the result omits.
+    """Returns the keys of a listing page that exist. Waits until no node can serve a key that the result omits.
 
-    Another node may not have applied a removal yet, and its estimate of the cluster time may be earlier.
+    Another node may not have applied a removal yet, or its estimate of the cluster time may be behind.
     """
     node = call.node()
     coherence: Coherence = call.context.parts[Coherence]
@@ -153,13 +151,14 @@ async def existing_keys(call: Call, keys: list[str]) -> list[str]:
     removals = coherence.removals
     now_ms = (await _replicate_read(call, Barrier()))["time_ms"]
     coherence.settle_removals(removals)
-    # A key may have got a new expiry in the meantime.
+    # A key may have been given a new expiry in the meantime.
     find_line = coherence.machine.line
     return [key for key, line in zip(keys, lines, strict=True) if (line and line.is_live(now_ms)) or find_line(key)]
 
 
 async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
-    """The answer to a command that only reads. If the leader dies meanwhile, it is safe to send it again."""
+    """Replicates a read command and returns its result. Retries if the outcome is unknown, which is safe for reads.
+    """
     for _ in range(FILLED_AGAIN_MAX):
         with suppress(OutcomeUnknown):
             return await call.replicate_anew(command)
@@ -167,10 +166,10 @@ async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dic
 
 
 def _check_guard(call: Call, asked: ReadBody) -> None:
-    """Whether a read that may take a lease is in order.
+    """Validates a read that may take a fill lease.
 
     Raises:
-        ApiError: 400, 403.
+        ApiError: 400 or 403.
     """
     if not asked.is_guarded:
         return
@@ -178,12 +177,12 @@ def _check_guard(call: Call, asked: ReadBody) -> None:
     if asked.stale_ok:
         raise bad_request("The field `stale_ok` asks for no wait at all; give either it or `wait` and `lease_ttl`.")
     if call.role == "reader":
-        # It could not fill, and would keep everybody else from filling.
+        # A reader cannot write the value, so its lease would only block other clients.
         raise refused("forbidden", "A lease to fill a key needs a token of the role `client`; read without `wait`.")
 
 
 async def _guarded(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
-    """The answer to a read that takes the lease to fill an absent key, or waits for whoever has it."""
+    """Reads a key. If the key is missing, takes its fill lease or waits for the lease holder."""
     context = call.context
     lines = context.parts[FillLines]
     claim = call.idempotency_key or ""
@@ -198,7 +197,7 @@ async def _guarded(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
 
 
 def _as_known_here(coherence: Coherence, key: str) -> dict[str, Any]:
-    """What this node has applied of `key`, whoever has written since: labelled, and neither a hit nor a grant."""
+    """Reads `key` from this node's replica and marks the result as stale. The node does not become a holder."""
     held = coherence.machine.line(key)
     if held is None:
         return {**_ABSENT, "stale": True}
@@ -206,7 +205,7 @@ def _as_known_here(coherence: Coherence, key: str) -> dict[str, Any]:
 
 
 async def _absent(call: Call, coherence: Coherence, keys: list[str]) -> list[str]:
-    """Those of the keys that are not there, by one ReadIndex for all; about the others only a fill can tell."""
+    """Returns the keys that are certainly missing, with one ReadIndex round. The other keys need a fill."""
     asked = [key for key in keys if not coherence.machine.has(key)]
     if not asked:
         return []
@@ -215,7 +214,7 @@ async def _absent(call: Call, coherence: Coherence, keys: list[str]) -> list[str
 
 
 def _filled(coherence: Coherence, key: str, result: dict[str, Any]) -> dict[str, Any]:
-    """A fill's answer with its value as raw JSON; from now on this node serves that version itself."""
+    """Lets this node serve the version that a fill returned. Returns the result with `val` as raw JSON."""
     if not result["hit"]:
         return result
     coherence.grant(key, result["version"])
@@ -223,7 +222,7 @@ def _filled(coherence: Coherence, key: str, result: dict[str, Any]) -> dict[str,
 
 
 def _count_reads(context: NodeContext, results: list[dict[str, Any]]) -> None:
-    """A hit is a read that found its key, wherever; what a fill found is counted beside that."""
+    """Updates the read metrics. Every read that finds its key counts as a hit, even if it needed a fill."""
     hits = sum(1 for result in results if result["hit"])
     context.metrics.served.cache_reads += len(results)
     context.metrics.cache_hit_total.add(hits)

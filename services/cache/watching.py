@@ -1,12 +1,12 @@
-"""Changes of lines, told as they come: `cache.watch`.
+"""Implements `cache.watch`, which streams the changes of cache lines to a client.
 
-The rule of this file: one watch is one loop that words what waits for it, tells it, and waits for more. Only that
-loop waits for its client.
+Each watch is one loop that sends its buffered changes and waits for more. A slow client blocks only its own loop.
+The events are:
 
-    ready     from behind this position on changes are told
-    write     or fill, delete, expire, evict, invalidate: a line changed
-    gap       changes are missing: read anew what matters
-    end       ask another node: this one stops or has no leader, as the refusal behind it tells a stream
+    ready     the watch reports all changes after this position
+    write     a line changed (likewise fill, delete, expire, evict, invalidate)
+    gap       changes were missed, so the client must read its keys again
+    end       this node is stopping or has no leader; a WebSocket stream then also gets the error
 """
 
 import asyncio
@@ -34,26 +34,25 @@ from mufakat_server.services.cache.local.changes import (
 )
 from mufakat_server.services.cache.replicated.directory import Directory, State
 
-#: Silence after which it is said that nothing happened.
+#: Idle time after which a heartbeat is sent.
 HEARTBEAT_SECONDS = 10.0
-#: Events that are told at one time.
 EVENTS_PER_WRITE_MAX = 200
-#: Pause before a leader is looked for again.
+#: Delay before a failed ReadIndex round is retried.
 RETRY_S = 1.0
 
 _POSITION = re.compile(r"(\d{1,19})(?:-(\d{1,19}))?")
 
-#: What each event tells, by its name.
+#: Names of the events that report a changed line.
 CAUSES = ("write", "fill", "delete", "expire", "evict", "invalidate")
 EVENTS: dict[str, type[Struct]] = {"ready": Ready, **dict.fromkeys(CAUSES, Changed), "gap": Missed, "end": End}
 
 
 async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Event], None]:
-    """See `services.api.operation`.
+    """Yields batches of events. An empty batch is a heartbeat. See `services.api.operation`.
 
     Raises:
-        ApiError: 400; 429, too many watch at this node; 503, the node stops or has no leader, and everything was told
-            before.
+        ApiError: 400 for an invalid query. 429 if this node has too many watchers. 503, after all buffered events,
+            if the node is stopping or has no leader.
     """
     context = call.context
     if (asked.key is None) == (asked.prefix is None):
@@ -61,7 +60,7 @@ async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Ev
     key = None if asked.key is None else key_of(context, asked.key)
     since = position_of(asked.since)
     changes = context.parts[Changes]
-    # To look through the history takes a millisecond, and many may connect anew at once.
+    # Scanning the history takes about 1 ms, and many clients may reconnect at the same time.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=asked.prefix or "", since=since)
     checking = None
@@ -94,20 +93,22 @@ async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Ev
 
 
 async def _is_current(call: Call) -> bool:
-    """Whether this node has applied all that was committed when it was asked. False, after a while: nobody knows."""
+    """Waits until this node has applied all committed entries. Returns False, after a delay, if ReadIndex fails."""
     node = call.node()
     try:
         await node.read_index()
     except RaftError:
-        # A node that stops ends its watchers in a moment.
+        # A stopping node is about to end its watchers, so no delay is needed.
         await asyncio.sleep(RETRY_S if node.closed is None else 0)
         return False
     return True
 
 
 async def _check_position(call: Call, watcher: Watcher) -> None:
-    """Find out whether the position that the client names is yet to come here. The watch stands meanwhile: as long as
-    no leader can tell, nothing comes that could be missed."""
+    """Checks whether this node will ever reach the client's start position.
+
+    The watch stays open during the check. No change can be missed, because no changes arrive without a leader.
+    """
     while watcher.ended is None:
         if await _is_current(call):
             call.context.parts[Changes].check_position(watcher)
@@ -115,10 +116,10 @@ async def _check_position(call: Call, watcher: Watcher) -> None:
 
 
 def position_of(text: str | None) -> Position | None:
-    """The position behind which a client wants to go on; a version alone stands for all changes of that entry.
+    """Parses `since`: an event id such as `124-0`, or a version, which means after all changes of that entry.
 
     Raises:
-        ApiError: 400.
+        ApiError: 400 if the text is invalid.
     """
     if text is None:
         return None
@@ -149,5 +150,5 @@ def event_of(told: Change | Gap) -> Event:
 
 
 def _states(directory: Directory) -> dict[str, State]:
-    """By node; who is not named has none of it (I)."""
+    """Returns the state of each holder. Nodes in state I are omitted."""
     return dict(directory.holders)

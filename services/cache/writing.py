@@ -1,10 +1,10 @@
-"""How the cache is written, and what this node may serve after it.
+"""Implements cache writes, and lets this node serve the written values locally.
 
-    a value, whatever was there   shares an entry of the log with the others of the same turn (`WriteBatcher`)
-    all else                      is an entry of its own
+`WriteBatcher` combines the unconditional writes of one event loop iteration into one log entry. Every other write
+gets its own entry.
 
-An entry costs three nodes much the same for one value as for twenty: its record on each disk, its place in messages,
-its turn in the machine.
+Batching helps because an entry with twenty values costs about as much as an entry with one: a record on each disk,
+a slot in the Raft messages, and a call of `apply`.
 """
 
 import asyncio
@@ -21,16 +21,16 @@ from mufakat_server.services.cache.replicated.machine import keys_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
-#: Values that share an entry; a larger one has its own.
+#: Maximum total size of the values in a batched entry. A larger value gets its own entry.
 SHARED_BYTES_MAX = 32 << 10
 
 
 async def write(call: Call, command: Any) -> dict[str, Any]:
-    """The machine's answer to a command that changes lines. What it wrote, this node serves from now on.
+    """Replicates a write command and returns its result. This node may then serve the written values locally.
 
-    Raises: as `Call.replicate`.
+    Raises the errors of `Call.replicate`.
     """
-    # Where the data of the group is damaged here, this says so, and there is nothing of what follows.
+    # This call raises if the group's data on this node is damaged. The parts used below do not exist then.
     call.node()
     write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
     is_plain = type(command) is Put and command.if_version is None and command.lease is None
@@ -42,24 +42,27 @@ async def write(call: Call, command: Any) -> dict[str, Any]:
 
 
 class WriteBatcher:
-    """Writes values that came in the same turn of the loop as one entry.
+    """Combines the writes of one event loop iteration into one log entry.
 
-    An entry holds each key once, so each writer gets the version of its own value.
+    An entry contains each key only once, so each writer gets the version of its own value.
     """
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        #: What takes in further values until the loop has heard everybody whose request had come.
+        #: The batch that accepts writes until the event loop has handled all requests that have arrived.
         self._open: _Entry | None = None
 
     def close(self) -> None:
-        """Propose the values that wait. Who asked before, perhaps on the same stream, is first in the log, too."""
+        """Proposes the open batch now, so that earlier requests, for example of the same stream, come first in the
+        log."""
         if self._open is not None:
             self._propose(self._open)
 
     def write(self, item: PutItem) -> "asyncio.Future[dict[str, Any]]":
-        """Write a value. The machine's answer is for others, too: await it behind `asyncio.shield`. Its error is one
-        that `Call.replicate` raises."""
+        """Adds a write to the open batch, and returns a future with the result or an error of `Call.replicate`.
+
+        All writers of the batch share the future, so await it through `asyncio.shield`.
+        """
         entry = self._open
         if entry is None or not entry.has_room(item):
             self.close()
@@ -98,18 +101,17 @@ class WriteBatcher:
 
 
 class _Entry:
-    """What is written together, and what becomes of it."""
+    """A batch of writes and its result."""
 
     __slots__ = ("answer", "bytes", "items")
 
     def __init__(self) -> None:
         self.items: dict[str, PutItem] = {}
-        #: Bytes of all values.
+        #: Total size of the values.
         self.bytes = 0
         self.answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
     def has_room(self, item: PutItem) -> bool:
-        """Whether another value fits into the entry."""
         return (
             self.bytes + len(item[1]) <= SHARED_BYTES_MAX
             and len(self.items) < KEYS_MAX
@@ -118,9 +120,9 @@ class _Entry:
 
 
 def _settled(context: NodeContext, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
-    """To be called with the machine's answer as soon as it is there; returns it."""
+    """Updates the metrics and grants the written versions to this node. Call this as soon as the result arrives."""
     if answer["ok"]:
-        # A commit also names keys that it only compares.
+        # `keys_of` would include the keys that a commit only compares.
         keys = [key for key, *_ in command.changes] if isinstance(command, Commit) else keys_of(command)
         context.metrics.served.cache_writes += len(keys)
         if answer.get("state") == M:

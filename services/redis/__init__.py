@@ -1,1 +1,1 @@
-"""The cache for clients that speak Redis's protocol: one of the fronts of the same store."""
+"""Implements the Redis protocol on top of the cache service."""

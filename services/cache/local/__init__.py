@@ -1,1 +1,1 @@
-"""What a node keeps for itself: lines that it may serve, who fills, who watches. Nothing in here is replicated."""
+"""Cache state that is local to one node and not replicated: cached lines, callers that wait for fills, watchers."""

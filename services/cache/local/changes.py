@@ -1,13 +1,14 @@
-"""What changed in the cache lately, in the order of the log, and who at this node wants to hear of it.
+"""Keeps the recent changes of the cache in log order, and delivers them to the watchers at this node.
 
-The rule of this file: hearing of a transition costs the apply a few look-ups, however many watch, and never waits for
-anybody. What somebody wants is handed out later, so much at a time (`_deliver`). Changes are kept twice, bounded both
-times: the latest of all keys, so that a watcher can go on where it was, and for each watcher what it has not taken
-yet. A watcher that is too slow loses what it has not taken and is told so (`Gap`), as one that asks for more than is
-kept, or for what never was, or whose node was brought up to date by a snapshot.
+Applying an entry never waits for a watcher. It costs a few lookups per change, regardless of the number of
+watchers. `_deliver` distributes the changes later, in bounded batches.
 
-A change has a *position*, `index-number`: the log index of its entry, and its place among that entry's changes. Every
-node counts alike, so that a watcher can go on at another node.
+Changes are stored in two bounded buffers. The history covers all keys, so that a client can resume a watch. Each
+watcher also has a buffer of unread changes. A watcher gets a `Gap` if it is too slow, if it resumes from a position
+that is too old or never existed, or if its node installs a snapshot.
+
+The position `124-2` means the third change of log entry 124. Positions are the same on all nodes, so a client can
+resume at another node.
 """
 
 import asyncio
@@ -28,60 +29,59 @@ from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 
-#: Changes that are kept for those who go on where they were.
+#: Number of changes that are kept for clients that resume a watch.
 HISTORY_MAX = 10_000
-#: Changes that wait for one watcher.
+#: Maximum number of unread changes per watcher.
 BUFFER_MAX = 10_000
-#: Changes that somebody wants and nobody was handed yet.
+#: Maximum number of watched changes that have not been distributed to their watchers yet.
 UNDELIVERED_MAX = 100_000
-#: Changes that are handed out before others run, one to each watcher that wants it: a millisecond or two.
+#: Deliveries (one change to one watcher) before yielding to the event loop. They take 1 to 2 ms.
 DELIVERED_PER_SLICE_MAX = 5_000
-#: Events of all streams that are worded before others run: a millisecond or two.
+#: Events that all watches together encode before yielding to the event loop. They take 1 to 2 ms.
 EVENTS_PER_SLICE_MAX = 200
-#: Watchers at one node.
+#: Maximum number of watchers per node.
 WATCHERS_MAX = 500
 
-#: `(index, number)`.
+#: `(log index, number of the change within the entry)`.
 Position = tuple[int, int]
-#: Behind every change of its entry.
+#: A change number that sorts after all changes of an entry.
 LAST_NUMBER = 2**63 - 1
 
-#: Why changes were missed.
 GapReason = Literal["slow", "history", "snapshot", "future"]
 
 
 class Change(Struct, frozen=True, gc=False):
-    """One transition at its position."""
+    """A transition of a line, and its position."""
 
     position: Position
     transition: Transition
 
 
 class Gap(Struct, frozen=True):
-    """Changes up to and including `position` may be missing here."""
+    """Changes up to and including `position` may have been missed."""
 
     position: Position
     reason: GapReason
 
 
 class Watcher:
-    """One client's wish and what waits for it. Made by `Changes.watch`."""
+    """One client's subscription and its unread changes. Created by `Changes.watch`."""
 
     def __init__(self, key: str | None, prefix: str, after: Position) -> None:
         self.key = key
         self.prefix = prefix
-        #: Nothing up to here is of interest: the client has it, or has not asked for it.
+        #: The watch starts after this position. The client has the earlier changes or did not request them.
         self.after = after
-        #: Changes up to here were offered, or are not of interest.
+        #: Changes up to this position were already offered, or precede the start.
         self.offered = after
-        #: Why nothing more comes.
+        #: The error that ended the watch.
         self.ended: RaftError | None = None
         self._waiting: deque[Change] = deque()
         self._gap: Gap | None = None
         self._news: asyncio.Future[None] | None = None
 
     def begin(self, after: Position) -> None:
-        """Nothing up to there is of interest."""
+        """Restarts the watch after the given position."""
         self.after = self.offered = after
         self._waiting.clear()
         self._gap = None
@@ -94,16 +94,16 @@ class Watcher:
         return key == self.key if self.key is not None else key.startswith(self.prefix)
 
     def offer(self, change: Change) -> None:
-        """A change that it wants."""
+        """Buffers a change of a watched key."""
         if change.position <= self.offered:
-            # It was in the history, or the client saw it at a node that was ahead of this one.
+            # The history already supplied this change, or the client got it from a node that was further ahead.
             return
         self.offered = change.position
         self._waiting.append(change)
         self.wake()
 
     def lose(self, position: Position, reason: GapReason) -> None:
-        """What waits is given up: the client hears of a gap that reaches up to `position`."""
+        """Discards the unread changes and reports a gap up to `position` instead."""
         self._waiting.clear()
         self._gap = Gap(max(position, self.after), reason)
         self.wake()
@@ -118,11 +118,11 @@ class Watcher:
 
     @property
     def size(self) -> int:
-        """How much there is to be told."""
+        """The number of unread changes."""
         return len(self._waiting)
 
     def take(self, most: int) -> list[Change | Gap]:
-        """What the client is to be told next, in order, at most so many."""
+        """Removes and returns the next unread items in order, up to the given number."""
         told: list[Change | Gap] = []
         if self._gap is not None:
             told.append(self._gap)
@@ -132,7 +132,7 @@ class Watcher:
         return told
 
     async def wait_news(self, timeout_s: float) -> bool:
-        """Return once there is something to take, or nothing more to come; False where the time was over before."""
+        """Waits until an item is available or the watch has ended. Returns False on timeout."""
         if self.ended or self._gap is not None or self._waiting:
             return True
         self._news = asyncio.get_running_loop().create_future()
@@ -147,25 +147,25 @@ class Watcher:
 
 
 class Changes:
-    """The latest changes at this node and all its watchers."""
+    """The history of changes and all watchers of one node."""
 
     def __init__(self, node: RaftNode, gaps: Counter) -> None:
         self._node = node
         self._gaps = gaps
-        #: Runs of changes, each as the number of its first and the transitions.
+        #: Runs of changes from one entry, as `(number of the first change, transitions)`.
         self._history: deque[tuple[int, Sequence[Transition]]] = deque()
         self._history_changes = 0
-        #: The history holds every change behind this position.
+        #: The history contains every change after this position.
         self._kept_after: Position = (node.status().applied_index, LAST_NUMBER)
         self._last: Position = self._kept_after
         self._by_key: dict[str, list[Watcher]] = {}
         self._by_prefix: dict[str, list[Watcher]] = {}
-        #: How long those prefixes are.
+        #: The lengths of the prefixes in `_by_prefix`.
         self._prefix_lengths: frozenset[int] = frozenset()
         self._count = 0
-        #: What all streams together may do before others run.
+        #: Limits the work that all watches together do in one iteration of the event loop.
         self.turns = Turns(EVENTS_PER_SLICE_MAX)
-        #: Changes that somebody wants, oldest first.
+        #: Watched changes that wait for `_deliver`, oldest first.
         self._undelivered: deque[Change] = deque()
         self._is_scheduled = False
         node.subscribe(TRANSITION_TOPIC, self._on_transitions)
@@ -174,19 +174,21 @@ class Changes:
         node.subscribe(LEADERLESS_TOPIC, self._end)
 
     def __len__(self) -> int:
-        """Watchers."""
+        """Returns the number of watchers."""
         return self._count
 
     def now(self) -> Position:
-        """Behind everything that this node has applied."""
+        """Returns the position after the last entry that this node has applied."""
         return (self._node.status().applied_index, LAST_NUMBER)
 
     def watch(self, *, key: str | None, prefix: str, since: Position | None) -> Watcher:
-        """A watcher of one key, or of all that begin with `prefix`, of what comes from now on or from behind `since`.
-        Leave it with `leave`.
+        """Registers a watcher for one key, or for all keys with `prefix`. It starts after `since`, or now if that
+        is None.
+
+        The caller must unregister the watcher with `leave`.
 
         Raises:
-            ApiError: 429, too many watch at this node.
+            ApiError: 429 if this node has too many watchers.
         """
         if len(self) >= WATCHERS_MAX:
             raise refused("quota", f"{WATCHERS_MAX} clients watch at this node already; ask another node.")
@@ -214,18 +216,25 @@ class Changes:
         return (self._by_prefix, watcher.prefix) if watcher.key is None else (self._by_key, watcher.key)
 
     def begin(self, watcher: Watcher) -> None:
-        """Tell the watcher what comes from now on. To be called after a ReadIndex: until then a node that has just
-        started applies what is long past."""
+        """Starts the watcher at the current position.
+
+        Call this after a ReadIndex round. Before that, a restarted node may still be applying old entries.
+        """
         watcher.begin(self.now())
 
     def is_ahead(self, watcher: Watcher) -> bool:
-        """Whether the client names a position that this node has not applied: it may have it from another node, or
-        from a history that is no more."""
+        """Returns whether the watch starts at a position that this node has not applied.
+
+        The client may have got the position from another node, or from a log history that no longer exists.
+        """
         return watcher.after > self.now()
 
     def check_position(self, watcher: Watcher) -> None:
-        """To be called after a ReadIndex, behind which this node has applied everything that any node had told when
-        the watcher came: a position that is still ahead belongs to another history, and would never come."""
+        """Restarts the watcher with a gap if its position is still ahead of this node.
+
+        Call this after a ReadIndex round. This node has then applied every change that any node had reported when
+        the watch began. A position that is still ahead belongs to another log history.
+        """
         if self.is_ahead(watcher):
             self.begin(watcher)
             self._lose(watcher, watcher.after, "future")
@@ -243,7 +252,7 @@ class Changes:
             yield from watchers
 
     def _wanting(self, key: str) -> Iterator[list[Watcher]]:
-        """Those who want to hear of `key`: a look-up for each length that a prefix has, not for each watcher."""
+        """Yields the lists of watchers of `key`. Needs one lookup per prefix length, not one per watcher."""
         if key in self._by_key:
             yield self._by_key[key]
         for length in self._prefix_lengths:
@@ -265,7 +274,7 @@ class Changes:
             self._hand_out([*_changes(number, transitions, self._is_wanted)])
 
     def _forget_oldest(self) -> None:
-        """Keep the latest changes. A run is held until all of it is past."""
+        """Trims the history to `HISTORY_MAX` changes. A run stays in memory until all of its changes are too old."""
         while (past := self._history_changes - HISTORY_MAX) > 0:
             number, oldest = self._history[0]
             self._kept_after = oldest[0].index, number + min(past, len(oldest)) - 1
@@ -275,7 +284,7 @@ class Changes:
             self._history_changes -= len(oldest)
 
     def _hand_out(self, changes: Sequence[Change]) -> None:
-        """To those who want them, soon."""
+        """Queues the changes for delivery to their watchers."""
         if not changes:
             return
         self._undelivered.extend(changes)
@@ -291,7 +300,7 @@ class Changes:
             asyncio.get_running_loop().call_soon(self._deliver)
 
     def _deliver(self) -> None:
-        """Hand out what waits, oldest first. What is too much for now is handed out after others had their turn."""
+        """Delivers one batch of queued changes, oldest first, and schedules the next batch."""
         self._is_scheduled = False
         delivered = 0
         while self._undelivered and delivered < DELIVERED_PER_SLICE_MAX:
@@ -313,7 +322,7 @@ class Changes:
             watcher.offer(change)
 
     def _on_restored(self, snapshot: SnapshotMeta) -> None:
-        """A snapshot replaced the machine: what changed on the way is not known here."""
+        """Reports a gap after a snapshot was installed, because the changes that it covers are unknown."""
         self._history.clear()
         self._history_changes = 0
         self._undelivered.clear()
@@ -327,7 +336,7 @@ class Changes:
         watcher.lose(position, reason)
 
     def _on_closed(self, why: RaftError) -> None:
-        """A node that stops ends its streams, behind what was applied before."""
+        """Ends all watches. If changes are still queued, `_deliver` ends the watches after it has delivered them."""
         if not self._undelivered:
             self._end(why)
 
@@ -339,7 +348,7 @@ class Changes:
 def _changes(
     number: int, transitions: Sequence[Transition], is_wanted: Callable[[str], bool]
 ) -> Iterator[Change]:
-    """What is wanted of a run of one entry; its first transition is the entry's change of that number."""
+    """Yields the watched changes of a run of transitions. `number` is the change number of the first transition."""
     for place, transition in enumerate(transitions, number):
         if is_wanted(transition.key):
             yield Change((transition.index, place), transition)

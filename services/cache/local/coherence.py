@@ -1,14 +1,15 @@
-"""What a node may answer from its own memory now: the one place where that is decided (docs/coherence.md).
+"""Decides whether a node may serve a read from its own memory (a local hit). See docs/coherence.md.
 
-A node answers key k from memory with no message at all, and the answer is linearizable, where
+A local hit needs no message and is linearizable. It requires three conditions:
 
-1. its directory lists it as a holder of the line, as far as it has applied the log;
-2. it was granted exactly this version, by the released answer to its own write or fill;
-3. its read lease is valid by its clock, looked at after the value was picked up.
+1. The directory, as far as this node has applied the log, lists this node as a holder of the line.
+2. This node was granted exactly this version, by the released response to its own write or fill (a read through the
+   log). The leader releases a response when no node can serve an older version.
+3. This node's read lease is valid by its own clock. The lease is checked after the value is read.
 
-The rule of this file: a route never looks at the directory to decide whether a read is a hit; it asks
-`may_serve` and answers with exactly the line that it returns, with no await in between. How many grants there may
-be, and which go first, is `services.cache.local.held`'s.
+Only this module makes that decision; operations must not inspect the directory for it. They call `may_serve` and
+respond with exactly the returned line, with no `await` in between. `services.cache.local.held` limits the number of
+granted lines.
 """
 
 from collections import OrderedDict
@@ -29,64 +30,64 @@ from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
-#: Keys that were removed lately and are remembered one by one; with more, every absence counts as recent for as long
-#: as those that were forgotten would.
+#: Maximum number of recently removed keys that are tracked individually. After an overflow, every missing key
+#: counts as recently removed until the forgotten removals are old enough.
 REMOVED_MAX = 100_000
-#: Removals that one call forgets because they are no longer recent.
+#: Maximum number of old removals that one call discards.
 FORGOTTEN_PER_CALL_MAX = 100
 
 
 class Coherence:
-    """One node's view of the lines that it holds.
+    """Tracks the lines that one node may serve locally.
 
     Args:
-        held: the table of lines; None: one of the default bounds.
+        held: the table of locally cached lines. None creates a table with the default limits.
     """
 
     def __init__(self, node: RaftNode, metrics: Metrics, *, held: HeldLines | None = None) -> None:
         self.node_id = node.id
         self._node = node
         self._held = make_held_lines(Settings()) if held is None else held
-        #: Keys that an entry removed -> when this node applied it, by its clock, oldest first. Not the entry's own
-        #: time: the commit may come long after the leader stamped it.
+        #: Removed key -> local time at which this node applied the removal, oldest first. The entry's timestamp
+        #: would be unsafe, because an entry may commit long after the leader stamped it.
         self._removed: OrderedDict[str, int] = OrderedDict()
-        #: What went before is not known here one by one: it counts as removed at that time.
+        #: Every missing key that is not in `_removed` counts as removed at this time.
         self._all_removed_ms = node.now_ms()
-        #: How often this node has removed keys. Its start counts as one removal.
+        #: Number of removals that this node has applied. Its start counts as one removal.
         self.removals = 1
-        #: How many of these removals all nodes are known to have applied.
+        #: Number of these removals that all nodes are known to have applied.
         self._settled_removals = 0
         count = metrics.cache_transitions_total
-        #: `(from, to)` -> counter, bound once.
+        #: `(from state, to state)` -> counter, with the labels bound in advance.
         self._counters = {(a, b): count.labels(a, b) for a in STATES for b in STATES if a != b}
         metrics.cache_lines.watch(self._lines_by_state)
         node.subscribe(TRANSITION_TOPIC, self.on_transitions)
 
     @property
     def machine(self) -> CacheMachine:
-        """The replicated machine; another object after a snapshot was installed."""
+        """The state machine. Installing a snapshot replaces this object."""
         machine: CacheMachine = self._node.machine.inner
         return machine
 
     def may_serve(self, key: str) -> Line | None:
-        """The line of `key` where this node may answer a read from it at this moment, else None."""
+        """Returns the line of `key` if this node may serve it right now, otherwise None."""
         granted = self.hit(key)
         return None if granted is None else granted.line
 
     def hit(self, key: str) -> HeldLine | None:
-        """As `may_serve`, with the answers that are kept beside the line."""
+        """Works like `may_serve`, but returns the line together with its cached responses."""
         granted = self._held.find(key)
         if granted is None:
             return None
         line = self._node.machine.inner.line(key)
         if line is not granted.line or line is None:
-            # Rows are never changed in place: the same one is in the same state.
+            # Lines are immutable, so these checks are needed only if the object has changed.
             if line is None or line.version != granted.version or line.directory.state_of(self.node_id) == I:
                 return None
             granted.line = line
             granted.get_answer = granted.read_answer = granted.redis_answer = b""
         if line.expires_at is not None and line.expires_at <= self._node.cluster_time_ms():
-            # By this node's estimate; a fill decides by the log's own time.
+            # The line has expired by this node's estimate. A fill will decide by the time in the log.
             return None
         if not self._node.may_serve_locally():
             return None
@@ -94,7 +95,8 @@ class Coherence:
         return granted
 
     def grant(self, key: str, version: int) -> None:
-        """The answer to this node's own write or fill of `key` was released: it may serve this version."""
+        """Lets this node serve `version` of `key`. Call this when the response to its own write or fill is
+        released."""
         line = self._node.machine.inner.line(key)
         if line is None or line.version != version:
             return
@@ -102,8 +104,11 @@ class Coherence:
         self._held.put(key, HeldLine(version, size))
 
     def is_surely_absent(self, key: str) -> bool:
-        """After a ReadIndex: whether the absence of `key` may be answered without a log entry. A key that went
-        lately may still be served by a holder that has not heard of it; a fill waits for that."""
+        """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
+
+        A holder that has not applied a recent removal may still serve the key. In that case the read needs a fill,
+        which waits for the holder.
+        """
         if self.machine.has(key):
             return False
         known_since_ms = self._node.now_ms() - self._node.removal_unknown_ms()
@@ -115,18 +120,18 @@ class Coherence:
         return self._all_removed_ms <= known_since_ms and self._removed.get(key, known_since_ms) <= known_since_ms
 
     def has_recent_removals(self) -> bool:
-        """Whether another node may still serve a key that this node has removed."""
+        """Returns whether another node may still serve a key that this node has removed."""
         if self._settled_removals == self.removals:
             return False
         latest_ms = max(self._all_removed_ms, next(reversed(self._removed.values()), self._all_removed_ms))
         return latest_ms > self._node.now_ms() - self._node.removal_unknown_ms()
 
     def settle_removals(self, removals: int) -> None:
-        """Records that a `Barrier` was answered. `removals` is the value of `self.removals` when it was sent."""
+        """Records that a `Barrier` has completed. `removals` is the value of `self.removals` when it was proposed."""
         self._settled_removals = max(self._settled_removals, removals)
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
-        """An entry that changed these lines was applied on this node."""
+        """Updates the metrics, local lines and recent removals after this node has applied an entry."""
         find_held = self._held.find
         for transition in transitions:
             key, before, after = transition.key, transition.before, transition.after
@@ -149,7 +154,7 @@ class Coherence:
             self._all_removed_ms = max(self._all_removed_ms, removed_ms)
 
     def on_restored(self) -> None:
-        """A snapshot replaced the machine: what was removed on the way is not known one by one."""
+        """Treats every missing key as just removed, because a snapshot does not show which keys were removed."""
         self.removals += 1
         self._all_removed_ms = self._node.now_ms()
 

@@ -1,17 +1,20 @@
-"""Callers at this node that want an absent key: one of all nodes' fills it, the others are served what it put.
+"""Coordinates the callers at this node that read a missing key with `wait` or `lease_ttl`.
 
-The rule of this file: for each key at most one question is under way from this node to the log, however many callers
-want it, and everybody who had come before it was asked shares its answer. So a stampede costs one entry per round
-trip and node. Nothing of this is replicated but the leases: a caller that goes away leaves its line at once, and a
-node that dies takes its callers with it.
+One caller in the cluster gets the fill lease, which is the right to compute the value. The others wait for that
+value. Only the leases are replicated. The wait lists are local, so a caller that disconnects leaves its list at
+once, and the lists of a crashed node disappear.
 
-A lease that this node was told of in this boot is with a caller, or about to be (a question is under way), or owed
-back. The replicated machine says which leases those are, not the answer to the question: so it does not matter where
-on the way the answer, its caller or the connection is lost (`_maybe_owe`).
+This node has at most one `Fill` command in progress per key. All callers that arrived before it was proposed share
+its result. So a stampede costs one log entry per round trip and node.
 
-A lease that ends, whatever ended it, makes the line ask anew: the answer is then the value, or the lease for the
-next in line, or that somebody else was faster. Values reach waiting callers through such a fill and never straight
-from the event, because only its answer is held for as long as another node may serve something older.
+A lease that was granted to this boot (process run) of the node is always in one of three states: a caller has it, a
+`Fill` is in progress that may pass it to a caller, or it is queued to be returned. The state machine, not the
+result of the `Fill`, determines which leases this node has. So a lost result, caller or connection cannot leak a
+lease (`_maybe_owe`).
+
+When a lease ends for any reason, the wait list proposes a new `Fill`. Its result is the value, a lease for the next
+caller, or the notice that another node got the lease. Callers never get the value directly from the write event,
+because only the result of a `Fill` is withheld while another node may serve an older value.
 """
 
 import asyncio
@@ -31,34 +34,35 @@ from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, LE
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.envelope import propose
 
-#: Callers that may wait at one node, for all keys together.
+#: Maximum number of waiting callers per node, for all keys together.
 WAITING_MAX = 20_000
-#: Pause before a line asks again whose question could not be answered.
+#: Delay before a failed `Fill` is retried.
 RETRY_S = 0.2
 
 
-#: `(key, token, told)` of a lease as it was told to this node; see `ReturnLeases`.
+#: `(key, token, log index of the grant)` of a lease that was granted to this node. See `ReturnLeases`.
 Told = tuple[str, int, int]
 
 
 class Caller:
-    """One read in line for its key."""
+    """One read in the wait list of a key."""
 
     __slots__ = ("claim", "last", "lease_ms", "outcome", "timer", "until")
 
     def __init__(self, lease_ms: int, claim: str, until: float) -> None:
         self.lease_ms = lease_ms
-        #: The request's `Idempotency-Key`: a lease that it has taken is its own, and nobody else's. Empty: none.
+        #: The request's `Idempotency-Key`, or empty. A lease that was taken with this key belongs to this request
+        #: only.
         self.claim = claim
-        #: Until when it waits for somebody else's fill, by the event loop's clock.
+        #: Deadline of the wait for another caller's fill, by the event loop's clock.
         self.until = until
         self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
         self.timer: asyncio.TimerHandle | None = None
-        #: What it is told when its time is over: that somebody fills, or why that could not be found out.
+        #: The outcome to report at the deadline: a `filling` result, or the error of the last attempt.
         self.last: dict[str, Any] | Exception = {}
 
     def settle(self, answer: dict[str, Any] | Exception) -> bool:
-        """False where nobody listens any more."""
+        """Sets the caller's result or exception. Returns False if the caller is no longer waiting."""
         if self.outcome.done():
             return False
         if isinstance(answer, Exception):
@@ -68,7 +72,7 @@ class Caller:
         return True
 
     def wait_on(self, last: dict[str, Any] | Exception) -> bool:
-        """Wait for what is left of this caller's time; False where it is over."""
+        """Keeps the caller waiting, with `last` as its outcome at the deadline. Returns False if the wait is over."""
         if self.outcome.done():
             return False
         self.last = last
@@ -85,28 +89,28 @@ class Caller:
 
 
 class CallerLine(Struct, eq=False):
-    """The callers of one key, first come first."""
+    """The callers that wait for one key, in order of arrival."""
 
     callers: dict[Caller, None] = {}
     asking: bool = False
-    #: Something happened that the question under way may not know of.
+    #: Another `Fill` is needed, because something has changed since the last one was proposed.
     news: bool = False
 
 
 class Given(Struct, eq=False):
-    """A lease that callers of this node have."""
+    """A lease that callers at this node hold."""
 
     token: int
-    #: Who was told of it and has not vanished on the way; several where one request was sent more than once.
+    #: Number of callers that got the lease and did not disconnect first. Copies of one request each count.
     callers: int = 0
 
 
 class FillLines:
-    """All lines of one node.
+    """The wait lists and fill leases of one node.
 
     Args:
-        asker: names this boot of the node, to which the leases are given.
-        background: tasks that outlive the request that began them; owned by the node.
+        asker: identifies this boot of the node. Leases are granted to this name.
+        background: the node's owner of tasks that outlive their request.
     """
 
     def __init__(self, node: RaftNode, asker: str, background: Background) -> None:
@@ -114,17 +118,17 @@ class FillLines:
         self._asker = asker
         self._background = background
         self._lines: dict[str, CallerLine] = {}
-        #: Leases that callers of this node have, by key.
+        #: Leases that callers at this node hold, by key.
         self._given: dict[str, Given] = {}
-        #: Leases that were told to this node and that nobody has.
-        # In a log of version 0, who deletes an absent key with its lease ends that.
+        #: Leases to return, because they were granted to this node and no caller has them. Log version 0 has no
+        #: `ReturnLeases`; there, a `Delete` of the missing key with the token ends the lease.
         self._owed: Cancellations[Told] = Cancellations(
             node, ReturnLeases, lambda told: Delete(told[0], lease=told[1]), background
         )
-        #: Questions under way.
+        #: Tasks that have a `Fill` in progress.
         self._asking: set[asyncio.Task[Any]] = set()
         node.before_leaving.append(self._settle_questions)
-        #: Callers in all lines, and leases that were given to callers since the start.
+        #: Number of waiting callers, and number of leases that were passed to callers since the start.
         self.waiting = 0
         self.granted = 0
         node.subscribe(LEASE_TOLD_TOPIC, self._on_lease_told)
@@ -134,23 +138,25 @@ class FillLines:
 
     @property
     def owed(self) -> int:
-        """Leases that are not known to be given back yet."""
+        """The number of leases whose return is not confirmed yet."""
         return len(self._owed)
 
     async def read(self, key: str, *, lease_ms: int, wait_s: float, claim: str = "") -> dict[str, Any]:
-        """The machine's answer to a fill of `key` that takes a lease: a hit, `lease`, or `filling` once the time is
-        over. Where it is `lease` and the client cannot be told, say so with `undo`.
+        """Reads `key`, and takes its fill lease or waits if the key is missing.
+
+        Returns a hit, a result with `lease`, or a result with `filling` after `wait_s`. Call `undo` if a result
+        with `lease` cannot be delivered to the client.
 
         Raises:
-            ApiError: 429, too many wait at this node or too many leases run.
-            RaftError: see `RaftNode.propose`; while there is time left the line tries again.
+            ApiError: 429 if this node has too many waiting callers, or if there are too many leases.
+            RaftError: see `RaftNode.propose`. The `Fill` is retried until `wait_s` has passed.
         """
         if self._node.closed is not None:
             raise self._node.closed
         if self.waiting >= WAITING_MAX:
             raise refused("quota", f"{WAITING_MAX} reads wait at this node already; ask another node, or later.")
         if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
-            # A lease of that time is the node's, whoever of its callers has it.
+            # In older log versions, a lease belongs to the node and not to a request.
             claim = ""
         caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s)
         line = self._lines.setdefault(key, CallerLine())
@@ -177,7 +183,8 @@ class FillLines:
             del self._lines[key]
 
     def undo(self, key: str, token: int) -> None:
-        """A caller that got the lease of that token has gone before it could be told."""
+        """Records that a caller did not receive its lease. Returns the lease to the group if no other caller has
+        it."""
         given = self._given.get(key)
         if given is None or given.token != token:
             return
@@ -187,7 +194,7 @@ class FillLines:
             self._maybe_owe(key)
 
     def _on_vanished(self, key: str, caller: Caller) -> None:
-        """The caller went away, perhaps in the very moment in which it was answered."""
+        """Undoes the lease of a caller that was cancelled just as it got its result."""
         outcome = caller.outcome
         if outcome.done() and not outcome.cancelled() and outcome.exception() is None:
             token = outcome.result().get("lease")
@@ -195,7 +202,7 @@ class FillLines:
                 self.undo(key, token)
 
     def _maybe_owe(self, key: str) -> None:
-        """Give the lease of `key` back where it was told to this node and nobody here has it, or is about to."""
+        """Queues the lease of `key` for return if this node has it and no caller holds it or is about to get it."""
         line = self._lines.get(key)
         lease = self._node.machine.inner.fill_lease(key)
         told = None if lease is None else lease.told_to(self._asker)
@@ -205,7 +212,7 @@ class FillLines:
         if given is None or given.token != lease.token:
             self._owed.add(key, (key, lease.token, told))
 
-    # Asking
+    # Proposing fills
 
     def _ask(self, key: str, line: CallerLine) -> None:
         line.news = True
@@ -214,7 +221,7 @@ class FillLines:
             self._spawn(self._ask_while_needed(key, line))
 
     async def _ask_while_needed(self, key: str, line: CallerLine) -> None:
-        """Ask the log for as long as somebody waits and there is news."""
+        """Proposes fills for `key` until no caller waits or nothing has changed since the last fill."""
         try:
             while line.news and line.callers:
                 line.news = False
@@ -223,14 +230,15 @@ class FillLines:
                 try:
                     answer = await propose(self._node, await self._question(key, asking))
                 except RaftError as error:
-                    # No leader, or an unknown outcome: harmless to ask again, a lease that was won is told again.
+                    # There is no leader, or the outcome is unknown. A retry is safe: it returns the same lease
+                    # again.
                     if any([caller.wait_on(error) for caller in callers]):
                         line.news = True
                         await asyncio.sleep(RETRY_S)
                 else:
                     self._on_answer(key, line, callers, asking.claim, answer)
         except Exception as error:
-            # Nobody else would ask for those who came meanwhile.
+            # Also fail the callers that arrived in the meantime, because no other task would serve them.
             _settle(tuple(line.callers), error)
             raise
         finally:
@@ -239,7 +247,8 @@ class FillLines:
             self._maybe_owe(key)
 
     def _claimant(self, key: str, callers: tuple[Caller, ...]) -> Caller:
-        """For whom to ask next: who has a claim to the lease that stands; else the first in line."""
+        """Returns the caller for the next `Fill`: the one that took the current lease, or else the first in the
+        list."""
         lease = self._node.machine.inner.fill_lease(key)
         if lease is not None and lease.claim:
             for caller in callers:
@@ -248,21 +257,22 @@ class FillLines:
         return callers[0]
 
     async def _question(self, key: str, caller: Caller) -> Fill:
-        """Raises: RaftError."""
+        """Builds the `Fill` command for `caller`, with the fields that the log version supports. Raises
+        `RaftError`."""
         needed = Fill.FIELDS_SINCE["beside" if caller.claim else "claim"]
         if self._node.machine.version < needed:
-            # A node that has just started has not applied yet which version is in force.
+            # A node that has just started may not have applied the current log version yet.
             await self._node.read_index()
         version = self._node.machine.version
         claim = caller.claim if version >= Fill.FIELDS_SINCE["claim"] else None
-        # Other nodes may have passed on the lease to the same request, which came to them before.
+        # An earlier attempt of this request may have got the lease through another node, which must keep it.
         beside = bool(caller.claim) and version >= Fill.FIELDS_SINCE["beside"]
         return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
 
     def _on_answer(
         self, key: str, line: CallerLine, callers: tuple[Caller, ...], claim: str, answer: dict[str, Any]
     ) -> None:
-        """The answer to a question that was asked for whoever has that claim."""
+        """Distributes the result of a `Fill` that was proposed with `claim`."""
         if "reason" in answer:
             limit = answer["limit_value"]
             _settle(callers, refused("quota", f"{limit} absent keys are being filled already; read again later."))
@@ -278,12 +288,12 @@ class FillLines:
             del filling["lease"]
             filling.pop("replayed", None)
             if lease is None or lease.token != token:
-                # It ended between its apply and this moment.
+                # The lease ended after the `Fill` was applied.
                 line.news = True
             else:
                 self._give(key, token, claim, answer, callers)
         elif self._claimant(key, callers).claim != claim:
-            # Somebody in line has taken this very lease with an earlier try.
+            # A waiting caller took this lease in an earlier attempt, so propose a `Fill` with its claim.
             line.news = True
         for caller in callers:
             caller.wait_on(filling)
@@ -291,7 +301,7 @@ class FillLines:
     def _give(
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
     ) -> None:
-        """Give the lease to the first who is still there, or to all who are the same request."""
+        """Passes the lease to all callers with `claim`. If `claim` is empty, only the first such caller gets it."""
         given = self._given.get(key)
         if given is None or given.token != token:
             given = Given(token)
@@ -313,15 +323,15 @@ class FillLines:
         self._asking.add(task)
         task.add_done_callback(self._asking.discard)
 
-    # What happens meanwhile
+    # Events of the state machine
 
     def _on_lease_told(self, lease: FillLease) -> None:
         if lease.asker == self._asker:
-            # Also where nobody asks any more: the outcome of a question was not known, and now it is.
+            # The caller may have given up after an unknown outcome. The lease must then be returned.
             self._owed.forget(lease.key)
             self._maybe_owe(lease.key)
         elif lease.told_to(self._asker) is None:
-            # Perhaps it was a lease of this node's, whose client has asked another.
+            # The lease may have moved away from this node, because its client retried at another node.
             self._owed.forget(lease.key)
             self._given.pop(lease.key, None)
 
@@ -333,7 +343,7 @@ class FillLines:
             self._ask(key, line)
 
     def _on_restored(self) -> None:
-        """A snapshot replaced the machine: which leases ended on the way is not known."""
+        """Checks all leases and wait lists again after a snapshot was installed, because leases may have ended."""
         told = {lease.key: lease for lease in self._node.machine.inner.fill_leases_of(self._asker)}
         self._given = {
             key: given for key, given in self._given.items() if key in told and told[key].token == given.token
@@ -345,12 +355,12 @@ class FillLines:
             self._maybe_owe(key)
 
     def _on_closed(self, why: RaftError) -> None:
-        """A node that serves no more sends its callers away."""
+        """Fails all waiting callers when the node stops serving."""
         for line in self._lines.values():
             _settle(tuple(line.callers), why)
 
     async def _settle_questions(self) -> None:
-        """What a question that is under way brings is given back before this node leaves."""
+        """Waits for the fills in progress and returns their unused leases, before this node leaves."""
         if self._asking:
             await asyncio.wait(tuple(self._asking))
         await self._owed.flush()

@@ -1,13 +1,13 @@
-"""The lines that this node may serve from its own memory, bounded by number and by bytes.
+"""Stores the lines that this node may serve from its own memory, limited by count and by bytes.
 
-The rule of this file: what goes, goes silently, as a line is dropped in hardware. The directory goes on listing
-the node, which costs the next writer of the line at most the wait that it would have had anyhow; the next read there
-is a fill. Nothing of this is replicated, so each node may have bounds and a policy of its own. Of too many lines,
-these go first:
+Eviction is silent, as in a CPU cache. The directory still lists this node, so the next writer waits no longer than
+it would have without the eviction. The next read of the line at this node is a fill (a read through the log).
 
-    lru         the line that was served or granted longest ago
-    w-tinylfu   the line that was asked for least lately (Einziger, Friedman and Manes, "TinyLFU"): what is read once
-                does not drive out what is read all the time
+The table is not replicated, so each node may have its own limits and eviction policy:
+
+    lru         evicts the line that was least recently served or granted
+    w-tinylfu   evicts the line with the fewest recent reads, so that one-time reads do not displace popular lines
+                (Einziger, Friedman and Manes, "TinyLFU")
 """
 
 from collections import OrderedDict
@@ -18,55 +18,55 @@ from msgspec import Struct
 from mufakat_server.common.config import Settings, SettingsError
 from mufakat_server.services.cache.replicated.line import Line
 
-#: Values up to this size have their whole answers kept beside the line.
+#: Maximum size of an encoded response that is cached with its line.
 KEPT_ANSWER_BYTES_MAX = 16 << 10
-#: How many there are of them.
+#: Number of cached responses per line: one each for `/cache/get`, `/cache/read` and Redis.
 ANSWERS_KEPT = 3
-#: Uses that the policy is told of together: a call for each would cost more than the hit.
+#: Number of hits that are reported to the policy in one call. A call per hit would cost more than the hit.
 USES_MAX = 64
 
 
 class HeldLine(Struct, eq=False, gc=False):
-    """A line that this node may serve while its lease is valid and the directory lists it."""
+    """A line that this node may serve while its read lease is valid and the directory lists it as a holder."""
 
     version: int
-    #: Bytes that it counts for.
+    #: Bytes that count against the limit of the table.
     size: int
-    #: The row that was found in order last; None before the first look.
+    #: The `Line` object that last passed the coherence checks. None before the first read.
     line: Line | None = None
-    #: Whole answers for that very row, kept by the routes.
+    #: Cached encoded responses for that `Line` object.
     get_answer: bytes = b""
     read_answer: bytes = b""
     redis_answer: bytes = b""
 
     def keep(self, kept: str, answer: bytes) -> bytes:
-        """Keep this answer under its name, unless it is too long; returns it."""
+        """Caches an encoded response in the given attribute, unless it is too long. Returns the response."""
         if len(answer) <= KEPT_ANSWER_BYTES_MAX:
             setattr(self, kept, answer)
         return answer
 
 
 class HeldLines:
-    """Lines by key. The least recently used one goes first."""
+    """Locally cached lines by key, with LRU eviction."""
 
     def __init__(self, *, lines_max: int, bytes_max: int) -> None:
         self._lines_max = lines_max
         self._bytes_max = bytes_max
         #: Least recently used first.
         self._granted: OrderedDict[str, HeldLine] = OrderedDict()
-        # Every hit calls both, so neither is a method of ours.
-        #: The line of a key, without counting it as used.
+        # Hot path: `find` and `touch` are bound dict methods, which saves two Python calls per hit.
+        # `find` returns the line of a key without marking it as used.
         self.find: Callable[[str], HeldLine | None] = self._granted.get
-        #: To be told the key of a line that was served.
+        #: Marks the line of a key as used.
         self.touch: Callable[[str], None] = self._granted.move_to_end
-        #: Sum of the sizes of all lines.
+        #: Total size of all lines.
         self.bytes = 0
 
     def __len__(self) -> int:
         return len(self._granted)
 
     def put(self, key: str, granted: HeldLine) -> None:
-        """Hold this line, in the place of an earlier one, if the bounds let it; others may go."""
+        """Adds or replaces the line of `key`, unless it is too large. May evict other lines."""
         if key in self._granted:
             self.drop(key)
         if granted.size > self._bytes_max:
@@ -78,34 +78,34 @@ class HeldLines:
             self.drop(next(iter(self._granted)))
 
     def drop(self, key: str) -> None:
-        """Hold no line of `key`."""
+        """Removes the line of `key`, if present."""
         granted = self._granted.pop(key, None)
         if granted is not None:
             self.bytes -= granted.size
 
     def _make_room(self, key: str) -> None:
-        """The line of `key` came: see to it that there are not too many."""
+        """Enforces the limit on the number of lines after `key` was added."""
         if len(self._granted) > self._lines_max:
             self.drop(next(iter(self._granted)))
 
 
 class TinyLfuLines(HeldLines):
-    """Lines by key. What is asked for often stays.
+    """Locally cached lines by key, with W-TinyLFU eviction.
 
-    theine-core is the policy alone, without a table: it is told of numbers that stand for keys, and says which of
-    them go. It knows no sizes: where the bytes bind first, the least recently used line goes, as ever.
+    theine-core implements only the policy: it takes key hashes and returns the hashes to evict. It ignores sizes,
+    so the byte limit is still enforced by LRU.
     """
 
     def __init__(self, *, lines_max: int, bytes_max: int) -> None:
-        # Only who wants it needs the package.
+        # The package is optional. Only this policy needs it.
         from theine_core import TlfuCore, spread
 
         super().__init__(lines_max=lines_max, bytes_max=bytes_max)
         self._spread = spread
         self._policy = TlfuCore(lines_max)
-        #: Number that stands for a key -> the key. Two keys with one number cannot both be held.
+        #: Hash -> key. Two keys with the same hash cannot be cached at the same time.
         self._key_of: dict[int, str] = {}
-        #: Uses that the policy has not been told of.
+        #: Hits that have not been reported to the policy yet.
         self._uses: list[int] = []
         self.touch = self._touch
 
@@ -133,7 +133,7 @@ class TinyLfuLines(HeldLines):
         number = self._spread(hash(key))
         self._key_of[number] = key
         for gone in self._policy.set([(number, 0)]):
-            # That may be the newcomer itself, where it is asked for less than what it would drive out.
+            # The policy may evict the new line itself, if that is less popular than the line it would replace.
             super().drop(self._key_of.pop(gone))
 
     def _tell_uses(self) -> None:
@@ -142,10 +142,10 @@ class TinyLfuLines(HeldLines):
 
 
 def make_held_lines(settings: Settings) -> HeldLines:
-    """The table that the settings of a node ask for.
+    """Creates the table with the configured limits and eviction policy.
 
     Raises:
-        SettingsError: the package that the policy needs is not there.
+        SettingsError: the policy needs a package that cannot be imported.
     """
     bounds = {"lines_max": settings.cache_lines_max, "bytes_max": settings.cache_lines_bytes_max}
     if settings.cache_policy == "lru":

@@ -1,24 +1,26 @@
-"""The leader's account of invalidations: whose copies of a key may be out of date, and which answers wait for them.
+"""Tracks pending invalidations on the leader, and withholds responses until no node can serve an older value.
 
-Each write, deletion, expiry or eviction makes every earlier holder of the line pending, the writer's own node and
-the leader's included, until it has applied that entry or its lease has run out. Pendings of one key accumulate
-over successive writes. (This node has applied the entry when it hears of it, so it never waits for itself.) The
-answer to an entry is held while a key that it names has pendings of this entry or an
-earlier one; a writer's own node is no reason to hold the writer's answer, because that node gives it only after
-its own apply. (Leaving the writer out of the pendings altogether looks harmless and is not: another node's fill
-could show the new value while the writer's node still serves the old one.)
+A write, deletion, expiry or eviction makes every previous holder of the line pending. A holder stays pending until
+it has applied that entry or its read lease has expired. Successive writes of a key each add their own pending
+holders. The leader never waits for itself, because it has already applied the entry.
 
-An invalidated tag is awaited under a name of its own: for all that held any line of it, and for all that owe an
-apply already. From their apply of that one entry on they show none of the lines, swept or not. What the answer to a
-later entry waits for is found by the keys that it names: the first that meets such a line removes it, which makes its
-holders pending once more.
+The response to entry i is withheld while one of its keys has a holder that is pending for an index <= i. A writer's
+response does not wait for the writer's own node, because that node responds only after it has applied the entry.
+The writer's node must still be recorded as pending. Otherwise another node's fill could return the new value while
+the writer's node still serves the old one.
 
-Every held answer is filed under one of those that it waits for, and looked at again when that one is done: under load
-with a node that has stopped, many thousand are held for one key, and all of them looked at with each step took
-seconds. A pair of key and node that is done for an answer never holds it again: what is owed later is owed to others.
+A tag invalidation is tracked under a special key (`tag_key`). It waits for all holders of lines with the tag, and
+for all nodes that are already pending. A node that has applied that entry serves no line with the tag, even before
+the lines are swept. Later entries wait only on the keys that they name: the first entry that touches such a line
+removes it, which makes its holders pending again.
 
-Only a leader keeps this account, from the first entry of its leadership on; what went before is covered by the
-wait after an election (`raft.core.leases.is_open`). The other nodes ask it (`pending_of`).
+Each withheld response is filed under one `(key, node)` pair that blocks it, and is checked again only when that
+pair is done. With a stopped node under load, thousands of responses wait on one key, and checking all of them at
+each step took seconds. A pair that is done never blocks the same response again, because later invalidations block
+only later responses.
+
+The leader tracks invalidations from the first entry of its term. The wait after an election covers earlier ones
+(`raft.core.leases.is_open`). Other nodes query the leader with `pending_of`.
 """
 
 from collections import deque
@@ -33,12 +35,12 @@ from mufakat_server.services.cache.replicated.line import Answered, Invalidated,
 from mufakat_server.services.cache.replicated.machine import ANSWER_TOPIC, BARRIER_KEY, BARRIER_TOPIC, tag_key
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
 
-#: Causes of transitions that take the line from its holders.
+#: Transition causes that invalidate the copies at the holders of a line.
 INVALIDATING = frozenset({"write", "delete", "expire", "evict", "invalidate"})
-#: Applies that are ticked off in one turn.
+#: Maximum number of pending invalidations that are completed in one turn of the Raft driver.
 SETTLED_PER_TURN_MAX = 10_000
 
-#: A key, and a node that may serve what was replaced of it.
+#: `(key, node)`: the node may still serve an old value of the key.
 Blocker = tuple[str, str]
 
 
@@ -49,15 +51,15 @@ class Invalidations:
         self._node = node
         self._now_ms = node.now_ms
         self._wait_seconds = wait_seconds
-        #: While this node leads: the ways out of what it listens to.
+        #: Functions that cancel the event subscriptions. Empty unless this node is the leader.
         self._listening: list[Callable[[], None]] = []
-        #: node -> `(index that it must have applied, key)`, oldest first.
+        #: node -> `(index that the node must apply, key)`, oldest first.
         self._owed: dict[str, deque[tuple[int, str]]] = {}
-        #: key -> node -> the indexes of `_owed`, oldest first.
+        #: key -> node -> the same indexes as in `_owed`, oldest first.
         self._pending: dict[str, dict[str, deque[int]]] = {}
-        #: Held entries, oldest first: index -> (what else it may wait for, held since).
+        #: Index of a withheld response -> (its remaining blockers, start of the wait), oldest first.
         self._held: dict[int, tuple[Iterator[Blocker], int]] = {}
-        #: Heaps of the held entries that are filed under each.
+        #: Blocker -> heap of the indexes of the withheld responses that are filed under it.
         self._held_by: dict[Blocker, list[int]] = {}
 
     def begin(self) -> None:
@@ -76,11 +78,11 @@ class Invalidations:
             table.clear()
 
     def pending(self, key: str) -> tuple[str, ...]:
-        """The nodes that invalidations of `key` wait for, as far as this node leads."""
+        """Returns the nodes with a pending invalidation of `key`. Empty unless this node is the leader."""
         return tuple(sorted(self._pending.get(key, ())))
 
     def answer(self, question: bytes) -> bytes:
-        """To `pending_of`; empty where this node does not lead."""
+        """Replies to a query from `pending_of`. The reply is empty unless this node is the leader."""
         if not self._listening:
             return b""
         try:
@@ -97,8 +99,8 @@ class Invalidations:
                         self._owe(transition.index, transition.key, node)
 
     def on_invalidated(self, invalidated: Invalidated) -> None:
-        # Whoever owes the apply of an earlier entry may still serve a line of the tag that this entry did not find
-        # any more, because it had just been replaced or removed. Which lines those were nobody remembers.
+        # A node that has not applied an earlier invalidation may still serve a tagged line that was replaced or
+        # removed before this entry. The tags of such lines are not recorded, so wait for all these nodes.
         self._owe_all(invalidated.index, tag_key(invalidated.tag), invalidated.holders)
 
     def on_barrier(self, barrier: tuple[int, tuple[str, ...]]) -> None:
@@ -106,13 +108,13 @@ class Invalidations:
         self._owe_all(index, BARRIER_KEY, holders)
 
     def _owe_all(self, index: int, key: str, holders: Iterable[str]) -> None:
-        """Wait for these nodes, and for each node that has not applied an earlier invalidation."""
+        """Makes `holders` pending, and also every node that has not applied an earlier invalidation."""
         for node in sorted({*holders, *self._owed}):
             if node != self._node.id:
                 self._owe(index, key, node)
 
     def _owe(self, index: int, key: str, node: str) -> None:
-        """The node may serve what the entry at `index` replaced of `key`."""
+        """Records that `node` may serve an old value of `key` until it has applied the entry at `index`."""
         self._pending.setdefault(key, {}).setdefault(node, deque()).append(index)
         self._owed.setdefault(node, deque()).append((index, key))
 
@@ -135,7 +137,7 @@ class Invalidations:
         return tuple(self._held), frozenset(self._owed)
 
     def _settle(self, node: str, index: int, key: str) -> None:
-        """`node` serves nothing of `key` any more that the entry at `index` replaced."""
+        """Records that `node` can no longer serve the value of `key` that the entry at `index` replaced."""
         indexes = self._pending[key][node]
         assert indexes.popleft() == index
         next_index = indexes[0] if indexes else None
@@ -156,7 +158,7 @@ class Invalidations:
         self._file(answer.index)
 
     def _file(self, index: int) -> None:
-        """File a held entry under the next that it waits for, or let it go."""
+        """Files a withheld response under its next blocker, or releases it if no blocker remains."""
         blockers, since_ms = self._held[index]
         blocker = next(blockers, None)
         if blocker is not None:
@@ -169,9 +171,11 @@ class Invalidations:
         return next(self._blockers(answer), None) is not None
 
     def _blockers(self, answer: Answered) -> Iterator[Blocker]:
-        """Each key and node of which the node may serve what was replaced up to that entry, as that stands when it is
-        asked for. What later ones replace is theirs to wait for: else writes of one key by several nodes would hold
-        the first one's answer without end."""
+        """Yields each `(key, node)` that is pending for this entry or an earlier one. The check is lazy.
+
+        Invalidations by later entries are ignored. Otherwise repeated writes of one key by several nodes could
+        withhold the first response forever.
+        """
         for key in answer.keys:
             for node in tuple(self._pending.get(key, ())):
                 indexes = self._pending.get(key, {}).get(node)
@@ -180,7 +184,7 @@ class Invalidations:
 
 
 async def pending_of(node: RaftNode, keys: Iterable[str]) -> list[list[str] | None]:
-    """For each key the nodes that are waited for, sorted; None for each where no leader tells."""
+    """Queries the leader for the sorted pending nodes of each key. Returns None per key if no leader replies."""
     keys = tuple(keys)
     if not keys:
         return []

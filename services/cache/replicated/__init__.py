@@ -1,1 +1,1 @@
-"""What the log of the group decides: commands, the machine, and the tables that it changes."""
+"""The replicated state of the cache: its commands, its state machine and the tables of the state machine."""

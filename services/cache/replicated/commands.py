@@ -1,46 +1,49 @@
-"""What can be said to the cache: one immutable struct per command.
+"""Defines the commands of the cache's Raft log, as immutable structs.
 
-The rule of this file: a command is on disk for as long as the log is kept, so an `OP` never changes its
-meaning and a new field goes to the end with a default, and into `ADDED`, so that an `Idempotency-Key` from before the
-upgrade still fits its request. Values are raw JSON bytes, exactly as the client sent them; `node` is the id of the
-node that serves the client and is about to hold the line.
+Commands are stored on disk, so an `OP` never changes its meaning. Add a new field at the end, with a default. Also
+list it in `ADDED`, so that an `Idempotency-Key` from before the upgrade still matches its request.
+
+Values are raw JSON bytes, exactly as the client sent them. `node` is the id of the node that serves the client and
+becomes a holder of the line.
 """
 
 from typing import Any, ClassVar
 
 from msgspec import Struct
 
-#: Keys that one `FillMany`, `PutMany` or `Commit` may name.
+#: Maximum number of keys in one `FillMany`, `PutMany` or `Commit`.
 KEYS_MAX = 1000
 
-#: Longest time to live that a command may carry: one year, in milliseconds.
+#: Maximum time to live: one year.
 TTL_MS_MAX = 365 * 24 * 3600 * 1000
 
-#: Longest lease to fill that a command may ask for, and the one that is asked for where nobody says how long.
+#: Maximum and default duration of a fill lease.
 LEASE_MS_MAX = 300_000
 LEASE_MS_DEFAULT = 10_000
 
-#: `(key, value, ttl_ms, if_version)` of one write, and its tags where it has any.
+#: `(key, value, ttl_ms, if_version)` of one write, followed by its tags if it has any.
 PutItem = (
     tuple[str, bytes, int | None, int | None] | tuple[str, bytes, int | None, int | None, tuple[str, ...]]
 )
 
-#: `(key, value, ttl_ms, tags, is_pinned)` of one change of a `Commit`. `value` None removes the line. `KEEP_VALUE`
-#: leaves value, tags and pin as they are and changes the expiry; where the key is absent, it does nothing. `ttl_ms`
-#: None never expires. A pinned line is never evicted; only one that expires can be pinned.
+#: `(key, value, ttl_ms, tags, is_pinned)` of one change in a `Commit`. A `value` of None removes the line.
+#: `KEEP_VALUE` changes only the expiry, and does nothing if the key is missing. A `ttl_ms` of None means no expiry.
+#: A pinned line is never evicted. Only a line with an expiry can be pinned.
 Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
-#: No JSON is empty.
+#: This marker cannot be confused with a value, because JSON is never empty.
 KEEP_VALUE = b""
-#: `ttl_ms` of a change that leaves the expiry as it is.
+#: `ttl_ms` of a change that keeps the current expiry.
 KEEP_EXPIRY = -1
-#: `ttl_ms` of a removal that replaces a write of the same commit. The key counts as changed even if it did not exist.
+#: `ttl_ms` of a removal that replaces a write in the same commit. The key counts as changed even if it was missing.
 TRANSIENT = 0
 
 
 class Put(Struct, frozen=True):
-    """Write one value. `if_version` None writes whatever is there; 0 only where the key is absent; another
-    number only over exactly that version. `ttl_ms` None never expires. With `lease`, only where that lease to fill
-    the key still stands."""
+    """Writes one value. A `ttl_ms` of None means no expiry.
+
+    With `if_version`, the key must have that version; 0 means that it must be missing. With `lease`, the fill lease
+    with that token must still be valid.
+    """
 
     OP: ClassVar[str] = "put"
     ADDED: ClassVar[dict[str, Any]] = {"tags": (), "lease": None}
@@ -54,8 +57,7 @@ class Put(Struct, frozen=True):
 
 
 class PutMany(Struct, frozen=True):
-    """Write several values as one entry, all or none. Keys are distinct (the route refuses a key that is named
-    twice)."""
+    """Writes several values atomically. The keys are distinct, because the operation rejects duplicates."""
 
     OP: ClassVar[str] = "mput"
     items: tuple[PutItem, ...]
@@ -63,12 +65,14 @@ class PutMany(Struct, frozen=True):
 
 
 class Commit(Struct, frozen=True):
-    """Change several lines as one entry, all or none, if each key of `versions` has that version (0: it is absent).
-    Keys of changes are distinct. A pinned line stays so as long as only commits write it, with an expiry.
+    """Changes several lines atomically, if each key in `versions` has the given version (0 means missing).
 
-    With `sender` and `number`, the commit can be sent again without being applied twice (`last_commits`). `scripts`
-    are texts to load (`services.cache.replicated.scripts`), also if a version differs. With `absent_since`, a key of
-    version 0 must not have existed after that log index either (`services.cache.replicated.removals`)."""
+    The keys in `changes` are distinct. A pinned line stays pinned while it has an expiry and only commits write it.
+
+    With `sender` and `number`, a retried commit is applied only once (see `last_commits`). `scripts` are Lua
+    scripts to load, even if a version check fails. With `absent_since`, a key with version 0 must also not have
+    existed after that log index (see `removals`).
+    """
 
     OP: ClassVar[str] = "commit"
     SINCE: ClassVar[int] = 6
@@ -84,12 +88,18 @@ class Commit(Struct, frozen=True):
 
 
 class Fill(Struct, frozen=True):
-    """Read one value and make `node` a holder of its line. With `lease_ms`, an absent key is leased to `asker` (the
-    serving node's present boot) for so long, unless another has the lease. `claim` is the `Idempotency-Key` of the
-    request, empty where it has none: who asks again with it is told the same lease, by whatever node. (None: an entry
-    of the version before. Telling a lease again changed nothing then, so it must not when that entry is replayed.)
-    `beside`: the node that was told it last before keeps it as well, until it gives it back. Without, it is taken
-    from that one."""
+    """Reads one value and makes `node` a holder of its line.
+
+    With `lease_ms`, a missing key is leased to `asker` (the current boot of the serving node), unless another
+    caller has the fill lease.
+
+    `claim` is the request's `Idempotency-Key`, or empty. A retry with the same claim gets the same lease, through
+    any node. `claim` is None in entries of log version 0. Granting a lease again changed no state in that version,
+    so a replay of such an entry must not change it either.
+
+    With `beside`, the node that got the lease before also keeps it until it returns it. Otherwise the lease moves
+    to `asker`.
+    """
 
     OP: ClassVar[str] = "fill"
     ADDED: ClassVar[dict[str, Any]] = {"lease_ms": 0, "asker": "", "claim": None, "beside": False}
@@ -103,7 +113,7 @@ class Fill(Struct, frozen=True):
 
 
 class FillMany(Struct, frozen=True):
-    """Read several values as one entry and make `node` a holder of each line."""
+    """Reads several values in one entry and makes `node` a holder of each line."""
 
     OP: ClassVar[str] = "mfill"
     keys: tuple[str, ...]
@@ -111,8 +121,10 @@ class FillMany(Struct, frozen=True):
 
 
 class Delete(Struct, frozen=True):
-    """Remove a value. `if_version` as in `Put`, except that 0 never matches a value that is there. With `lease`, only
-    give that lease to fill the key back."""
+    """Removes a value. `if_version` works as in `Put`, so 0 never matches an existing value.
+
+    With `lease`, the command only ends that fill lease.
+    """
 
     OP: ClassVar[str] = "delete"
     ADDED: ClassVar[dict[str, Any]] = {"lease": None}
@@ -122,9 +134,11 @@ class Delete(Struct, frozen=True):
 
 
 class ReturnLeases(Struct, frozen=True):
-    """End leases that were told to nobody. Each is `(key, token, told)`, with the index of the entry that told it to
-    the node which gives it back: one that it was told again since is not meant, and one that another node has
-    stays."""
+    """Returns fill leases that no client has received.
+
+    Each item is `(key, token, index of the entry that granted the lease to the returning node)`. The lease stays
+    valid if it was granted to that node again later, or if another node also has it.
+    """
 
     OP: ClassVar[str] = "giveback"
     SINCE: ClassVar[int] = 1
@@ -132,8 +146,8 @@ class ReturnLeases(Struct, frozen=True):
 
 
 class Incr(Struct, frozen=True):
-    """Add `by` to a whole number; an absent key counts as 0. The line keeps its tags, and its expiry unless `ttl_ms`
-    is given."""
+    """Adds `by` to an integer. A missing key counts as 0. The line keeps its tags, and keeps its expiry unless
+    `ttl_ms` is given."""
 
     OP: ClassVar[str] = "incr"
     key: str
@@ -143,7 +157,8 @@ class Incr(Struct, frozen=True):
 
 
 class Invalidate(Struct, frozen=True):
-    """Remove every value that carries `tag`. With `exact`, values that were gone already do not count."""
+    """Removes all values with `tag`. With `exact`, the count omits lines that had already expired or been
+    invalidated."""
 
     OP: ClassVar[str] = "invalidate"
     ADDED: ClassVar[dict[str, Any]] = {"exact": False}
@@ -153,8 +168,11 @@ class Invalidate(Struct, frozen=True):
 
 
 class Barrier(Struct, frozen=True):
-    """Change nothing, and answer with the entry's cluster time. The answer is withheld until no node can serve a line
-    that was removed before this entry or has expired by that time."""
+    """Changes nothing and returns the entry's cluster time.
+
+    The response is withheld until no node can serve a line that was removed before this entry or has expired by
+    that time.
+    """
 
     OP: ClassVar[str] = "barrier"
     SINCE: ClassVar[int] = 8

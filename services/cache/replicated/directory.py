@@ -1,16 +1,16 @@
-"""Who holds a line, and in which of the MESI states: the transition table, and directories built from it.
+"""Defines the MESI transition table and the directory, which records the holders of a line and their states.
 
-The rule of this file: `TRANSITIONS` is the only place that says how a state changes; everything else looks
-states up in it, and a move that it does not list raises. States are seen from one node:
+Only `TRANSITIONS` defines state changes. A transition that it does not list raises `IllegalTransition`. Each node
+has its own state for a line:
 
-    M  this node wrote last and no other has read since
+    M  this node wrote the line last, and no other node has read it since
     E  only this node holds the line, and it did not write it
     S  several nodes may hold the line
     I  this node does not hold the line
 
-A `Directory` is the immutable set of holders of one line. There are few different ones (one M or one E per
-node, and the sets of sharers), so each is made once, kept by `Directories`, and shared by all lines in that
-situation: a line pays one pointer for it, and a transition is one dictionary look-up.
+A `Directory` is the immutable set of holders of a line. Only a few distinct sets exist: one M and one E per node,
+plus the sets of sharers. `Directories` interns them, so a line needs one pointer, and a transition needs one dict
+lookup.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -26,24 +26,24 @@ S: Final = "S"
 I: Final = "I"  # noqa: E741 - the protocol's own letter
 STATES: tuple[State, ...] = (M, E, S, I)
 
-#: Sorted `(node, state)` pairs; I is absence.
+#: Sorted `(node, state)` pairs. Nodes in state I are omitted.
 Holders = tuple[tuple[str, State], ...]
 
 
 class Event(Enum):
-    """What can happen to a line, seen from one node."""
+    """An event on a line, from the view of one node."""
 
-    #: This node wrote it.
+    #: This node wrote the line.
     OWN_WRITE = "own write"
-    #: Another node wrote it.
+    #: Another node wrote the line.
     OTHER_WRITE = "other write"
-    #: This node read it and no other node holds it.
+    #: This node read the line, and no other node holds it.
     OWN_FILL_ALONE = "own fill, alone"
-    #: This node read it and another node holds it.
+    #: This node read the line, and another node holds it.
     OWN_FILL_SHARED = "own fill, shared"
-    #: Another node, not a holder so far, read it.
+    #: Another node read the line and was not a holder before.
     OTHER_FILL = "other fill"
-    #: It was deleted, expired, evicted or invalidated by a tag.
+    #: The line was deleted, expired, evicted or invalidated by a tag.
     DROP = "drop"
 
 
@@ -75,14 +75,14 @@ TRANSITIONS: Mapping[tuple[State, Event], State] = MappingProxyType(
 
 
 class IllegalTransition(AssertionError):
-    """A state met an event that the protocol rules out: the directory is corrupt."""
+    """An event occurred that the protocol forbids in this state. The directory is corrupt."""
 
     def __init__(self, state: State, event: Event) -> None:
         super().__init__(f"a line in state {state} cannot meet: {event.value}")
 
 
 def next_state(state: State, event: Event) -> State:
-    """The state after `event`. Raises `IllegalTransition` for a pair that the table does not list."""
+    """Returns the state after `event`. Raises `IllegalTransition` if the table does not list the pair."""
     try:
         return TRANSITIONS[state, event]
     except KeyError:
@@ -90,14 +90,14 @@ def next_state(state: State, event: Event) -> State:
 
 
 class Directory:
-    """One set of holders. Made by `Directories` only; two equal ones are the same object."""
+    """A set of holders. `Directories` creates and interns all instances, so equal sets are the same object."""
 
     __slots__ = ("_after_fill", "_after_write", "_registry", "_states", "holders", "lines")
 
     def __init__(self, registry: "Directories", holders: Holders) -> None:
         #: `(node, state)` pairs sorted by node.
         self.holders = holders
-        #: How many lines are in this situation now.
+        #: Number of lines that currently have this directory.
         self.lines = 0
         self._registry = registry
         self._states = dict(holders)
@@ -108,18 +108,17 @@ class Directory:
         return f"Directory({', '.join(f'{node}:{state}' for node, state in self.holders)})"
 
     def state_of(self, node: str) -> State:
-        """The state of the line at `node`."""
         return self._states.get(node, I)
 
     def after_write(self, node: str) -> "Directory":
-        """The directory after `node` wrote the line."""
+        """Returns the directory after `node` has written the line."""
         found = self._after_write.get(node)
         if found is None:
             found = self._after_write[node] = self._step(node, Event.OWN_WRITE, Event.OTHER_WRITE)
         return found
 
     def after_fill(self, node: str) -> "Directory":
-        """The directory after `node` read the line. A holder keeps its state, and so do the others then."""
+        """Returns the directory after `node` has read the line. No state changes if `node` is already a holder."""
         found = self._after_fill.get(node)
         if found is None:
             found = self._after_fill[node] = self._filled(node)
@@ -134,25 +133,26 @@ class Directory:
         return self._step(node, own, Event.OTHER_FILL)
 
     def _step(self, node: str, own: Event, other: Event) -> "Directory":
-        """Show every holder and `node` its event and collect who holds the line afterwards."""
+        """Applies the event `own` to `node` and `other` to all other holders. Returns the resulting directory."""
         after = {holder: next_state(state, other) for holder, state in self.holders if holder != node}
         after[node] = next_state(self.state_of(node), own)
         return self._registry.of((holder, state) for holder, state in after.items() if state != I)
 
 
 class Directories:
-    """Every directory that one machine has met, each once."""
+    """Interns the directories of one state machine."""
 
     def __init__(self) -> None:
         self._known: dict[Holders, Directory] = {}
-        #: Nobody holds the line.
+        #: The directory without holders.
         self.empty = self.of(())
 
     def __iter__(self) -> Iterator[Directory]:
         return iter(self._known.values())
 
     def of(self, holders: Iterable[tuple[str, State]]) -> Directory:
-        """The directory with these holders, in any order. Asserts that an M or an E stands alone."""
+        """Returns the directory with these holders, given in any order. Asserts that an M or E holder is the only
+        one."""
         key = tuple(sorted((node, state) for node, state in holders))
         found = self._known.get(key)
         if found is None:
@@ -163,7 +163,7 @@ class Directories:
         return found
 
     def census(self, node: str) -> dict[State, int]:
-        """How many lines `node` holds in each of M, E and S, and how many only others or nobody (I)."""
+        """Counts the lines by their state at `node`. I counts the lines that `node` does not hold."""
         counted = dict.fromkeys(STATES, 0)
         for directory in self._known.values():
             counted[directory.state_of(node)] += directory.lines

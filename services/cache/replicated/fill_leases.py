@@ -1,11 +1,13 @@
-"""Leases to fill an absent key, so that one caller computes its value while the others wait ("Scaling Memcache at
-Facebook", section 3.2.1).
+"""Implements fill leases: one caller computes the value of a missing key while the other callers wait.
 
-The rule of this file: a key has at most one lease, and whoever presents its token may fill only as long as nothing
-happened in between that could have made the value old. A write or a removal of the key ends the lease. An
-invalidation of a tag cannot know which values under way will carry it, so it is remembered for as long as a lease
-that is older runs, and compared with the tags that the fill brings. Time is cluster time; a token is the log index
-of the entry that took the lease, so it rises.
+See "Scaling Memcache at Facebook", section 3.2.1.
+
+A key has at most one lease. Its token permits a write only if nothing has happened that could make the computed
+value stale. A write or removal of the key ends the lease. The tags of a value are unknown while it is being
+computed. So a tag invalidation is remembered while an older lease exists, and is compared with the tags of the
+write.
+
+Times are cluster time. A token is the log index of the entry that took the lease, so tokens increase.
 """
 
 from collections import OrderedDict
@@ -17,11 +19,10 @@ import msgspec
 
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
-#: Maximum number of node boots, besides the last one, that are told of a lease. Further ones learn only that the key
-#: is being filled.
+#: Maximum number of additional node boots that can have the same lease. Further nodes get a `filling` result.
 TOLD_BESIDE_MAX = 16
 
-#: Invalidated tags that are remembered one by one; with more, older leases may not fill anything with tags.
+#: Maximum number of remembered tag invalidations. After an overflow, older leases cannot write values with tags.
 INVALIDATED_MAX = 10_000
 
 
@@ -29,40 +30,43 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
     """One caller's right to fill one key."""
 
     key: str
-    #: Log index of the entry that took it.
+    #: Log index of the entry that took the lease.
     token: int
-    #: Cluster time from which on it has ended, milliseconds.
+    #: Cluster time at which the lease ends, in milliseconds.
     expires_at: int
     #: Bucket in `Deadlines`.
     sweep_at: int
-    #: The boot of the node for whose client it was taken, or which asked for it last with its claim.
+    #: The node boot (one process run) to which the lease was last granted.
     asker: str
-    #: Log index of the entry that told it last.
+    #: Log index of the entry that last granted the lease.
     told: int
-    #: `Idempotency-Key` of the request that took it; empty where that had none.
+    #: `Idempotency-Key` of the request that took the lease, or empty.
     claim: str = ""
-    #: `(asker, told)` of other boots of nodes that were told it before and have not given it back, oldest first: the
-    #: request came to each of them, and any of them may have passed it on. Only where `Fill.beside` said so.
+    #: `(asker, told)` of other node boots that got the lease earlier and have not returned it, oldest first. The
+    #: request reached each of them, so any of them may have passed the lease to the client. Requires `Fill.beside`.
     beside: tuple[tuple[str, int], ...] = ()
 
     def is_of(self, asker: str, claim: str) -> bool:
-        """Whether this is the lease of who asks. A node's boot without a claim may be told of it again: the answer
-        may have been lost on the way, and only that node knows whether."""
+        """Returns whether the lease belongs to the requester.
+
+        Without a claim, the same node boot may get the lease again. The first result may have been lost, and only
+        that node knows.
+        """
         return claim == self.claim and (claim != "" or asker == self.asker)
 
     def told_to(self, asker: str) -> int | None:
-        """Log index of the entry that told it to that boot of a node last; None: it has none of it, or no more."""
+        """Returns the log index of the last grant to `asker`, or None if `asker` does not have the lease."""
         return self.told if asker == self.asker else dict(self.beside).get(asker)
 
 
 class FillLeases:
-    """All leases of one machine."""
+    """The fill leases of one state machine."""
 
     def __init__(self) -> None:
-        #: Ended by their time or not. Oldest first, so tokens rise.
+        #: Oldest first, so tokens increase. Includes expired leases that have not been swept yet.
         self.by_key: OrderedDict[str, FillLease] = OrderedDict()
         self.deadlines = Deadlines()
-        #: Tag -> log index of its last invalidation, lowest index first; those that some lease is older than.
+        #: Tag -> log index of its last invalidation, lowest index first. Kept only while an older lease exists.
         self._invalidated: OrderedDict[str, int] = OrderedDict()
         #: Invalidations up to this index may have been forgotten.
         self._forgotten_index = 0
@@ -71,7 +75,7 @@ class FillLeases:
         return len(self.by_key)
 
     def of(self, key: str, time_ms: int) -> FillLease | None:
-        """The lease of `key`, where it has not ended by that time."""
+        """Returns the lease of `key`, or None if there is no valid lease at `time_ms`."""
         lease = self.by_key.get(key)
         return None if lease is None or lease.expires_at <= time_ms else lease
 
@@ -85,8 +89,11 @@ class FillLeases:
         return lease
 
     def tell_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
-        """The entry at `index` tells of the lease once more: its time stays, and who gives back what it was told
-        earlier gives back nothing. `beside`: others who were told keep theirs. None: too many have."""
+        """Grants the lease to `asker` again, in the entry at `index`. The expiry does not change.
+
+        A later return of an earlier grant to `asker` has no effect. With `beside`, the previous node also keeps the
+        lease. Returns None if too many nodes would have it.
+        """
         others = tuple(each for each in lease.beside if each[0] != asker)
         if beside and asker != lease.asker:
             others = (*others, (lease.asker, lease.told))
@@ -96,7 +103,7 @@ class FillLeases:
         return lease
 
     def give_back(self, lease: FillLease, told: int) -> bool:
-        """Whoever was told the lease by the entry at `told` does not have it. True: so nobody has it."""
+        """Removes the grant that was made at the given log index. Returns True if no other grant remains."""
         having = [each for each in (*lease.beside, (lease.asker, lease.told)) if each[1] != told]
         if not having:
             return True
@@ -105,7 +112,7 @@ class FillLeases:
         return False
 
     def end(self, key: str) -> bool:
-        """Whether there was a lease of `key`, ended or not."""
+        """Removes the lease of `key`. Returns whether there was a lease, expired or not."""
         lease = self.by_key.pop(key, None)
         if lease is None:
             return False
@@ -114,14 +121,14 @@ class FillLeases:
         return True
 
     def may_fill(self, key: str, token: int, tags: Iterable[str], time_ms: int) -> bool:
-        """Whether a value with these tags, computed under the lease of that token, may be stored."""
+        """Returns whether a value with `tags` that was computed under the lease `token` may be stored."""
         lease = self.of(key, time_ms)
         if lease is None or lease.token != token:
             return False
         return all(max(self._forgotten_index, self._invalidated.get(tag, 0)) < token for tag in tags)
 
     def on_invalidated(self, tag: str, index: int) -> None:
-        """A tag was invalidated: a value that is being computed and will carry it is old already."""
+        """Records a tag invalidation. It makes stale all values with this tag that are being computed."""
         if not self.by_key:
             return
         self._invalidated[tag] = index
@@ -130,7 +137,7 @@ class FillLeases:
             _, self._forgotten_index = self._invalidated.popitem(last=False)
 
     def pop_due(self, time_ms: int) -> str | None:
-        """End a lease whose bucket is due and return its key; None where none is."""
+        """Ends one lease whose bucket is due and returns its key. Returns None if no lease is due."""
         key = self.deadlines.pop_due(time_ms)
         if key is not None:
             self.end(key)
@@ -139,8 +146,7 @@ class FillLeases:
     # Snapshots
 
     def rows(self) -> Iterator[list[Any]]:
-        """`["lease", ...]` and `["invalidated", tag, index]`, oldest first: those of this moment, made as they are
-        asked for."""
+        """Returns the snapshot rows, oldest first. The state is captured now, and the rows are built lazily."""
         leases, invalidated = list(self.by_key.values()), list(self._invalidated.items())
         forgotten = [["forgotten", self._forgotten_index]] if self._forgotten_index else []
         return chain(
@@ -148,7 +154,7 @@ class FillLeases:
         )
 
     def restore_row(self, row: list[Any]) -> None:
-        """One of `rows`, in their order."""
+        """Restores one row. Rows must arrive in the order of `rows`."""
         table, *fields = row
         if table == "lease":
             lease = _lease_in(fields)
@@ -161,7 +167,7 @@ class FillLeases:
             (self._forgotten_index,) = fields
 
     def _forget_invalidated(self) -> None:
-        """Forget what no lease is older than."""
+        """Discards the tag invalidations that are older than every lease."""
         oldest = next(iter(self.by_key.values())).token if self.by_key else None
         while self._invalidated:
             tag, index = next(iter(self._invalidated.items()))
@@ -171,7 +177,7 @@ class FillLeases:
 
 
 def _row(lease: FillLease) -> list[Any]:
-    """What holds for none of its fields is left out, as the versions before wrote it."""
+    """Returns the snapshot fields of a lease. Omits trailing defaults, which keeps the format of older releases."""
     row = [lease.key, lease.token, lease.expires_at, lease.sweep_at, lease.asker]
     if lease.beside:
         return [*row, lease.told, lease.claim, lease.beside]

@@ -1,8 +1,8 @@
-"""The answer to the last commit of each sender, so that a commit whose outcome is unknown can be sent again.
+"""Stores the result of each sender's last commit, so that a commit with an unknown outcome can be retried.
 
-A sender numbers its commits and sends the next one only after it knows the outcome of the last. So one answer per
-sender is enough, and a copy that arrives late is recognized by its number. (Ongaro's dissertation, section 6.3, calls
-this a session.)
+A sender numbers its commits, and sends the next commit only after it knows the outcome of the previous one. So one
+result per sender is enough, and a late duplicate is recognized by its number. Section 6.3 of Ongaro's dissertation
+calls this a session.
 """
 
 from collections import OrderedDict
@@ -11,33 +11,32 @@ from typing import Any
 
 from msgspec import Struct
 
-#: Maximum number of senders. Each run of a node has about ten. The one without a commit for the longest time is
-#: forgotten first.
+#: Maximum number of senders. Each boot of a node has about ten. The least recently active sender is evicted.
 SENDERS_MAX = 1000
 
-#: The answer to a commit that is older than the last one of its sender. Its sender does not wait for it anymore.
+#: The result of a commit that is older than its sender's last commit. The sender no longer waits for it.
 _LATE = {"ok": False, "reason": "overloaded", "detail": "This commit was replaced by a later one."}
 
-#: Topic in `context.events` of one `Committed` for each commit with a sender.
+#: Event topic: one `Committed` for each commit that has a sender.
 COMMITTED_TOPIC = "cache.committed"
 
 
 class Committed(Struct, frozen=True, gc=False):
-    """The result of a commit. `lost_key` is the key that had another version; empty if there was none."""
+    """The outcome of a commit. `lost_key` is the key that failed the version check, or empty."""
 
     sender: str
     lost_key: str
 
 
 class LastCommits:
-    """See the module."""
+    """The number and result of the last commit of each sender."""
 
     def __init__(self) -> None:
-        #: Sender -> (number, answer), oldest commit first.
+        #: Sender -> (number, result), oldest commit first.
         self._rows: OrderedDict[str, tuple[int, dict[str, Any]]] = OrderedDict()
 
     def find(self, sender: str, number: int) -> dict[str, Any] | None:
-        """The answer to a commit that was applied before; None if it is new."""
+        """Returns the result of a commit that was already applied, or None if the commit is new."""
         last, answer = self._rows.get(sender, (0, {}))
         if number > last:
             return None
@@ -50,7 +49,7 @@ class LastCommits:
             self._rows.popitem(last=False)
 
     def rows(self) -> Iterator[list[Any]]:
-        """`["commit", sender, number, answer]`, oldest first."""
+        """Returns the snapshot rows, oldest first."""
         return (["commit", sender, *row] for sender, row in tuple(self._rows.items()))
 
     def restore_row(self, row: list[Any]) -> None:

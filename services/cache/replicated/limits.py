@@ -1,15 +1,14 @@
-"""Every limit of the cache that its replicas share.
+"""Defines the replicated limits of the cache (see `services.replicated.limits`).
 
-The rule of the file: `LIMITS` are replicated (see `services.replicated.limits`): the log decides what is evicted,
-so all nodes must reckon with the same numbers. How many lines a node answers from memory is a setting of its own
-(`held.py`).
+Eviction is part of applying the log, so all replicas must use the same limits. The number of lines that a node
+serves from its own memory is a separate, local setting (`services.cache.local.held`).
 """
 
 from mufakat_server.services.replicated.limits import Limit
 
-#: Bytes that a line takes beside its texts and its value: record, deadline, and its places in the tables. Measured.
+#: Measured memory overhead per line, excluding key, value and tags: the object, its deadline and its table slots.
 LINE_OVERHEAD_BYTES = 350
-#: The same for each tag of a line, and for each different tag that lines carry.
+#: Overhead per tag on a line, and per distinct tag.
 LINE_TAG_OVERHEAD_BYTES = 64
 TAG_OVERHEAD_BYTES = 640
 

@@ -1,14 +1,14 @@
-"""The nouns of the machine: a line, a transition, and how lines are written into a snapshot.
+"""Defines cache lines, the events of the state machine, and the snapshot format of lines.
 
-The rule of this file: plain data, and the one place where the snapshot's rows are laid out:
+A snapshot has these rows:
 
     ["machine", time_ms, evicted, expired]
-    ["dead", tag, index]                                                one per generation of `Tags` to be swept
-    ["commit", ...], ["removals", ...], ["script", ...]                 see `LastCommits`, `Removals`, `Scripts`
-    ["lease", ...], ["invalidated", ...], ["forgotten", ...]            see `FillLeases.rows`
-    ["directory", node, state, node, state, ...]                        one per set of holders, numbered from 0
-    ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]           one per line
-    ["pinned", ...]                                       the same of each that is never evicted, behind the others
+    ["dead", tag, index]                                        one per unswept generation, see `Tags`
+    ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
+    ["lease", ...], ["invalidated", ...], ["forgotten", ...]    see `FillLeases.rows`
+    ["directory", node, state, node, state, ...]                one per set of holders, numbered from 0
+    ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]
+    ["pinned", ...]                                             same fields as "line", after all "line" rows
 """
 
 from collections.abc import Iterable, Iterator
@@ -23,31 +23,33 @@ from mufakat_server.services.replicated.limits import text_bytes
 
 
 class Line(msgspec.Struct, frozen=True, gc=False):
-    """One key's row. Never changed in place. (`gc=False`: it refers to nothing that refers back, and a
-    million of them would make every full garbage collection stop the loop.)"""
+    """An immutable cache line: one key with its value and metadata.
+
+    `gc=False` is safe because lines form no reference cycles. Tracking a million lines would make every full
+    garbage collection block the event loop.
+    """
 
     key: str
     #: Raw JSON.
     value: bytes
     #: Log index of the last write.
     version: int
-    #: Log index of the last write or fill; the least is evicted first.
+    #: Log index of the last write or fill. The line with the lowest index is evicted first.
     touched: int
-    #: Cluster time from which on the line is gone, milliseconds; None where it never expires.
+    #: Cluster time at which the line expires, in milliseconds, or None.
     expires_at: int | None
-    #: Bucket in `Deadlines`; None where it never expires.
+    #: Bucket in `Deadlines`, or None if the line never expires.
     sweep_at: int | None
     directory: Directory
-    #: What it can be invalidated by.
     tags: tuple[str, ...] = ()
 
     def is_live(self, time_ms: int) -> bool:
-        """Whether the line has not expired at this cluster time. Hot paths compare `expires_at` to save the call."""
+        """Returns True if the line has not expired at this cluster time. Hot paths inline this check."""
         return self.expires_at is None or self.expires_at > time_ms
 
     @property
     def counted_bytes(self) -> int:
-        """What the line counts for against the bytes that the store may hold."""
+        """The bytes that this line counts against `bytes_max`."""
         key = self.key
         size = LINE_OVERHEAD_BYTES + (len(key) if key.isascii() else text_bytes(key)) + len(self.value)
         if self.tags:
@@ -58,12 +60,12 @@ class Line(msgspec.Struct, frozen=True, gc=False):
 
 
 class Transition(msgspec.Struct, frozen=True, gc=False):
-    """What one entry did to one line, for this node's listeners."""
+    """Event: a log entry changed one line."""
 
     key: str
     #: `write`, `fill`, `delete`, `expire`, `evict` or `invalidate`.
     cause: str
-    #: Version before and after; 0 where there was or is no value.
+    #: Versions before and after the change. 0 means that the key is missing.
     version_before: int
     version_after: int
     before: Directory
@@ -74,9 +76,11 @@ class Transition(msgspec.Struct, frozen=True, gc=False):
 
 
 class Answered(msgspec.Struct, frozen=True, gc=False):
-    """An entry has an answer about these keys: it must not be given before nobody can serve anything older of
-    them. `writer` is the node that wrote them, which holds its own answer back until it has applied the entry;
-    empty where the entry only read, deleted or refused."""
+    """Event: an entry produced a result about `keys`. The leader withholds it while a node may serve older values.
+
+    `writer` is the node that wrote the keys. That node responds only after it has applied the entry. `writer` is
+    empty if the command was a read or a deletion, or was rejected.
+    """
 
     index: int
     keys: tuple[str, ...]
@@ -84,34 +88,35 @@ class Answered(msgspec.Struct, frozen=True, gc=False):
 
 
 class Invalidated(msgspec.Struct, frozen=True, gc=False):
-    """An entry made every line with a tag worthless, at once and for good; the transitions of the lines follow as
-    they are met or swept."""
+    """Event: an entry invalidated all lines with a tag, immediately and permanently.
+
+    The transitions of the lines follow later, when the lines are accessed or swept.
+    """
 
     tag: str
     #: Log index of the entry.
     index: int
-    #: The nodes that held a line of it.
+    #: The nodes that held a line with the tag.
     holders: tuple[str, ...]
     lines: int
 
 
 class Statistics(msgspec.Struct, frozen=True):
-    """Figures of one machine."""
+    """Sizes and counters of one state machine."""
 
     lines: int
     bytes: int
     evicted: int
     expired: int
-    #: Different tags that lines carry.
+    #: Number of distinct tags in use.
     tags: int = 0
-    #: Absent keys that somebody has the lease to fill.
     fill_leases: int = 0
 
 
 def encode_lines(
     directories: list[Directory], lines: list[Line], pinned: list[Line]
 ) -> Iterator[list[Any]]:
-    """The rows of all lines; `directories` are all that they refer to, in a fixed order."""
+    """Yields the snapshot rows of all lines. `directories` lists the directories that they use, in a fixed order."""
     number_of: dict[Directory, int] = {}
     for number, directory in enumerate(directories):
         number_of[directory] = number
@@ -124,7 +129,7 @@ def encode_lines(
 
 
 def decode_lines(records: Iterable[list[Any]], registry: Directories) -> Iterator[tuple[Line, bool]]:
-    """What `encode_lines` wrote, with directories of `registry`: each line, and whether it is pinned."""
+    """Decodes the rows of `encode_lines` and yields `(line, is_pinned)`. Interns the directories in `registry`."""
     directories: list[Directory] = []
     for table, *row in records:
         if table in ("line", "pinned"):

@@ -1,8 +1,8 @@
-"""Texts in the order in which they came, with calls that are short however many there are.
+"""Provides an insertion-ordered collection of string keys that never pauses for a large resize.
 
-A dict keeps this order, too. But it moves all its items when it grows: with 700,000 of them this takes 50 to 100 ms,
-in which a node does nothing else. So a long order is cut into pieces, each from some index of the log on. Whoever
-asks for a text says at which index it was added.
+A dict also keeps insertion order, but it copies all items when it grows. With 700,000 items, that blocks the node
+for 50 to 100 ms. This collection is split into chunks, and each chunk covers a range of log indexes. To remove a
+key, the caller passes the log index at which the key was added.
 """
 
 from bisect import bisect_right
@@ -12,24 +12,24 @@ from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
-#: Texts of one piece, after which the next entry begins another one. The first text of a piece is looked for behind
-#: all that were removed before it.
+#: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks keep `first` fast, because a
+#: dict skips all emptied slots to find its first key.
 PIECE_MAX = 2_048
 
 
 class LongOrder(Generic[Value]):
-    """Values by text, in the order in which they were added.
+    """Maps string keys to values, in insertion order.
 
     Args:
-        first: those that are there already.
-        last: the highest index at which one of these was added.
+        first: the initial items.
+        last: the highest log index at which an initial item was added.
     """
 
     __slots__ = ("_begins", "_last", "_pieces", "length")
 
     def __init__(self, first: dict[str, Value] | None = None, last: int = 0) -> None:
         self._pieces: list[dict[str, Value]] = [{} if first is None else first]
-        #: The least index of each piece.
+        #: The lowest log index of each chunk.
         self._begins = [0]
         self._last = last
         self.length = len(self._pieces[0])
@@ -38,11 +38,11 @@ class LongOrder(Generic[Value]):
         return self.length
 
     def __iter__(self) -> Iterator[str]:
-        """Nothing may be changed meanwhile."""
+        """Iterates over the keys. The collection must not change during the iteration."""
         return chain.from_iterable(self._pieces)
 
     def add(self, index: int, key: str, value: Value) -> None:
-        """Add a text that is not there. No index is lower than one before."""
+        """Adds a new key. `index` must not be lower than in any earlier call."""
         piece = self._pieces[-1]
         if index > self._last:
             self._last = index
@@ -52,32 +52,32 @@ class LongOrder(Generic[Value]):
         self.length += 1
 
     def discard(self, index: int, key: str) -> None:
-        """Remove a text that was added at this index, if it is there."""
+        """Removes a key that was added at log index `index`, if present."""
         piece = self._pieces[bisect_right(self._begins, index) - 1]
         if key in piece:
             del piece[key]
             self.length -= 1
 
     def first(self) -> Value:
-        """The value that was added first. There is one."""
+        """Returns the oldest value. The collection must not be empty."""
         while not self._pieces[0]:
-            # The next piece begins where this one did.
+            # The next chunk takes over the start index of the removed chunk.
             del self._pieces[0], self._begins[1]
         return next(iter(self._pieces[0].values()))
 
     def pop_last(self) -> str:
-        """Remove and return the text that was added last. There is one."""
+        """Removes and returns the newest key. The collection must not be empty."""
         while not self._pieces[-1]:
             del self._pieces[-1], self._begins[-1]
         self.length -= 1
         return self._pieces[-1].popitem()[0]
 
     def values(self) -> list[Value]:
-        """A copy, in order."""
+        """Returns a list of the values in insertion order."""
         return [*chain.from_iterable(map(dict.values, self._pieces))]
 
     def _begin(self, index: int) -> dict[str, Value]:
-        """Begin a piece. Two neighbours that have become short are joined, so there are few of them."""
+        """Starts a new chunk. Also merges one pair of small adjacent chunks, to keep the number of chunks low."""
         pieces, begins = self._pieces, self._begins
         for place in range(len(pieces) - 1):
             if len(pieces[place]) + len(pieces[place + 1]) <= PIECE_MAX:
@@ -89,12 +89,12 @@ class LongOrder(Generic[Value]):
         return pieces[-1]
 
 
-#: Texts alone. Most sets are short, and a dict is enough for them.
+#: An ordered set of keys. Most sets are small, and a plain dict is enough for them.
 Texts = dict[str, None] | LongOrder[None]
 
 
 def add_text(texts: Texts, index: int, key: str) -> Texts:
-    """Add a text that is not there. Returns the set to go on with."""
+    """Adds a new key. Returns the set to use from now on, which may be a new object."""
     if isinstance(texts, LongOrder):
         texts.add(index, key, None)
         return texts
@@ -103,7 +103,7 @@ def add_text(texts: Texts, index: int, key: str) -> Texts:
 
 
 def discard_text(texts: Texts, index: int, key: str) -> None:
-    """Remove a text that was added at this index, if it is there."""
+    """Removes a key that was added at log index `index`, if present."""
     if isinstance(texts, LongOrder):
         texts.discard(index, key)
     else:
@@ -111,5 +111,5 @@ def discard_text(texts: Texts, index: int, key: str) -> None:
 
 
 def pop_last_text(texts: Texts) -> str:
-    """Remove and return the text that was added last. There is one."""
+    """Removes and returns the newest key. The set must not be empty."""
     return texts.pop_last() if isinstance(texts, LongOrder) else texts.popitem()[0]

@@ -1,9 +1,9 @@
-"""The cache's state machine: what each command does to the lines, a pure function of the log.
+"""Implements the cache's state machine, which applies commands deterministically.
 
-The rule of this file: a command looks at a line through `_live` first, so that nobody meets one that is gone, and
-changes it through `services.cache.replicated.store` alone. Each command ends with one `Answered` in
-`context.events`: the leader holds its answer for as long as somebody may serve something older of the keys that it
-names.
+A command reads lines through `_live`, so it never sees an expired or invalidated line. It changes lines only
+through the methods of `services.cache.replicated.store`. Each command ends by adding one `Answered` event to
+`context.events`. The leader uses this event to withhold the response while a node may still serve an older value of
+the command's keys.
 """
 
 import re
@@ -35,48 +35,47 @@ from mufakat_server.services.cache.replicated.line import Answered, Line
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 from mufakat_server.services.cache.replicated.store import LEASE_TOLD_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
 
-#: Range of a number that `Incr` counts in.
+#: Range of the integers that `Incr` supports.
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
 
-#: Topic in `context.events` of one `Answered` for each command.
+#: Event topic: one `Answered` for each command.
 ANSWER_TOPIC = "cache.answer"
-#: Topic of `(index, nodes)` for each `Barrier`, with the nodes that hold any line.
+#: Event topic: `(index, nodes that hold any line)` for each `Barrier`.
 BARRIER_TOPIC = "cache.barrier"
-#: The answer to a `Barrier` waits under this name. No key has it, because keys have no control characters.
+#: The special key on which a `Barrier` waits. Real keys cannot contain control characters.
 BARRIER_KEY = "\1"
 
-#: Commands that make a node the owner of what it wrote.
+#: Commands that give the writing node state M.
 WRITES = (Put, PutMany, Commit, Incr)
 
-#: Commands with a `key`.
+#: Commands that have a `key` field.
 OF_ONE_KEY = (Put, Fill, Delete, Incr)
 
-#: Earlier writes' evictions are under way and too far behind; nothing was done.
+#: The result of a write that is rejected because eviction is too far behind.
 _CROWDED = {
     "ok": False,
     "reason": "overloaded",
     "detail": "The cache is removing old lines to make room for large ones; try again in a moment.",
 }
 
-#: Key, value, expiry and tags of a line that a commit writes, and whether it is pinned.
+#: `(key, value, expires_at, tags, is_pinned)` of a line that a commit writes.
 Written = tuple[str, bytes, int | None, tuple[str, ...], bool]
 
-#: `detail` of a refusal to pin more.
+#: `detail` of the error for too many pinned lines.
 _PINNED_FULL = "Pinned lines may take half of this limit, and do; wait until some expire, or raise it."
 
 _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 
 
 class CacheMachine(LineStore):
-    """The cache as a pure function of its log."""
+    """The replicated state machine of the cache."""
 
     COMMANDS: tuple[type, ...] = (
         Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier,
     )  # fmt: skip
 
     def __init__(self, **limits: int) -> None:
-        """See `LineStore`."""
         super().__init__(**limits)
         self._handlers: dict[type, Callable[[ApplyContext, Any], dict[str, Any]]] = {
             Put: self._put,
@@ -92,8 +91,10 @@ class CacheMachine(LineStore):
         }
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
-        """Carry out one command. Values in the answer are raw JSON bytes, under `val`; the answer to
-        `FillMany` has one such answer per key under `items`."""
+        """Applies one command and returns its result.
+
+        `val` in a result is raw JSON bytes. The result of `FillMany` has one result per key in `items`.
+        """
         handler = self._handlers[type(command)]
         keys = keys_of(command)
         self._sweep(context, len(keys))
@@ -103,20 +104,20 @@ class CacheMachine(LineStore):
         return answer
 
     def may_share(self, command: Any) -> bool:
-        """None: the version of a value is the index of its entry."""
+        """Commands never share a log entry, because the version of a value is the index of its entry."""
         return False
 
     def kept(self, answer: dict[str, Any]) -> dict[str, Any]:
-        """All of it."""
+        """Returns the part of a result to store for an idempotency key. The cache stores all of it."""
         return answer
 
     def repeat(self, context: ApplyContext, command: Any, kept: dict[str, Any]) -> dict[str, Any]:
-        """An earlier answer to this very command is given again: it speaks of the same keys."""
+        """Returns the stored result of a retried command. The response waits on the same keys as the first one."""
         context.events.append((ANSWER_TOPIC, Answered(context.index, keys_of(command), "")))
         return kept
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Let cluster time reach the entry's; see `LineStore`. Little is swept where a command follows."""
+        """Advances cluster time to the entry's time and sweeps dead lines. Sweeps less if a command follows."""
         self._sweep(context, SWEPT_PER_ENTRY_MAX if command is None else len(keys_of(command)))
 
     # Writing
@@ -172,7 +173,7 @@ class CacheMachine(LineStore):
             self._evict(context)
         return {"ok": True, "value": number, "version": context.index, "state": M}
 
-    # Several changes
+    # Commits
 
     def _commit_once(self, context: ApplyContext, command: Commit) -> dict[str, Any]:
         if not command.sender:
@@ -183,9 +184,9 @@ class CacheMachine(LineStore):
         for text in command.scripts:
             self.scripts.load(text)
         answer = self._commit(context, command)
-        # The sender may get this answer much later, and has to find out which keys have expired by then.
+        # The sender may get this result much later, and must find out which keys have expired since.
         answer["time_ms"] = context.time_ms
-        # Without the state: an answer that is given again does not make the sender the owner once more.
+        # Omit `state`, because a repeated result does not give the sender state M again.
         kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
         self._last_commits.keep(command.sender, command.number, kept)
         context.events.append((COMMITTED_TOPIC, Committed(command.sender, answer.get("key", ""))))
@@ -228,7 +229,7 @@ class CacheMachine(LineStore):
         return {"ok": True, "version": context.index, "state": M if written else I, "found": found}
 
     def _changed(self, change: Change, line: Line | None) -> Written | None:
-        """What the change writes in the place of `line`; None if it writes nothing."""
+        """Returns the fields of the line that replaces `line`, or None if the change writes nothing."""
         key, value, ttl_ms, tags, is_pinned = change
         if value is None or (value == KEEP_VALUE and line is None):
             return None
@@ -287,8 +288,10 @@ class CacheMachine(LineStore):
         return {"hit": True, "val": line.value, "state": state, "version": line.version, "source": "fill"}
 
     def _lease(self, context: ApplyContext, command: Fill, absent: dict[str, Any]) -> dict[str, Any]:
-        """The answer about an absent key to somebody who would fill it: whose lease it is already is told of it
-        again (`FillLease.is_of`)."""
+        """Grants the fill lease of a missing key, or reports `filling` if another caller has it.
+
+        A requester that already has the lease gets it again (`FillLease.is_of`).
+        """
         leases = self._fill_leases
         asker, claim = intern(command.asker), command.claim or ""
         lease = leases.of(command.key, context.time_ms)
@@ -319,7 +322,11 @@ class CacheMachine(LineStore):
         return {"ok": True}
 
     def _may_fill(self, context: ApplyContext, key: str, token: int, tags: tuple[str, ...]) -> bool:
-        """Whether the lease still stands. A value that is too old for its tags ends it: another is to compute."""
+        """Returns whether the lease `token` permits the write.
+
+        If one of the tags was invalidated in the meantime, ends the lease so that another caller computes the
+        value.
+        """
         if self._fill_leases.may_fill(key, token, tags, context.time_ms):
             return True
         if self.lease_token(key) == token:
@@ -328,7 +335,7 @@ class CacheMachine(LineStore):
 
 
 def keys_of(command: Any) -> tuple[str, ...]:
-    """The keys that a command names; for a tag, the name under which all its lines are waited for."""
+    """Returns the keys on which the response to a command waits. Tags and barriers have special keys."""
     if isinstance(command, OF_ONE_KEY):
         return (command.key,)
     if isinstance(command, PutMany):
@@ -341,17 +348,17 @@ def keys_of(command: Any) -> tuple[str, ...]:
         return (tag_key(command.tag),)
     if isinstance(command, Barrier):
         return (BARRIER_KEY,)
-    # Of leases that are given back: the answer shows nothing of any line.
+    # The result of `ReturnLeases` reveals nothing about any line.
     return ()
 
 
 def tag_key(tag: str) -> str:
-    """What stands for a tag among keys. No key is called so: names hold no control characters."""
+    """Returns the special key that represents a tag. Real keys cannot contain control characters."""
     return "\0" + tag
 
 
 def _version(line: Line | None) -> int:
-    """The version that `if_version` is compared with; 0 where the key is absent."""
+    """Returns the version to compare with `if_version`, which is 0 for a missing key."""
     return 0 if line is None else line.version
 
 

@@ -1,8 +1,7 @@
-"""Pinned lines: locks and claims, which somebody relies on until they expire. They are never evicted.
+"""Stores pinned lines, which are never evicted. Clients rely on them until they expire, for example as locks.
 
-The rule of this file: pinned lines stand in a table of their own and not in the recency order, so that an eviction
-passes by none of them, however many there are. They take no more than their share of the store, because a write must
-find something to evict.
+Pinned lines have their own table outside the LRU order, so eviction never has to skip them. They may use only part
+of the store, because a write must always find a line to evict.
 """
 
 from collections.abc import Iterable, Mapping
@@ -10,16 +9,16 @@ from collections.abc import Iterable, Mapping
 from mufakat_server.services.cache.replicated.limits import TAG_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.line import Line
 
-#: Pinned lines may take one part in so many of `lines_max` and of `bytes_max`.
+#: Pinned lines may use at most `lines_max` and `bytes_max` divided by this number.
 PINNED_SHARE = 2
 
 
 class PinnedLines:
-    """All of one store."""
+    """The pinned lines of one store."""
 
     def __init__(self) -> None:
         self.by_key: dict[str, Line] = {}
-        #: Sum of `_bytes_of` over all of them.
+        #: Sum of `_bytes_of` over all pinned lines.
         self._bytes = 0
 
     def add(self, line: Line) -> None:
@@ -30,8 +29,11 @@ class PinnedLines:
         self._bytes -= _bytes_of(self.by_key.pop(key))
 
     def lacks(self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line]) -> str | None:
-        """The limit whose share would be passed if `keys` were written, and of them the lines in `pinned` were pinned
-        then. What takes no more than now is let pass: a limit may have been lowered."""
+        """Returns the name of the limit whose quota for pinned lines a commit would exceed, or None.
+
+        The commit changes `keys` and pins the lines in `pinned`. A commit that does not increase the usage is
+        always allowed, because a limit may have been lowered.
+        """
         replaced = [self.by_key[key] for key in keys if key in self.by_key]
         written = list(pinned)
         more_bytes = sum(map(_bytes_of, written)) - sum(map(_bytes_of, replaced))
@@ -44,5 +46,5 @@ class PinnedLines:
 
 
 def _bytes_of(line: Line) -> int:
-    """What the line counts for where no other carries its tags."""
+    """Returns the counted size of the line, assuming that no other line has its tags."""
     return line.counted_bytes + TAG_OVERHEAD_BYTES * len(line.tags)

@@ -1,4 +1,4 @@
-"""The lines that may be evicted, by key and in the order of their last use."""
+"""Stores the evictable lines by key and in LRU order."""
 
 from bisect import bisect_right
 
@@ -8,21 +8,20 @@ from mufakat_server.services.cache.replicated.long_order import PIECE_MAX, LongO
 
 
 class RecentLines(LongOrder[Line]):
-    """All of one store, least recently used first. A line is used when it is written or filled."""
+    """The evictable lines of one store, least recently used first. A write or a fill counts as a use."""
 
     __slots__ = ("parts",)
 
     def __init__(self) -> None:
         super().__init__()
-        #: As those of a `TextDict`.
+        #: The lines by key, sharded as in `TextDict`.
         self.parts = TextDict[Line]().parts
 
     def get(self, key: str) -> Line | None:
         return self.parts[hash(key) & PART_MASK].get(key)
 
     def put(self, line: Line, before: Line | None) -> None:
-        """Add the line that was used last, in the place of `before`. (Each write and fill comes here. So this does
-        what `discard` and `add` do without further calls.)"""
+        """Adds `line` as the most recently used line, replacing `before`. Hot path: inlines `discard` and `add`."""
         key, index = line.key, line.touched
         self.parts[hash(key) & PART_MASK][key] = line
         if before is None:
@@ -37,7 +36,7 @@ class RecentLines(LongOrder[Line]):
         piece[key] = line
 
     def remove(self, line: Line) -> None:
-        """Remove a line that is there."""
+        """Removes a line, which must be present."""
         key = line.key
         del self.parts[hash(key) & PART_MASK][key]
         self.discard(line.touched, key)

@@ -1,23 +1,24 @@
-"""Remembers which keys were removed lately, for Redis's `WATCH` of a key that does not exist.
+"""Records recently removed keys, to support Redis's `WATCH` on a missing key.
 
-A missing key always has version 0, so a version does not show that the key existed in between. The table only has to
-cover the entries between a node's check and its commit. If it cannot tell, the commit fails and is run again.
+A missing key always has version 0, so its version does not show whether the key existed in between. The table only
+has to cover the entries between a node's check and its commit. If the table does not reach back far enough, the
+commit fails and runs again.
 """
 
 from collections.abc import Iterator
 from typing import Any
 from zlib import crc32
 
-#: Keys in each of the two generations of the table.
+#: Maximum number of keys in each of the two generations of the table.
 GENERATION_KEYS_MAX = 1024
 #: The log version from which removals are recorded.
 REMOVALS_SINCE = 8
-#: Topic of each key that one commit created and removed. The key has no line, so there is no `Transition`.
+#: Event topic: a key that one commit both created and removed. It never had a line, so there is no `Transition`.
 TRANSIENT_TOPIC = "cache.transient"
 
 
 class Removals:
-    """The version of each removed line, by a checksum of its key. So the size does not depend on the keys."""
+    """The versions of removed lines, by key checksum. Checksums make the table size independent of key length."""
 
     def __init__(self) -> None:
         self._recent: dict[int, int] = {}
@@ -34,13 +35,15 @@ class Removals:
             self._recent, self._older = {}, recent
 
     def may_have_existed(self, key: str, after_index: int) -> bool:
-        """Whether a missing key may have been written after that log index."""
+        """Returns whether a missing key may have been written after the log index `after_index`."""
         checksum = crc32(key.encode())
         return max(self._recent.get(checksum, 0), self._older.get(checksum, 0), self._forgotten) > after_index
 
     def rows(self) -> Iterator[list[Any]]:
-        """`["removals", forgotten, recent, older]`, each generation as pairs of checksum and version. There is no
-        row if nothing was recorded, as in snapshots of earlier log versions."""
+        """Returns the snapshot row. Each generation is a list of `(checksum, version)`.
+
+        An empty table has no row, as in snapshots of older log versions.
+        """
         generations = [sorted(self._recent.items()), sorted(self._older.items())]
         return iter([["removals", self._forgotten, *generations]] if any(generations) else [])
 

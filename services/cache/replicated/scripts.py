@@ -1,26 +1,26 @@
-"""Lua scripts that clients of Redis have loaded: `EVALSHA` finds them at every node, also after a restart."""
+"""Replicates the Lua scripts of Redis clients, so that `EVALSHA` works on every node and after a restart."""
 
 from collections import OrderedDict
 from collections.abc import Iterator
 from hashlib import sha1
 from typing import Any
 
-#: Maximum memory of the scripts of a group. The script that was loaded first is removed first; its clients get
-#: `NOSCRIPT`, as after a restart of Redis, and send it again.
+#: Maximum memory for the scripts of a group. The oldest script is evicted first. Its clients then get `NOSCRIPT`,
+#: as after a restart of Redis, and send the script again.
 SCRIPTS_BYTES_MAX = 4 << 20
-#: Memory of a script beside its text.
+#: Memory overhead per script.
 OVERHEAD_BYTES = 256
-#: In a list of scripts to load, this removes all that were loaded before.
+#: In a list of scripts to load, this marker removes all scripts that were loaded before.
 FLUSH = None
 
 
 def digest_of(text: bytes) -> str:
-    """The name of a script in `EVALSHA`."""
+    """Returns the SHA-1 digest that identifies a script in `EVALSHA`."""
     return sha1(text, usedforsecurity=False).hexdigest()
 
 
 class Scripts:
-    """Texts by digest, in the order in which they were loaded."""
+    """Script sources by digest, in load order."""
 
     def __init__(self) -> None:
         self._texts: OrderedDict[str, bytes] = OrderedDict()
@@ -30,7 +30,7 @@ class Scripts:
         return self._texts.get(digest)
 
     def load(self, text: bytes | None) -> None:
-        """Add a script, or remove all (`FLUSH`)."""
+        """Adds a script, or removes all scripts if `text` is `FLUSH`."""
         if text is FLUSH:
             self._texts.clear()
             self._bytes = 0
@@ -44,5 +44,5 @@ class Scripts:
             self._bytes -= len(removed) + OVERHEAD_BYTES
 
     def rows(self) -> Iterator[list[Any]]:
-        """`["script", text]`, oldest first."""
+        """Returns the snapshot rows, oldest first."""
         return (["script", text] for text in tuple(self._texts.values()))

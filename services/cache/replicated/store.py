@@ -1,19 +1,18 @@
-"""The lines of the machine and every view of them: directory, recency, deadlines, bytes, tags.
+"""Stores the cache lines and their indexes: directories, LRU order, deadlines, byte count and tags.
 
-The rule of this file: every change of a line goes through `_write`, `_touch` or `_drop`, which keep the views
-together and tell this node's listeners of the transition through `context.events`.
+Every change of a line goes through `_write`, `_touch` or `_drop`. They keep the indexes consistent and add a
+`Transition` to `context.events`. Lines are immutable, so a copy of the references is a point-in-time snapshot.
 
-How it is held: lines are immutable, so that copying the table of references is a point-in-time copy. The
-table is in order of last write or fill, oldest first, and eviction takes from that end; local hits never
-reach the log and so do not count as use. A line that has expired, or whose tag was invalidated, is gone for every
-command from that very moment of the log on; `_sweep` takes its room back a little later, at most
-`SWEPT_PER_ENTRY_MAX` at a time, so that a mass expiry or a tag of a million lines does not stop the node. Lines that
-must not be evicted stand in a table of their own (`PinnedLines`).
+Eviction removes the least recently written or filled line. Local hits never reach the log, so they do not count as
+use. Lines that must not be evicted have their own table (`PinnedLines`).
 
-Lines are bounded by number and by bytes. Replicas must agree on what is evicted, so the bounds are limits of the
-group (`services.replicated.limits`), not settings of a node. One large value may drive out more small lines than
-one entry may evict: later entries go on, and until then the store is over its bound, by `OVER_SHARE` of it and one
-entry at most; writes that would make it more are refused (`_is_crowded`).
+A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `_sweep` frees
+dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
+
+The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
+(`services.replicated.limits`). One large value may displace more small lines than one entry may evict. Later
+entries then continue the eviction. Until they finish, the store exceeds its limit by at most 1/`OVER_SHARE` plus
+one entry, and writes beyond that are rejected (`_is_crowded`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -48,63 +47,63 @@ from mufakat_server.services.cache.replicated.tags import Tags
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: Lines that have expired, lines whose tag was invalidated, and leases that have ended: so many of each kind one
-#: entry sweeps away.
+#: Maximum number of items that one entry sweeps, per kind: expired lines, invalidated lines, expired leases.
 SWEPT_PER_ENTRY_MAX = 1000
-#: And so many a command sweeps for each key that it names: more than it leaves behind, and little enough that all who
-#: wait for their answers behind the end of a million lines get them in time.
+#: Items that a command sweeps per key. This is more than the command can leave behind, but few enough that
+#: responses stay fast after a million lines have expired.
 SWEPT_PER_KEY = 16
-#: Lines that one entry evicts: no fewer than it can write, so that the number of lines never passes its bound.
+#: Maximum evictions per entry. An entry cannot write more lines than this, so the line count stays within its
+#: limit.
 EVICTED_PER_ENTRY_MAX = 1000
-#: From version 8 of the log on, what one entry does to lines and leases, in steps of some 4 us: it sweeps until the
-#: first number, and evicts until the second. What its command writes counts, too, but is never cut off.
+#: Work budget of one entry since log version 8, in steps of about 4 us. Sweeping stops at the first number and
+#: eviction at the second. The command's own writes also count, but are never cut short.
 SWEEP_STEPS_MAX, STEPS_MAX = 1_000, 2_500
-#: So many tags of a line take one step, and so many cost as much as one thing of a turn's work.
+#: Number of tags that cost one step, and number of tags that cost one unit of `context.work`.
 TAGS_PER_STEP, TAGS_PER_WORK = 2, 8
-#: Lines of a tag that one entry looks at to count them, and from version 8 on: some milliseconds.
+#: Maximum number of tagged lines that an entry inspects to count them, before and since log version 8 (a few ms).
 COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
-#: So many of these looks cost as much as one thing of a turn's work.
+#: Number of inspected lines that cost one unit of `context.work`.
 COUNTED_PER_WORK = 16
-#: The store may be over its bytes by one part in so many, for as long as earlier entries' evictions are under way.
+#: While eviction is behind, the store may exceed a limit by the limit divided by this number.
 OVER_SHARE = 16
 
-#: Topic in `context.events` of `Transition`s: a list of those that nothing else came between.
+#: Event topic: a list of consecutive `Transition`s.
 TRANSITION_TOPIC = "cache.line"
 
-#: Topic in `context.events` of every `Invalidated`.
+#: Event topic: an `Invalidated`.
 INVALIDATED_TOPIC = "cache.tag"
 
-#: Topic in `context.events` of each key whose lease to fill has ended, whatever ended it.
+#: Event topic: a key whose fill lease has ended, for any reason.
 LEASE_ENDED_TOPIC = "cache.lease"
 
-#: Topic in `context.events` of each `FillLease` that an entry tells somebody of, for the first time or again.
+#: Event topic: a `FillLease` that was granted, for the first time or again.
 LEASE_TOLD_TOPIC = "cache.lease_told"
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
 
 
 class LineStore:
-    """Lines, and the leases to fill those that are absent."""
+    """Stores the cache lines and the fill leases of missing keys."""
 
-    #: What a line counts for against the bytes that the store may hold, and what each different tag does.
+    #: The bytes that a line and a distinct tag count against `bytes_max`.
     _bytes_of: Callable[[Line], int] = staticmethod(attrgetter("counted_bytes"))
     _tag_bytes = TAG_OVERHEAD_BYTES
 
     def __init__(self, **limits: int) -> None:
-        """Limits are set here by tests only: every node of a group must have the same."""
+        """Only tests pass `limits`, because all nodes of a group must have the same limits."""
         self.limits = Limits(LIMITS)
         self.limits.set(limits.items())
         self._limit = self.limits.in_force
-        #: All but the pinned.
+        #: The lines that are not pinned.
         self._lines = RecentLines()
         self._pinned = PinnedLines()
-        #: The same keys in order.
+        #: All keys, sorted.
         self._keys: SortedSet[str] = SortedSet()
-        #: Lines that the present entry may still evict, and steps that it may still take. Before version 8 of the log
-        #: there was no limit to these.
+        #: Evictions and steps that remain for the current entry. Steps are unlimited before log version 8.
         self._evictable = 0
         self._steps_left: float = inf
-        #: Whether it has used up one of them, and how many lines it has added without evicting others for them.
+        #: True if the entry has used up either budget; and the number of lines that it added minus those that it
+        #: evicted.
         self._is_spent, self._owed = False, 0
         self._directories = Directories()
         self._deadlines = Deadlines()
@@ -120,10 +119,10 @@ class LineStore:
         self._evicted = 0
         self._expired = 0
 
-    # Time
+    # Sweeping
 
     def next_due_ms(self) -> int | None:
-        """Cluster time of the next sweep; None where there is nothing to sweep, now or later."""
+        """Returns the cluster time of the next sweep, or None if no sweep is scheduled."""
         if self._tags.to_sweep or self._is_over():
             return self._time_ms
         lines, leases = self._deadlines.next_due_ms(), self._fill_leases.deadlines.next_due_ms()
@@ -132,13 +131,16 @@ class LineStore:
         return min(lines, leases)
 
     def _sweep(self, context: ApplyContext, keys: int) -> None:
-        """Let cluster time reach the entry's, and take back the room of what is gone by then, as much as an entry
-        that names so many keys may; what is left is due at once."""
+        """Advances cluster time to the entry's time, and frees dead lines and expired leases.
+
+        The amount of work depends on `keys`, the number of keys in the command. Any remaining work is due
+        immediately.
+        """
         assert context.time_ms >= self._time_ms, "cluster time ran backward"
         self._time_ms = context.time_ms
         self._steps_left = STEPS_MAX if context.version >= BOUNDED_SINCE else inf
         most = min(SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY * keys)
-        # Most entries find nothing to sweep: each kind is asked first.
+        # Most entries have nothing to sweep, so check before each call.
         lines_due, leases_due = self._deadlines.times, self._fill_leases.deadlines.times
         if lines_due and lines_due[0] <= context.time_ms:
             self._sweep_expired(context, most)
@@ -178,11 +180,12 @@ class LineStore:
     # Changing one line
 
     def _row(self, key: str) -> Line | None:
-        """The line, gone or not."""
+        """Returns the line of `key`, even if it is dead."""
         return self._lines.get(key) or self._pinned.by_key.get(key)
 
     def _live(self, context: ApplyContext, key: str) -> Line | None:
-        """The line, unless it is gone by this entry's time and place: then it goes now."""
+        """Returns the line of `key`, or None. If the line has expired or was invalidated, removes it and returns
+        None."""
         line = self._lines.parts[hash(key) & PART_MASK].get(key) or self._pinned.by_key.get(key)
         if line is None:
             return None
@@ -204,7 +207,7 @@ class LineStore:
         *,
         is_pinned: bool = False,
     ) -> None:
-        """Put `value` in the place of `line` (None where the key is absent); `node` becomes its owner."""
+        """Writes `value` and gives `node` state M. `line` is the current line, or None if the key is missing."""
         recent = None if key in self._pinned.by_key else line
         if line is None:
             before, version_before = self._directories.empty, 0
@@ -232,7 +235,7 @@ class LineStore:
         if line is None or tags or line.tags:
             self._bytes += self._bytes_of(written) - (0 if line is None else self._bytes_of(line))
         else:
-            # Its key counts the same.
+            # Only the size of the value has changed.
             self._bytes += len(value) - len(line.value)
         self._tell(
             context, Transition(key, "write", version_before, index, before, after, index, context.time_ms), len(tags)
@@ -241,7 +244,7 @@ class LineStore:
             self._end_lease(context, key)
 
     def _touch(self, context: ApplyContext, line: Line, node: str) -> Line:
-        """`node` reads the line. Returns the line as it is afterwards."""
+        """Records a fill of the line by `node`. Returns the updated line."""
         recent, key, version, before = line, line.key, line.version, line.directory
         after = before.after_fill(node)
         line = Line(key, line.value, version, context.index, line.expires_at, line.sweep_at, after, line.tags)
@@ -258,7 +261,7 @@ class LineStore:
         return line
 
     def _drop(self, context: ApplyContext, line: Line, cause: str) -> None:
-        """Remove the line from every view: it is I everywhere."""
+        """Removes the line from the store. Its state becomes I at every node."""
         key, before, after = line.key, line.directory, self._directories.empty
         self._keys.remove(key)
         if key not in self._pinned.by_key:
@@ -274,7 +277,7 @@ class LineStore:
         )
 
     def _drop_gone(self, context: ApplyContext, line: Line) -> None:
-        """Remove a line that has expired or whose tag was invalidated."""
+        """Removes a line that has expired or whose tag was invalidated."""
         if line.tags and self._tags.is_dead(line):
             self._drop(context, line, "invalidate")
         else:
@@ -282,7 +285,7 @@ class LineStore:
             self._drop(context, line, "expire")
 
     def _take_out(self, line: Line) -> None:
-        """Out of every view but the recent lines, the names and the bytes."""
+        """Removes the line from all indexes except `_lines`, `_keys` and `_bytes`."""
         if line.key in self._pinned.by_key:
             self._pinned.remove(line.key)
         line.directory.lines -= 1
@@ -292,20 +295,20 @@ class LineStore:
             self._tags.remove(line)
 
     def _invalidate(self, context: ApplyContext, tag: str, *, exact: bool) -> int:
-        """Every line that carries `tag` is gone from here on. Returns how many those were (`_count`)."""
+        """Marks all lines with `tag` as dead. Returns their number (see `_count`)."""
         keys = self._tags.keys_of(tag)
         lines = self._count(context, keys, exact=exact)
         holders = self._holders(keys)
         self._tags.invalidate(tag, context.index)
         self._fill_leases.on_invalidated(tag, context.index)
-        # Also where none is left: somebody may still serve one that was replaced or removed just before.
+        # Emit the event even if no line has the tag. A node may still serve a line that was just replaced or
+        # removed.
         context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))
         self._sweep_dead(context, SWEPT_PER_ENTRY_MAX)
         return lines
 
     def _count(self, context: ApplyContext, keys: Texts, *, exact: bool) -> int:
-        """How many lines have these keys. With `exact`, those that are gone and not swept yet do not count, unless
-        there are too many to look at each."""
+        """Counts the lines of `keys`. With `exact`, omits dead lines, unless there are too many keys to inspect."""
         counted_max = COUNTED_MAX if context.version >= BOUNDED_SINCE else COUNTED_PER_ENTRY_MAX
         if not exact or len(keys) > counted_max:
             return len(keys)
@@ -313,7 +316,8 @@ class LineStore:
         return sum(self.line(key) is not None for key in keys)
 
     def _holders(self, keys: Texts) -> tuple[str, ...]:
-        """The nodes that may hold one of these lines: where there are too many to look at each, all that hold any."""
+        """Returns the holders of these keys. If there are too many keys to inspect, returns the holders of any
+        line."""
         if len(keys) > COUNTED_MAX:
             directories = {each for each in self._directories if each.lines}
         else:
@@ -325,9 +329,12 @@ class LineStore:
             context.events.append((LEASE_ENDED_TOPIC, key))
 
     def _evict(self, context: ApplyContext) -> None:
-        """Drop the least recently written or filled lines until the bounds hold, as many as one entry may, but never
-        the newest, nor a pinned one. Whatever steps it takes, they are no fewer than the entry has added: else a few
-        clients who write much would leave no room for anybody."""
+        """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
+
+        Never evicts the newest line or a pinned line. The step budget does not stop the eviction before it has
+        removed as many lines as the entry added. Otherwise a few heavy writers could leave no space for other
+        clients.
+        """
         while self._is_over():
             self._is_spent = not self._evictable or self._steps_left <= 0
             if not self._evictable or (self._is_spent and self._owed <= 0):
@@ -338,7 +345,7 @@ class LineStore:
             self._drop(context, self._lines.first(), "evict")
 
     def _is_over(self, spare_bytes: int = 0, spare_lines: int = 0) -> bool:
-        """Whether a line must go, where so much more than the bounds is let pass."""
+        """Returns whether a line must be evicted, if the limits are raised by the given margins."""
         evictable, limit = self._lines.length, self._limit
         count = evictable + len(self._pinned.by_key)
         counted_bytes = self._bytes + self._tag_bytes * self._tags.live_count
@@ -346,13 +353,13 @@ class LineStore:
         return is_over and evictable > 1
 
     def _is_crowded(self) -> bool:
-        """Whether evictions are so far behind that no more may be written. To be asked if `_is_spent`."""
-        # Before version 8 of the log an entry evicted as many lines as it could write.
+        """Returns whether eviction is too far behind to accept writes. Call this only if `_is_spent` is true."""
+        # Before log version 8, an entry could evict as many lines as it could write, so lines needed no margin.
         spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVER_SHARE
         return self._is_over(self._limit["bytes_max"] // OVER_SHARE, spare_lines)
 
     def _tell(self, context: ApplyContext, transition: Transition, tags: int = 0) -> None:
-        """Tell this node's listeners, in order with all else that they hear. `tags`: how many came or went, too."""
+        """Adds the transition to `context.events` and charges its work. `tags` counts the added or removed tags."""
         context.work += 1 + tags // TAGS_PER_WORK
         self._steps_left -= 1 + tags // TAGS_PER_STEP
         events = context.events
@@ -361,10 +368,11 @@ class LineStore:
         else:
             events.append((TRANSITION_TOPIC, [transition]))
 
-    # Looking
+    # Queries
 
     def line(self, key: str) -> Line | None:
-        """The row of `key` as of the last applied entry; None where it is absent, expired or invalidated by then."""
+        """Returns the line of `key` as of the last applied entry, or None if it is missing, expired or invalidated.
+        """
         line = self._lines.get(key)
         if line is None:
             line = self._pinned.by_key.get(key)
@@ -377,29 +385,28 @@ class LineStore:
         return line
 
     def has(self, key: str) -> bool:
-        """Whether a line of `key` is there, gone or not: if so, only the log can tell what a read gets."""
+        """Returns whether `key` has a line, dead or not. If it has, a miss cannot be reported without a log entry."""
         return self._row(key) is not None
 
     def lease_token(self, key: str) -> int | None:
-        """The token of the lease to fill `key`; None where nobody has it."""
+        """Returns the token of the fill lease of `key`, or None."""
         lease = self.fill_lease(key)
         return None if lease is None else lease.token
 
     def page(self, prefix: str, after: str, count: int) -> list[str]:
-        """The first `count` keys in order that begin with `prefix` and come after `after`. One that is gone may be
-        among them as long as no entry has swept it."""
+        """Returns the first `count` sorted keys that have `prefix` and follow `after`. May include dead lines."""
         return list(islice(self._keys.begins_with(prefix, after), count))
 
     def fill_lease(self, key: str) -> FillLease | None:
-        """The lease to fill `key`; None where nobody has it."""
+        """Returns the valid fill lease of `key`, or None."""
         return self._fill_leases.of(key, self._time_ms)
 
     def fill_leases_of(self, asker: str) -> list[FillLease]:
-        """The leases that this boot of a node was told and has not given back; looks at all of them."""
+        """Returns the leases that the node boot `asker` got and has not returned. Scans all leases."""
         return [lease for lease in self._fill_leases.by_key.values() if lease.told_to(asker) is not None]
 
     def census(self, node: str) -> dict[State, int]:
-        """Lines by their state at `node`."""
+        """Counts the lines by their state at `node`."""
         return self._directories.census(node)
 
     def statistics(self) -> Statistics:
@@ -409,14 +416,14 @@ class LineStore:
         return Statistics(lines, counted_bytes, self._evicted, self._expired, tags, leases)
 
     def used(self) -> dict[str, int]:
-        """How much of the limits is taken."""
+        """Returns the current usage of each limit."""
         found = self.statistics()
         return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": found.fill_leases}
 
     # Snapshots
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """Copy the table of references now; the iterator then encodes it row by row."""
+        """Copies the references to all lines now, and returns an iterator that encodes them row by row."""
         directories = sorted((d for d in self._directories if d.lines), key=lambda d: d.holders)
         lines, pinned = self._lines.values(), list(self._pinned.by_key.values())
         head: list[list[Any]] = [["machine", self._time_ms, self._evicted, self._expired]]
@@ -425,7 +432,7 @@ class LineStore:
         return chain(head, kept, encode_lines(directories, lines, pinned))
 
     def restore(self, records: Iterable[list[Any]]) -> None:
-        """Fill an empty store with what `snapshot` gave."""
+        """Loads the rows of `snapshot` into an empty store."""
         records = iter(records)
         table, self._time_ms, self._evicted, self._expired = next(records, (None, 0, 0, 0))
         if table != "machine":
@@ -443,10 +450,11 @@ class LineStore:
         self._restore_orders(lines, dead)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Nothing to do: versions and tokens are log indexes, and those are skipped already."""
+        """Does nothing, because versions and tokens are log indexes, which are skipped already."""
 
     def _without_head(self, records: Iterator[list[Any]], dead: list[tuple[str, int]]) -> Iterator[list[Any]]:
-        """The rows of lines; the others are taken in on the way."""
+        """Yields the rows of directories and lines. Restores all other rows, and collects the "dead" rows in
+        `dead`."""
         for record in records:
             if record[0] == "dead":
                 dead.append((record[1], record[2]))
@@ -462,8 +470,10 @@ class LineStore:
                 yield record
 
     def _restore_orders(self, lines: list[Line], dead: list[tuple[str, int]]) -> None:
-        """Find the recency order, the deadlines and the tags out again from the lines, of which `lines` are not
-        pinned. One entry handles its keys in sorted order, so the index and then the key tell who came first."""
+        """Rebuilds the LRU order, the deadlines and the tags. `lines` are the lines that are not pinned.
+
+        An entry handles its keys in sorted order, so sorting by `(index, key)` reproduces the original order.
+        """
         for line in in_order(lines, key=lambda line: (line.touched, line.key)):
             self._lines.put(line, None)
         lines += self._pinned.by_key.values()

@@ -1,9 +1,10 @@
-"""Tags: which lines carry one, and which of them an invalidation has made worthless.
+"""Indexes lines by tag, and tracks the lines that a tag invalidation has made dead.
 
-The rule of this file: an invalidation costs the same however many lines carry the tag. It turns the tag's present
-*generation* into a dead one, at one place of the log, and from there on no line of it is shown to anybody; their
-room is taken back in bounded steps (`pop_dead`). A line belongs, for each of its tags, to the first generation that
-died after the line was written, or to the live one. Generations hold keys in the order of their writes.
+An invalidation takes constant time, regardless of the number of lines. It marks the current generation of the tag
+as dead, and no later command sees the lines of that generation. They are freed later in bounded steps (`pop_dead`).
+
+For each of its tags, a line belongs to the first generation that ended after the line was written, or else to the
+live generation. A generation keeps its keys in write order.
 """
 
 from bisect import bisect_right
@@ -17,41 +18,42 @@ from mufakat_server.common.large_dict import PART_MASK, TextDict
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.long_order import Texts, add_text, discard_text, pop_last_text
 
-#: Tags of one line.
 TAGS_PER_LINE_MAX = 16
 
 
 class Generation(Struct, eq=False):
-    """The lines that carry one tag and were written between two invalidations of it."""
+    """The lines with one tag that were written between two invalidations of that tag."""
 
-    #: The very text that these lines refer to, but for the first one.
+    #: The string object that all these lines share, except for the first line.
     tag: str
-    #: Log index of the invalidation that ended it; 0 while it lives.
+    #: Log index of the invalidation that ended the generation, or 0 while it is live.
     index: int
-    #: In order of their last writes.
+    #: In order of their last write.
     keys: Texts
 
 
 class Tags:
-    """All tags of one store."""
+    """The tag index of one store."""
 
     def __init__(self) -> None:
-        #: By tag, the lines that carry it and are worth something. Of a single one the key: many tags have no more.
+        #: Tag -> its live generation. Many tags have only one line; then the value is just that line's key.
         self.live: TextDict[Generation | str] = TextDict()
-        #: How many tags these are.
+        #: Number of tags in `live`.
         self.live_count = 0
-        #: Dead generations that still have lines, by index, oldest first.
+        #: Dead generations that still have lines, by log index, oldest first.
         self.to_sweep: OrderedDict[int, Generation] = OrderedDict()
-        #: The same by tag, oldest first.
+        #: The same generations by tag, oldest first.
         self._dead_of: dict[str, list[Generation]] = {}
 
     def __len__(self) -> int:
-        """Tags that some living line carries."""
+        """Returns the number of tags that have a live generation."""
         return self.live_count
 
     def add(self, index: int, key: str, tags: tuple[str, ...]) -> tuple[str, ...]:
-        """The entry at `index` writes a line with these tags. Returns them as the texts that other lines refer to, if
-        there are any: `sys.intern` would keep all in one table."""
+        """Adds a line that the entry at `index` writes. Returns its tags as string objects shared with other lines.
+
+        `sys.intern` is not used, because it would keep all tags in one large table.
+        """
         others: dict[str, str] = {}
         for tag, part in zip(tags, self._parts_of(tags), strict=True):
             if tag in part:
@@ -62,11 +64,12 @@ class Tags:
         return tuple([others.get(tag, tag) for tag in tags]) if others else tags
 
     def _parts_of(self, tags: tuple[str, ...]) -> Iterator[dict[str, Generation | str]]:
-        """The part of `live` for each tag. One entry may change 32,000 tags, so no Python code runs for each."""
+        """Returns the shard of `live` for each tag. Runs no Python code per tag, because an entry may change
+        32,000."""
         return map(self.live.parts.__getitem__, map(PART_MASK.__and__, map(hash, tags)))
 
     def _add_to(self, part: dict[str, Generation | str], index: int, key: str, tag: str) -> str:
-        """Add a line to others of its tag. Returns the text that they refer to."""
+        """Adds a key to a tag that already has lines. Returns the shared string object of the tag."""
         found = part[tag]
         if isinstance(found, str):
             part[tag] = Generation(tag, 0, {found: None, key: None})
@@ -75,7 +78,7 @@ class Tags:
         return found.tag
 
     def remove(self, line: Line) -> None:
-        """The line is rewritten or goes, whatever the cause."""
+        """Removes a line from the index, when the line is rewritten or removed for any reason."""
         tags, key = line.tags, line.key
         if self._dead_of and not self._dead_of.keys().isdisjoint(tags):
             tags = self._remove_from_dead(line)
@@ -88,40 +91,40 @@ class Tags:
         self.live_count += left - len(tags)
 
     def _has_others(self, found: Generation | str, line: Line) -> bool:
-        """Remove the line from those of a tag. Returns whether there are others."""
+        """Removes the line from the live generation of a tag. Returns whether other lines remain."""
         if isinstance(found, str):
             return False
         discard_text(found.keys, line.version, line.key)
         return bool(found.keys)
 
     def _remove_from_dead(self, line: Line) -> tuple[str, ...]:
-        """Remove the line from dead generations. Returns its other tags."""
+        """Removes the line from dead generations. Returns its remaining tags."""
         tags = []
         for tag in line.tags:
             generation = self._dead_generation(tag, line.version)
             if generation is None:
                 tags.append(tag)
                 continue
-            # `pop_dead` may have just returned it.
+            # `pop_dead` may have removed the key already.
             discard_text(generation.keys, line.version, line.key)
             if not generation.keys:
                 self._forget(generation)
         return tuple(tags)
 
     def keys_of(self, tag: str) -> Texts:
-        """The keys of the lines that carry the tag and are worth something."""
+        """Returns the keys in the live generation of `tag`."""
         found = self.live.get(tag)
         if found is None:
             return {}
         return {found: None} if isinstance(found, str) else found.keys
 
     def is_dead(self, line: Line) -> bool:
-        """Whether a tag of the line was invalidated after it was written."""
+        """Returns whether one of the line's tags was invalidated after the line was written."""
         dead = self._dead_of
         return bool(dead) and any(dead[tag][-1].index > line.version for tag in dead.keys() & line.tags)
 
     def invalidate(self, tag: str, index: int) -> None:
-        """Every line that carries the tag is dead."""
+        """Marks the live generation of `tag` as dead."""
         found = self.live.get(tag)
         if found is None:
             return
@@ -130,21 +133,22 @@ class Tags:
         self._bury(Generation(tag, index, {found: None} if isinstance(found, str) else found.keys))
 
     def pop_dead(self) -> str | None:
-        """Key of a dead line whose room is to be taken back next, which the caller then does (`remove`); None where
-        there is none."""
+        """Returns the key of the next dead line to free, or None. The caller must then call `remove` for that line.
+        """
         if not self.to_sweep:
             return None
-        # The newest of the oldest: taking from the other end walks over all that was taken before.
+        # Take the newest key of the oldest generation. Taking the oldest key of a dict has to skip all emptied
+        # slots.
         return pop_last_text(next(iter(self.to_sweep.values())).keys)
 
     # Snapshots
 
     def dead(self) -> list[tuple[str, int]]:
-        """`(tag, index)` of every dead generation, oldest first."""
+        """Returns `(tag, index)` of every dead generation, oldest first."""
         return [(generation.tag, generation.index) for generation in self.to_sweep.values()]
 
     def restore(self, dead: Iterable[tuple[str, int]], lines: Iterable[Line]) -> None:
-        """Fill empty tables; `lines` are those with tags, in the order of their writes."""
+        """Rebuilds an empty index. `lines` are the lines with tags, in write order."""
         for tag, index in dead:
             self._bury(Generation(tag, index, {}))
         for line in lines:
@@ -162,7 +166,8 @@ class Tags:
         self._dead_of.setdefault(generation.tag, []).append(generation)
 
     def _dead_generation(self, tag: str, version: int) -> Generation | None:
-        """The generation of a line of that version; None if it is worth something."""
+        """Returns the dead generation of `tag` that contains a line with this version, or None if that is the live
+        one."""
         generations = self._dead_of.get(tag)
         if generations and generations[-1].index > version:
             return generations[bisect_right(generations, version, key=attrgetter("index"))]
