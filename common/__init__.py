@@ -1,1 +1,1 @@
-"""Leaf helpers. Imports nothing of ours."""
+"""General helpers. This package imports no other package of the project."""

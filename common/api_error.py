@@ -1,7 +1,6 @@
-"""How any part of the code refuses a request, from wherever it came.
+"""Defines `ApiError`, the exception that rejects a client's request in any protocol.
 
-The rule of the file: code refuses a request by raising, never by returning; the sentence says what to do. Nothing
-here knows how the client hears of it.
+Code rejects a request by raising this exception, never by returning a response.
 """
 
 from collections.abc import Mapping
@@ -9,10 +8,10 @@ from typing import Any
 
 
 class ApiError(Exception):
-    """Trouble with a request or with the cluster, as the client hears of it.
+    """An error response to a client, caused by a bad request or by a problem in the cluster.
 
-    `reason` is the code that programs read; `detail` is one sentence that says what to do; `facts` are further fields
-    of the answer; `headers` are further headers such as `Retry-After`.
+    `reason` is the machine-readable code. `detail` is one sentence that explains what to do. `facts` are additional
+    fields of the response, and `headers` are additional headers such as `Retry-After`.
     """
 
     def __init__(
@@ -27,24 +26,24 @@ class ApiError(Exception):
         super().__init__(f"{status} {reason}: {detail}")
         self.status = status
         self.reason = reason
-        #: A header may hold bytes that are not text; a detail that repeats them must not fail because of that.
+        #: The detail may quote a header that is not valid UTF-8. Replace such bytes so that encoding cannot fail.
         self.detail = detail if detail.isascii() else detail.encode("utf-8", "replace").decode()
         self.facts = dict(facts or {})
         self.headers = dict(headers or {})
 
     @property
     def body(self) -> dict[str, Any]:
-        """What the client gets: `{"ok": false, "reason", "detail", facts...}`."""
+        """The JSON body of the error response."""
         return {"ok": False, "reason": self.reason, "detail": self.detail, **self.facts}
 
 
 def bad_request(detail: str) -> ApiError:
-    """400 with a sentence that names the field and says what to do."""
+    """Returns a 400 error. `detail` should name the field and explain what to do."""
     return ApiError(400, "bad_request", detail)
 
 
 def internal_error() -> ApiError:
-    """500 for an error that nobody expected; the log has the details."""
+    """Returns the 500 error for an unexpected exception."""
     return ApiError(
         500, "internal", "This node met an error of its own; its log has the details. The outcome is unknown."
     )

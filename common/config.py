@@ -1,8 +1,7 @@
-"""The settings of a node: one frozen object, read once at start-up from `MUFAKAT_*` variables and flags.
+"""Defines the settings of a node, which are read once at startup from `MUFAKAT_*` variables and flags.
 
-The rule of the file: each setting is one field of `Settings`, which carries its default, its parser, its bounds and
-its line of documentation; `SETTINGS` lists them for the docs and the tests. A wrong value stops the node with a
-`SettingsError` that names the variable and says what would be right.
+Each setting is a field of `Settings` with a default, a description, a parser and bounds. An invalid value stops the
+node with a `SettingsError` that names the variable and explains the valid values.
 """
 
 from collections.abc import Iterable, Mapping
@@ -36,7 +35,7 @@ from mufakat_server.common.parsers import setting as _setting
 
 VARIABLE_PREFIX = "MUFAKAT_"
 
-#: Variables with the prefix that are no settings of a node.
+#: `MUFAKAT_*` variables that are not node settings.
 COMMAND_VARIABLES = frozenset(
     {
         "MUFAKAT_HOME",
@@ -52,7 +51,7 @@ COMMAND_VARIABLES = frozenset(
         "MUFAKAT_VERSION",
         "MUFAKAT_SCRAPE_TOKEN",
         "MUFAKAT_PROCESS_LOCK",
-        # The library and the commands for data read these, or give them to what they run.
+        # The client library and the data commands of the CLI read these, or pass them to child processes.
         "MUFAKAT_NODES",
         "MUFAKAT_TOKEN",
         "MUFAKAT_LOCK_TOKEN",
@@ -61,30 +60,29 @@ COMMAND_VARIABLES = frozenset(
     }
 )
 
-#: The variables for the published ports of a node begin with these; the commands read them, too.
+#: Prefixes of the variables that set a node's published ports. The CLI reads them, too.
 PORT_VARIABLE_PREFIX = "MUFAKAT_PORT_"
 REDIS_PORT_VARIABLE_PREFIX = "MUFAKAT_REDIS_PORT_"
 
-#: A node's peer port is its client port plus this, for this node and for all others.
+#: The peer port of every node is its client port plus this offset.
 PEER_PORT_OFFSET = 10_000
 
-#: Stands for the node's id in the names of certificates and keys, so that all nodes may have the same settings.
+#: Replaced by the node id in certificate and key paths, so that all nodes can use the same settings.
 NODE_PLACEHOLDER = "{node}"
 
-#: Settings that are given together or not at all.
+#: The settings in each tuple must be set together or not at all.
 _TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
 
-#: Shortest secret that the nodes of a cluster may share, in characters.
 CLUSTER_SECRET_LENGTH_MIN = 16
 
-#: How much a variable has to be like a setting for it to be meant as one: of eight letters, one may be wrong.
+#: Similarity above which a variable counts as a misspelled setting. This allows one wrong letter in eight.
 LIKENESS_MIN = 0.87
-#: How much a setting has to be like a variable that is refused, to be named: MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
+#: Similarity above which an error suggests a setting, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
 LIKENESS_OF_HINT_MIN = 0.84
 
 
 def _is_for_commands(variable: str) -> bool:
-    """Whether it is no setting of a node: the commands that manage a cluster and the compose files read it."""
+    """Returns whether the variable is meant for the CLI or the Compose files instead of a node."""
     return variable in COMMAND_VARIABLES or variable.startswith(
         (PORT_VARIABLE_PREFIX, REDIS_PORT_VARIABLE_PREFIX)
     )
@@ -92,7 +90,7 @@ def _is_for_commands(variable: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """What a node learns once, at its start. Durations are milliseconds of its own clock, sizes are bytes."""
+    """The settings of a node. Durations are in milliseconds of the node's own clock, and sizes are in bytes."""
 
     node_id: str = _setting("node1", "Who this node is; a name in the cluster.", parse_node_id)
     groups: tuple[str, ...] = _setting(GROUPS, "The groups that this node hosts, by comma.", parse_groups)
@@ -302,12 +300,12 @@ class Settings:
     wal_segment_bytes: int = _setting(64 << 20, "Size of one file of the log.", bounds=(4_096, 1 << 32))
 
     def address_of(self, node_id: str) -> str:
-        """`host:port` at which clients reach `node_id`, a node of the cluster."""
+        """Returns the client address of a cluster node as `host:port`."""
         return join_address(*self.cluster[node_id])
 
     @property
     def redis_address(self) -> str:
-        """`host:port` at which Redis's clients reach this node, where it serves them."""
+        """The `host:port` at which Redis clients reach this node, if its Redis port is enabled."""
         return join_address(*self.redis_site.get(self.node_id, (self.cluster[self.node_id][0], self.redis_port)))
 
     @property
@@ -316,7 +314,7 @@ class Settings:
         return tuple(sorted(node_id for node_id in self.cluster if node_id != self.node_id))
 
 
-#: Every setting, in the order of the fields.
+#: All settings, in the order of the fields.
 SETTINGS: tuple[Setting, ...] = tuple(
     Setting(
         field=each.name,
@@ -331,10 +329,10 @@ _BY_FIELD = {setting.field: setting for setting in SETTINGS}
 
 
 def check_names(variables: Iterable[str]) -> None:
-    """Refuse a variable that is meant as a setting and is none: `mufakat_auth_tokens` would leave a node open.
+    """Rejects misspelled settings. Ignoring `mufakat_auth_tokens`, for example, would disable authentication.
 
     Raises:
-        SettingsError: it is misspelt; the text says what is like it.
+        SettingsError: a variable is misspelled. The message suggests the closest name.
     """
     known = {setting.variable for setting in SETTINGS}
     for variable in sorted(variables):
@@ -342,16 +340,18 @@ def check_names(variables: Iterable[str]) -> None:
         if variable in known or _is_for_commands(variable) or not _is_like(name[: len(VARIABLE_PREFIX)]):
             continue
         near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=LIKENESS_MIN)
-        # In other letters, a variable may be that of somebody's own script, unless it is like a setting.
+        # A variable without the exact prefix may belong to a user's script. Reject it only if it resembles a
+        # setting.
         if variable.startswith(VARIABLE_PREFIX) or known.intersection(near):
-            # A node does not read the variables of commands: MUFAKAT_TOKEN would leave it open, too.
+            # Prefer to suggest a node setting. Nodes ignore CLI variables, so MUFAKAT_TOKEN would not protect the
+            # node.
             near = setting_near(name, known) or near
             hint = f"perhaps you mean {near[0]}" if near else "check the spelling"
             raise SettingsError(variable, f"there is no such setting; {hint}")
 
 
 def setting_near(name: str, known: Iterable[str]) -> list[str]:
-    """The one of these settings that a refused variable may have meant, if any."""
+    """Returns a list with the known setting that is closest to `name`, or an empty list if no setting is close."""
     return get_close_matches(name, known, n=1, cutoff=LIKENESS_OF_HINT_MIN)
 
 
@@ -360,13 +360,13 @@ def _is_like(prefix: str) -> bool:
 
 
 def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | None = None) -> Settings:
-    """The settings that `environ` and then `overrides` (field to value, from flags) ask for, checked and complete.
+    """Builds and validates the settings from `environ` and `overrides` (command-line flags, by field name).
 
-    An override may be text as in the variable, or the value itself; None means that it was not given. A variable with
-    an empty value counts as not set.
+    Overrides take precedence. An override is either text, as in the variable, or a parsed value. An override of
+    None and an empty variable both count as not set.
 
     Raises:
-        SettingsError: a variable is unknown, cannot be read, is out of bounds or does not fit the others.
+        SettingsError: a variable is unknown, malformed, out of bounds or in conflict with another setting.
     """
     check_names(environ)
     values: dict[str, Any] = {}
@@ -384,7 +384,7 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
 
 
 def _complete(settings: Settings) -> Settings:
-    """Fill in values that follow from other settings."""
+    """Fills in the values that are derived from other settings."""
     cluster = settings.cluster or {settings.node_id: ("127.0.0.1", settings.client_port or 8_000)}
     is_founder = settings.node_id in cluster
     if settings.join_as is not None:
@@ -416,7 +416,7 @@ def _complete(settings: Settings) -> Settings:
 
 
 def _check(settings: Settings) -> None:
-    """Refuse settings that are possible alone but not together."""
+    """Rejects invalid combinations of settings."""
     _check_tls(settings)
     port_max = 65_535 - PEER_PORT_OFFSET
     for node_id, (_, port) in settings.cluster.items():
@@ -464,7 +464,7 @@ def _check(settings: Settings) -> None:
 
 
 def _check_tls(settings: Settings) -> None:
-    """Refuse half of what TLS needs."""
+    """Rejects an incomplete TLS configuration."""
     for names in _TOGETHER:
         given = [name for name in names if getattr(settings, name)]
         missing = [name for name in names if name not in given]

@@ -1,49 +1,49 @@
-"""How many files and sockets this process may have open, and who gets how many of them.
+"""Raises the limit of open files and divides the file descriptors among clients, peers and the node itself.
 
-The rule of the file: clients get what is left. Without a descriptor a node cannot begin a new file on disk or reach a
-peer, so it must turn clients away before the system refuses the node.
+Clients get only the descriptors that remain. A node without free descriptors cannot create a file or reach a peer,
+so it must reject clients before it reaches the limit.
 """
 
 from dataclasses import dataclass
 
 try:
     import resource
-except ImportError:  # Windows, which has no such limit
-    resource = None  # type: ignore[assignment]  # the type of the name is the module
+except ImportError:  # Windows has no such limit
+    resource = None  # type: ignore[assignment]  # the name is typed as a module
 
-#: What the node needs for itself: files of three groups, a snapshot that it sends and one that it takes, listeners,
-#: the loop, and connections to its peers.
+#: Reserved for the node: the files of three Raft groups, one outgoing and one incoming snapshot, listeners, the
+#: event loop, and outgoing connections to peers.
 OWN_DESCRIPTORS = 64
-#: Most connections from peers.
+#: Maximum number of incoming connections from peers.
 PEER_CONNECTIONS_MAX = 128
-#: Connections of clients beyond what they may have, only for health checks and scrapes.
+#: Extra client connections above the limit, only for health checks and metric scrapes.
 SPARE_CONNECTIONS = 16
-#: Streams of clients that pass through this node to another one. Each takes a second descriptor.
+#: Maximum number of client streams that this node relays to other nodes. Each needs a second descriptor.
 RELAYS_MAX = 1_000
-#: Connections that the system may hand over at once, before the node can turn any of them away.
+#: Maximum listen backlog. This many connections can be accepted at once, before the node can reject any.
 BACKLOG_MAX = 128
-#: The node does not ask for more, even if the system would give any number.
+#: The highest limit that the node requests.
 DESCRIPTORS_MAX = 1 << 20
-#: For a system that says "unlimited" and does not mean it (macOS).
+#: Fallback for a system that reports "unlimited" but rejects a high limit (macOS).
 DESCRIPTORS_TRIED = 10_240
 
 
 @dataclass(frozen=True, slots=True)
 class Shares:
-    """Connections, by who may use them; together with the node's own descriptors they fit the limit."""
+    """Connection quotas. Together with `OWN_DESCRIPTORS`, they fit in the limit of open files."""
 
-    #: At each port for clients.
+    #: Connections per client port.
     clients: int
     spare: int
     peers: int
-    #: To the other nodes of the site, for streams that pass through.
+    #: Connections to other nodes for relayed streams.
     relays: int
-    #: Of each listener.
+    #: Listen backlog of each listener.
     backlog: int
 
 
 def raise_limit() -> int:
-    """Ask for as many descriptors as this process may have; returns how many it has then."""
+    """Raises the soft limit of open files as far as possible, and returns the resulting limit."""
     if resource is None:
         return DESCRIPTORS_MAX
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -60,8 +60,7 @@ def raise_limit() -> int:
 
 
 def share(limit: int, clients_wanted: int, ports: int = 1) -> Shares:
-    """Who gets how many of `limit` descriptors, where clients are served at so many ports. If it is very low, clients
-    still get a few: a node that serves nobody helps nobody."""
+    """Divides `limit` descriptors for a node with `ports` client ports. Clients get at least one connection."""
     peers = min(PEER_CONNECTIONS_MAX, limit // 8)
     spare = min(SPARE_CONNECTIONS, max(1, limit // 16))
     relays = min(RELAYS_MAX, max(1, limit // 16))

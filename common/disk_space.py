@@ -1,7 +1,7 @@
-"""How much room the file system of the data directory has, and whether the directory is still there.
+"""Monitors the free disk space of the data directory, and detects if the directory is deleted.
 
-The rule of the file: the event loop never asks the disk. If the disk hangs, the question hangs, too. So it runs on a
-thread of its own (`common.threads`), one at a time, and meanwhile the last result counts.
+A check blocks if the disk hangs, so it never runs on the event loop. Checks run one at a time on a daemon thread
+(`common.threads`). The previous result stays valid until the next check returns.
 """
 
 import asyncio
@@ -16,25 +16,23 @@ from typing import Any
 from mufakat_server.common.runtime import settle
 from mufakat_server.common.threads import SYSTEM_THREADS, Threads
 
-#: Pause between two looks, in seconds.
+#: Interval between checks.
 LOOK_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class DiskSpace:
-    """A file system at one moment."""
-
-    #: What this process could still write.
+    #: Space available to this process.
     free_bytes: int
     total_bytes: int
 
 
 def look(directories: Sequence[Path]) -> DiskSpace:
-    """The space of the first directory's file system. May block for as long as the disk hangs.
+    """Returns the space of the first directory's file system. Blocks while the disk hangs.
 
     Raises:
-        FileNotFoundError: one of the directories is not there.
-        OSError: the file system does not answer.
+        FileNotFoundError: one of the directories does not exist.
+        OSError: the file system cannot be read.
     """
     for directory in directories:
         os.stat(directory)
@@ -51,12 +49,12 @@ async def watch_disk(
     look: Callable[[Sequence[Path]], DiskSpace] = look,
     threads: Threads = SYSTEM_THREADS,
 ) -> None:
-    """For ever: report the space of the first directory's file system, None if it cannot be read.
+    """Periodically reports the space of the first directory's file system, or None if the check fails.
 
     Args:
-        on_missing: called when one of the directories is no longer there. What is written to deleted files is gone at
-            the next start, so the node must promise nothing on them.
-        look: how they are looked at; called on a thread of `threads`.
+        on_missing: called when one of the directories no longer exists. Writes to deleted files are lost at the
+            next start, so the node must stop acknowledging writes.
+        look: performs one check. It runs on a thread from `threads`.
     """
     while True:
         try:
@@ -79,7 +77,7 @@ def _on_thread(call: Callable[[], DiskSpace], threads: Threads) -> asyncio.Futur
             space = call()
         except OSError as error:
             failure = error
-        with contextlib.suppress(RuntimeError):  # the loop was closed meanwhile: nobody listens
+        with contextlib.suppress(RuntimeError):  # the loop was closed in the meantime
             loop.call_soon_threadsafe(settle, future, space, failure)
 
     threads.start("disk space", run)

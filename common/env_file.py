@@ -1,14 +1,14 @@
-"""Files with a variable in each line, such as `/etc/mufakat.env`, as people and their editors write them.
+"""Parses environment files such as `/etc/mufakat.env`.
 
     # a comment, or ; a comment
     MUFAKAT_NODE_ID=node1
     export MUFAKAT_LISTEN_HOST="10.0.0.1"
     MUFAKAT_AUTH_TOKENS='admin:pa$$word'
 
-The rule of the file: a line gives what it gives with systemd, or it is refused. None is left out: it may be the one
-that turns authentication on. So `$` stands for itself, in whichever quotes, though a shell and Compose replace it.
-Refused are a backslash outside of single quotes and a comment behind a value, which everybody reads in another way.
-No message repeats a value, which may be secret.
+Each line either has the same meaning as in systemd, or is rejected. An invalid line is never skipped, because it
+may be the line that enables authentication. As in systemd, and unlike in a shell or Compose, `$` is always literal.
+Backslashes outside single quotes and comments after a value are rejected, because tools interpret them differently.
+Error messages never include a value, which may be secret.
 """
 
 import re
@@ -16,19 +16,19 @@ from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from pathlib import Path
 
 _ASSIGNMENT = re.compile(r"\s*(?:export\s+)?([A-Za-z_][A-Za-z0-9_]*)\s*=(.*)")
-#: In single quotes, in double quotes, or in none.
+#: A single-quoted, double-quoted or unquoted value.
 _VALUE = re.compile(r"""\s*(?:'([^']*)'|"([^"\\]*)"|((?!['"])(?:[^\\#]|(?<!\s)\#)*?))\s*""")
 
 
 class EnvFileError(ValueError):
-    """The file cannot be read as it is meant; the text says what would be right."""
+    """The file is invalid. The message explains how to fix it."""
 
 
 def read_env_file(path: Path) -> dict[str, str]:
-    """The variables in a file, at least one. Of two lines for the same one, the last counts.
+    """Returns the variables in the file. If a variable is assigned twice, the last assignment wins.
 
     Raises:
-        EnvFileError: a line says something else, or none says anything.
+        EnvFileError: a line is invalid, or the file has no variables.
         OSError: the file cannot be read.
     """
     found = {}
@@ -53,7 +53,7 @@ def read_env_file(path: Path) -> dict[str, str]:
 
 
 def _decoded(data: bytes) -> str:
-    """Its text; what is no text becomes characters that nobody can see."""
+    """Decodes the file. Invalid bytes become NUL characters, which the caller rejects as unprintable."""
     # Notepad begins a file with a byte order mark, and PowerShell 5.1 writes UTF-16.
     encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
     return data.decode(encoding, "replace").replace("\ufffd", "\0")

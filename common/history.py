@@ -1,8 +1,7 @@
-"""What a node measured of itself in the last minutes: columns of numbers, one number for each interval.
+"""Keeps the node's measurements of the last 15 minutes as columns of numbers, with one sample per interval.
 
-The rule of the file: a number says what happened within its interval, and nothing is kept but the numbers. Whoever
-has something to tell `watch`es it, once, before the first interval ends. An interval of which nothing is known,
-because the node stood still, is a gap: None in every column.
+Each sample describes only its own interval. All columns must be registered with `History.watch` before the first
+interval ends. If the node stalled, the missed intervals are a gap, with None in every column.
 """
 
 from collections import deque
@@ -11,23 +10,23 @@ from collections.abc import Callable, Mapping, Sequence
 from mufakat_server.common.metric_families import SECONDS_BOUNDS
 
 INTERVAL_SECONDS = 5
-#: Intervals that are remembered: a quarter of an hour.
+#: Number of intervals to keep (15 minutes).
 SAMPLES_MAX = 180
 
-#: Called at the end of each interval with the seconds since its last call: a number for each of its columns, None
-#: where there is none. It must be quick: all of them together take much less than a millisecond.
+#: Called at the end of each interval with the seconds since the previous call. Returns a number or None for each of
+#: its columns. It must be fast: all measures together take much less than a millisecond.
 Measure = Callable[[float], Sequence[float | None]]
 
 _INTERVAL_MS = INTERVAL_SECONDS * 1000
-#: Of all that was timed within an interval, the share that took no longer than the number.
+#: The quantiles that `Durations` reports.
 _SHARES = (0.5, 0.99)
 
 
 class History:
-    """The last `SAMPLES_MAX` intervals. Times are milliseconds of the node's own clock."""
+    """The samples of the last `SAMPLES_MAX` intervals. Times are in milliseconds of the node's clock."""
 
     def __init__(self, now_ms: int) -> None:
-        #: When the last interval ended. Intervals follow each other without room in between.
+        #: End of the previous interval, which is also the start of the current interval.
         self.ended_ms = now_ms
         self._looked_ms = now_ms
         self._measures: list[tuple[tuple[str, ...], Measure]] = []
@@ -35,17 +34,17 @@ class History:
 
     @property
     def due_ms(self) -> int:
-        """When the present interval ends."""
+        """The end of the current interval."""
         return self.ended_ms + _INTERVAL_MS
 
     def watch(self, names: tuple[str, ...], measure: Measure) -> None:
-        """From now on `measure` gives the numbers of these columns."""
+        """Registers `measure` as the source of the columns `names`."""
         assert self._columns.keys().isdisjoint(names), names
         self._measures.append((names, measure))
         self._columns.update((name, deque(maxlen=SAMPLES_MAX)) for name in names)
 
     def look(self, now_ms: int) -> None:
-        """The present interval has ended, or nearly so. Where that was long ago, nobody knows what happened when."""
+        """Takes a sample at about the end of the current interval. Records a gap if several intervals have passed."""
         passed = round((now_ms - self.ended_ms) / _INTERVAL_MS)
         if passed < 1:
             return
@@ -59,12 +58,12 @@ class History:
                 self._columns[name].extend([rounded] if passed == 1 else gap)
 
     def columns(self, samples: int = SAMPLES_MAX) -> Mapping[str, list[float | None]]:
-        """The newest numbers of each column, the oldest of them first; all columns have as many."""
+        """Returns the last `samples` values of each column, oldest first. All columns have the same length."""
         return {name: list(column)[-samples:] for name, column in self._columns.items()}
 
 
 class Rates:
-    """A `Measure` of numbers that only grow: how much they grew in a second."""
+    """A `Measure` that converts counters into rates per second."""
 
     def __init__(self, read: Callable[[], Sequence[float]]) -> None:
         self._read = read
@@ -76,8 +75,9 @@ class Rates:
 
 
 class Durations:
-    """A `Measure` of a histogram's `counts`: the median and the 99th percentile in milliseconds; None where nothing
-    was timed. They are as exact as the histogram's bounds are near to each other."""
+    """A `Measure` that estimates the median and the 99th percentile, in milliseconds, from a histogram's `counts`.
+    Both are None for an interval without observations.
+    """
 
     def __init__(self, read: Callable[[], Sequence[int]]) -> None:
         self._read = read
@@ -90,8 +90,7 @@ class Durations:
 
 
 def _percentile_ms(counts: Sequence[int], share: float) -> float | None:
-    """As Prometheus' `histogram_quantile`: evenly spread between two bounds, and what is above the last one counts
-    as the last one."""
+    """Interpolates like Prometheus' `histogram_quantile`. Values above the last bound count as the last bound."""
     wanted = share * sum(counts)
     if not wanted:
         return None

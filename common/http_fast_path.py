@@ -1,15 +1,16 @@
-"""aiohttp's protocol for one connection, with a shorter way for requests whose bodies are short and come at once.
+"""Extends aiohttp's connection handler with a fast path for requests that have a small body.
 
-For each request aiohttp wakes a loop of the connection, which makes a writer, a request, a task, a response and its
-headers. That costs more than most operations. `DirectHandler` asks first whether somebody answers the message itself.
+For each request, aiohttp wakes the connection's request loop and creates a writer, a request, a task and a
+response. That costs more than most operations. `DirectHandler` skips these steps if its `find` callback returns a
+handler.
 
-The rule of the file: aiohttp parses every request, and whatever nobody takes here goes its ordinary way. While a
-request is answered here, aiohttp's own loop sleeps on and believes that one is under way. So its rules hold here as
-well: what comes meanwhile waits, a pause is measured from the answer, and a node that stops lets the request end.
-Many clients send the head first and then the body: that is awaited here, but not for long (`leave_to_aiohttp`).
+aiohttp's parser is still used, and all other requests take aiohttp's normal path. During a fast-path request, the
+request loop sleeps, but the connection is marked as busy. So aiohttp's rules still apply: later requests wait, the
+idle timeout starts after the response, and a shutdown waits for the request. Many clients send the head and the
+body separately. The fast path waits briefly for the body, until the listener calls `leave_to_aiohttp`.
 
-Clients send the same heads again and again. What aiohttp made of a head is kept, and the same bytes are not parsed
-anew, if they begin a request beyond doubt: the parser has read whole requests and nothing besides.
+Clients often repeat the same request head, so parsed heads are cached. The cache is used only when the data is
+certain to start a new request, that is, when the parser has consumed only complete requests.
 """
 
 import asyncio
@@ -22,44 +23,45 @@ from aiohttp.streams import StreamReader
 from aiohttp.web_protocol import RequestHandler
 from multidict import istr
 
-#: A larger body goes the ordinary way, which sees to it that it makes progress.
+#: Larger bodies take the normal path, which enforces a minimum transfer rate.
 SMALL_BODY_BYTES_MAX = 64 << 10
 
 _CONTENT_ENCODING, _CONTENT_LENGTH = istr(hdrs.CONTENT_ENCODING), istr(hdrs.CONTENT_LENGTH)
 _EXPECT = istr(hdrs.EXPECT)
 
 _HEAD_END = b"\r\n\r\n"
-#: Heads that are kept, and the longest of them in bytes. Where there is no room for another one, all are forgotten.
+#: Maximum number and size of cached heads. The cache is cleared when it is full.
 HEADS_MAX, HEAD_BYTES_MAX = 512, 1_024
-#: What a head says, and how long its body is. The same bytes say the same on every connection.
+#: Maps the bytes of a head to the parsed message and the body length. All connections share this cache.
 _heads: dict[bytes, tuple[RawRequestMessage, int]] = {}
 
-#: Answers a request, whose body is the last argument, by `DirectHandler.send`. A `ConnectionError` may leave it: the
-#: client has gone.
+#: Handles a request (the last argument is the body) and responds with `DirectHandler.send`. It may raise
+#: `ConnectionError` if the client disconnected.
 Answer = Callable[["DirectHandler", RawRequestMessage, bytes], Coroutine[Any, Any, None]]
-#: Who answers a request with a body of so many bytes; None: it goes the ordinary way.
+#: Returns the fast-path handler for a request head and body length, or None to take the normal path.
 Find = Callable[[RawRequestMessage, int], Answer | None]
 
 
 class DirectHandler(RequestHandler):
-    """See the module."""
+    """Serves one connection, on the fast path when possible."""
 
     __slots__ = ("_answering", "_asleep", "_fed", "_find", "_head")
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        # aiohttp's parser stops after so many requests that wait. After a body that came late it counts one too many,
-        # and would go on only if this handler had found the queue full, too.
+        # aiohttp's parser pauses when too many requests are queued, and after a late body it counts one too many.
+        # It resumes only if this handler also considered the queue full, so lower the handler's limit by one.
         self._max_msg_queue_size -= 1
         self._find = find
-        #: What aiohttp's loop waits for, as long as a request is here; None where that has the connection.
+        #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
         self._asleep: asyncio.Future[None] | None = None
-        #: The task of the request that is answered here.
+        #: The task of the current fast-path request.
         self._answering: asyncio.Task[None] | None = None
-        #: Bytes that aiohttp's parser was given since it was last between two requests; None: nobody knows any more.
+        #: Bytes passed to aiohttp's parser since the last request boundary. None if the boundary is no longer
+        #: known.
         self._fed: int | None = 0
-        #: The head with which they began. Of one that is too long to be kept, only a piece, as many connections idle:
-        #: it fits no request, and from then on all requests of this connection are parsed.
+        #: The head at that boundary. An oversized head is truncated to save memory on idle connections. It then
+        #: matches no request, and the connection stops using the head cache.
         self._head = b""
 
     def data_received(self, data: bytes) -> None:
@@ -72,7 +74,7 @@ class DirectHandler(RequestHandler):
         asleep = self._asleep or self._waiter
         is_waiting = asleep is not None and not asleep.done()
         if is_waiting:
-            # Without a waiter aiohttp parses and wakes nobody.
+            # With `_waiter` cleared, aiohttp parses the data but does not wake its request loop.
             self._asleep, self._waiter = asleep, None
             if self._fed == 0 and self._take_known(self._find, data):
                 return
@@ -83,13 +85,13 @@ class DirectHandler(RequestHandler):
         if is_waiting:
             self._take_next(self._find)
         elif (earlier, len(self._messages)) == (0, 1):
-            # The loop of a new connection has not begun, or aiohttp has a request: it takes this one itself.
+            # The request loop has not started yet or is busy, so aiohttp handles this request. Track the boundary.
             message, payload = self._messages[0]
             if isinstance(message, RawRequestMessage) and _is_plain(message):
                 self._is_read(message, payload)
 
     def _take_known(self, find: Find, data: bytes) -> bool:
-        """Answer a request that has come whole and whose head is known. False where it is to be parsed."""
+        """Starts a complete request whose head is cached. Returns False if the data must be parsed instead."""
         message, length = _heads.get(self._head, (None, 0))
         if message is None or len(data) != len(self._head) + length:
             return False
@@ -101,12 +103,12 @@ class DirectHandler(RequestHandler):
         return True
 
     def _take_next(self, find: Find) -> None:
-        """See to the first message that waits, if there is one."""
+        """Dispatches the first queued message, if any."""
         if not self._messages:
             self._waiter, self._asleep = self._asleep, None
             return
         message, payload = self._messages[0]
-        # What aiohttp could not read is its own affair, and so are requests that wait for each other.
+        # Leave pipelined, malformed and unusual requests to aiohttp.
         if len(self._messages) > 1 or not isinstance(message, RawRequestMessage) or not _is_plain(message):
             self.leave_to_aiohttp()
             return
@@ -120,11 +122,11 @@ class DirectHandler(RequestHandler):
             assert self._parser is not None, "it is forgotten only when the connection is lost"
             self._messages.clear()
             self._parser.message_consumed()
-            # To read it as a stream would let aiohttp parse once more, for nothing.
+            # Read the buffer directly. Reading through the stream would make aiohttp run its parser again.
             self._begin(answer, message, b"".join(payload._buffer) if length else b"")
 
     def _is_read(self, message: RawRequestMessage, payload: StreamReader) -> bool:
-        """Whether the parser has read this request and nothing more: then it is between two."""
+        """Returns whether the parser has consumed exactly this request. If so, records a request boundary."""
         if not payload.is_eof() or self._fed != len(self._head) + _length_of(message):
             return False
         self._fed = 0
@@ -135,7 +137,7 @@ class DirectHandler(RequestHandler):
         self._answering = self._loop.create_task(self._answer(answer, message, body))
 
     def leave_to_aiohttp(self) -> None:
-        """If a request is here whose body has not come, let it go the ordinary way, where somebody waits for it."""
+        """Hands the connection back to aiohttp's request loop, unless a fast-path request is running."""
         if self._asleep is not None and self._answering is None:
             self._waiter, self._asleep = self._asleep, None
             if not self._waiter.done():
@@ -147,7 +149,7 @@ class DirectHandler(RequestHandler):
         except ConnectionError:
             pass
         except BaseException as error:
-            # Nobody must wait for an answer that never comes.
+            # Close the connection, so that the client does not wait forever for a response.
             self._close = True
             if not isinstance(error, Exception):
                 raise
@@ -160,10 +162,10 @@ class DirectHandler(RequestHandler):
             self._go_on()
 
     def _go_on(self) -> None:
-        """After an answer: take the next request, close, or wait as long as aiohttp waits between two requests."""
+        """Runs after a response. Closes the connection, or restarts the idle timer and takes the next request."""
         assert self._asleep is not None and self._find is not None
         if self._asleep.done():
-            # The connection is lost.
+            # The connection was lost.
             return
         transport = self.transport
         if self._close or self._force_close or transport is None or transport.is_closing():
@@ -177,15 +179,15 @@ class DirectHandler(RequestHandler):
         self._take_next(self._find)
 
     def close(self) -> None:
-        """Take no further request, as the node stops."""
+        """Stops accepting requests on this connection. Called at shutdown."""
         super().close()
         self.leave_to_aiohttp()
 
     async def send(self, data: bytes) -> None:
-        """Write an answer, and wait as long as the client takes too little of it.
+        """Writes a response, and waits while the write buffer is full.
 
         Raises:
-            ConnectionError: the client has gone.
+            ConnectionError: the client disconnected.
         """
         transport = self.transport
         if transport is None or transport.is_closing():
@@ -203,8 +205,8 @@ class DirectHandler(RequestHandler):
 
 
 def _length_of(message: RawRequestMessage) -> int:
-    """Bytes of the body."""
-    # More than 64 bits are refused before: only zeros precede these digits, and `int` takes no thousands of them.
+    """Returns the length of the body in bytes."""
+    # The parser rejects values above 64 bits, so only leading zeros are cut. `int` fails on thousands of digits.
     return int(message.headers.get(_CONTENT_LENGTH, "0")[-20:])
 
 
@@ -215,8 +217,7 @@ def _keep(head: bytes, message: RawRequestMessage, length: int) -> None:
 
 
 def _is_plain(message: RawRequestMessage) -> bool:
-    """Whether a request asks for nothing but an answer: no other protocol, no end of the connection, no word before
-    the body comes, no body that is to be put together or unpacked first."""
+    """Returns whether this is a keep-alive HTTP/1.1 request without upgrade, chunking, `Expect` or compression."""
     return not (
         message.should_close
         or message.upgrade

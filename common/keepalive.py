@@ -1,4 +1,4 @@
-"""How the kernel finds out that the other side of a quiet connection is gone (TCP keepalive, RFC 9293 3.8.4)."""
+"""Configures sockets so that the kernel detects a dead remote host (TCP keepalive, RFC 9293 3.8.4)."""
 
 import socket
 import sys
@@ -8,18 +8,18 @@ from typing import Any
 try:
     import fcntl
     import termios
-except ImportError:  # Windows, where simulated clusters run
-    fcntl = None  # type: ignore[assignment]  # the type of the name is the module
+except ImportError:  # Windows, which runs only simulated clusters
+    fcntl = None  # type: ignore[assignment]  # the name is typed as a module
 
-#: Probes that may be lost before `break_on_silence` breaks a connection on which nothing is sent.
+#: Default number of unanswered probes after which an idle connection is dropped.
 PROBES_MAX = 2
 
 
 def set_tcp_options(connection: Any, options: dict[str, int]) -> None:
-    """Set these options of TCP, by their names in `socket`; it skips options that this system does not have.
+    """Sets TCP options by their names in the `socket` module. Skips options that this platform does not have.
 
     Raises:
-        OSError: the system does not take one of them.
+        OSError: the kernel rejected an option.
     """
     for name, value in options.items():
         number = getattr(socket, name, None)
@@ -28,7 +28,7 @@ def set_tcp_options(connection: Any, options: dict[str, int]) -> None:
 
 
 def break_on_silence(connection: Any, silence_ms: int) -> None:
-    """Let the kernel break this connection, a socket or None, once nothing is acknowledged for so long."""
+    """Makes the kernel drop the connection (a socket or None) after `silence_ms` without an acknowledgement."""
     if connection is None:
         return
     probe_when_quiet(connection, silence_ms)
@@ -36,18 +36,18 @@ def break_on_silence(connection: Any, silence_ms: int) -> None:
 
 
 def probe_when_quiet(connection: Any, silence_ms: int, *, every_s: int = 1, lost_max: int = PROBES_MAX) -> None:
-    """Let the kernel probe this socket every `every_s` once nothing was on its way for so long, and break it once
-    `lost_max` probes are lost: the other side has gone in silence."""
+    """Enables keepalive probes, sent every `every_s` seconds once the socket has been idle for `silence_ms`.
+    The kernel drops the connection after `lost_max` unanswered probes.
+    """
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     after_s = -(-silence_ms // 1000)
-    # The first name is that of macOS, the second that of all other systems.
+    # macOS uses TCP_KEEPALIVE for the idle time. All other systems use TCP_KEEPIDLE.
     options = {"TCP_KEEPALIVE": after_s, "TCP_KEEPIDLE": after_s, "TCP_KEEPINTVL": every_s, "TCP_KEEPCNT": lost_max}
     set_tcp_options(connection, options)
 
 
 def unacknowledged_bytes(connection: Any) -> int:
-    """What the system has taken for this connection, a socket or None, and the other side has not acknowledged; 0
-    where the system does not tell."""
+    """Returns the number of unacknowledged bytes in the send buffer of a socket, or 0 if it is unknown."""
     if fcntl is not None and connection is not None and connection.fileno() >= 0:
         with suppress(OSError):
             return int.from_bytes(fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)

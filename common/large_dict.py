@@ -1,10 +1,10 @@
-"""Dicts whose calls are short however much they hold.
+"""Provides dicts that never pause for long, however many items they hold.
 
-A `dict` moves all its items when it grows: with 700,000 of them this takes 50 to 100 ms, in which a node does nothing
-else. These consist of many dicts, of which one grows at a time. `len` adds up the parts.
+A `dict` moves all its items when it grows. With 700,000 items, this blocks the node for 50 to 100 ms. The classes
+here are split into many small dicts, called parts, which grow separately.
 
-A call of a Python function takes longer than a look into a dict. So code that every write passes takes the part
-itself: `parts[hash(text) & PART_MASK]`, or `parts.get(number >> PART_BITS)`.
+A Python function call costs more than a dict lookup, so hot paths access the parts directly: `parts[hash(text) &
+PART_MASK]` or `parts.get(number >> PART_BITS)`.
 """
 
 from collections.abc import Iterator
@@ -13,14 +13,14 @@ from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
-#: Parts of a `TextDict` less one.
+#: The number of parts in a `TextDict`, minus one.
 PART_MASK = 0xFF
-#: Numbers of one part of a `NumberDict` share all bits above these.
+#: Keys in the same part of a `NumberDict` differ only in this many low bits.
 PART_BITS = 12
 
 
 class TextDict(Generic[Value]):
-    """Values by text, in no order."""
+    """An unordered dict with string keys."""
 
     __slots__ = ("parts",)
 
@@ -28,7 +28,7 @@ class TextDict(Generic[Value]):
         self.parts: list[dict[str, Value]] = [{} for _ in range(PART_MASK + 1)]
 
     def copy(self) -> "TextDict[Value]":
-        """Another one with the same values. A million take some 20 ms."""
+        """Returns a shallow copy. A million items take about 20 ms."""
         twin: TextDict[Value] = TextDict()
         twin.parts = [part.copy() for part in self.parts]
         return twin
@@ -53,21 +53,20 @@ class TextDict(Generic[Value]):
 
 
 class NumberDict(Generic[Value]):
-    """Values by number. Where new numbers are above all others, the order is theirs.
+    """A dict with integer keys. If keys are inserted in ascending order, iteration is in key order.
 
-    A copy shares all parts, and a part is copied when it is written next: so a copy is made at once.
+    Copying is fast, because the parts are shared and copied on write.
     """
 
     __slots__ = ("parts", "shared")
 
     def __init__(self) -> None:
-        #: By the upper bits of their numbers; none is empty.
+        #: Indexed by the high bits of the key. No part is empty.
         self.parts: dict[int, dict[int, Value]] = {}
-        #: The parts that another one may have as well: they are not to be written.
+        #: Indexes of the parts that may be shared with a copy. They must be copied before a write.
         self.shared: set[int] = set()
 
     def copy(self) -> "NumberDict[Value]":
-        """Another one with the same values."""
         twin: NumberDict[Value] = NumberDict()
         twin.parts = self.parts.copy()
         self.shared = set(self.parts)
@@ -94,7 +93,7 @@ class NumberDict(Generic[Value]):
             del self.parts[number >> PART_BITS]
 
     def _own(self, place: int) -> dict[int, Value]:
-        """A part that may be written."""
+        """Returns a writable part, creating or copying it if necessary."""
         part = self.parts.get(place)
         if part is None:
             part = self.parts[place] = {}
@@ -105,5 +104,5 @@ class NumberDict(Generic[Value]):
         return part
 
     def values(self) -> Iterator[Value]:
-        """Nothing may be changed meanwhile."""
+        """Iterates over the values. The dict must not change during the iteration."""
         return chain.from_iterable(part.values() for part in self.parts.values())

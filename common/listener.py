@@ -1,13 +1,12 @@
-"""A listener for HTTP: aiohttp's server with bounds on what its clients can occupy, and with our own refusals.
+"""Extends aiohttp's HTTP server with connection limits, timeouts for slow clients and JSON error responses.
 
-    ListenerRunner   web.AppRunner, with a `Listener` for its server
-    Listener         counts connections, turns away those beyond the bounds, looks at all of them once a second
-    Connection       one client: aiohttp's protocol, whose refusals are JSON and one line in the log at most
+    ListenerRunner   a `web.AppRunner` that uses a `Listener` as its server
+    Listener         counts connections, rejects those above the limits, and checks all of them once a second
+    HttpConnection   the protocol of one connection; an error causes a JSON response and at most one log line
 
-The rule of the file: a request that is in order costs a look at two headers and no more. The look at all connections
-finds what a client does not let end: a body that does not come, an answer that is not taken. aiohttp's own timer
-closes a connection on which no request is under way. A client that waits for an answer, or receives a stream, may
-stay as long as the handler allows.
+A valid request costs only two extra header lookups. The periodic check finds clients that send a body or read a
+response too slowly, and aiohttp's own timer closes idle connections. A client that waits for a response or receives
+a stream may stay connected as long as the handler allows.
 """
 
 import asyncio
@@ -30,19 +29,19 @@ from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.parse_errors import sentence_for
 from mufakat_server.common.web import error_response
 
-#: How often the listener looks at all connections, in seconds; more often if a timeout is shorter.
+#: Interval between checks of all connections. It is reduced if the body timeout is short.
 LOOK_SECONDS = 1.0
-#: Connections that the listener looks at in one turn of the loop.
+#: Connections to check per iteration of the event loop.
 CONNECTIONS_PER_TURN = 500
-#: Longest piece of a header that a refusal repeats to its sender.
+#: Maximum length of a header value that is quoted in an error response.
 QUOTED_LENGTH_MAX = 60
 
-#: Silence before the first probe, seconds between probes, and number of probes: a client whose machine is gone
-#: without closing the connection must not stay in line for hours.
+#: TCP keepalive: idle time before the first probe, interval, and number of probes. Without probes, a client whose
+#: host died would stay in a wait list for hours.
 PROBE_AFTER_MS, PROBE_SECONDS, PROBES_MAX = 30_000, 10, 3
 
 _CONTENT_ENCODING, _EXPECT = istr(hdrs.CONTENT_ENCODING), istr(hdrs.EXPECT)
-#: After these, nobody knows where the next request would begin.
+#: Headers for errors after which the start of the next request is unknown.
 _CLOSE: dict[str, str] = {hdrs.CONNECTION: "close"}
 _NO_ROOM = ApiError(
     429,
@@ -58,32 +57,32 @@ log = SparseLog(get_logger("common.listener"))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What the clients of one listener may occupy."""
+    """Connection limits and timeouts of one listener."""
 
     connections_max: int
-    #: Of these, from one address.
     connections_per_address_max: int
-    #: Further connections that may only ask for `spare_paths`. When all are in use, the oldest of them makes room.
+    #: Extra connections that may request only `spare_paths`. If all are in use, the oldest is closed.
     spare_connections: int = 0
     spare_paths: frozenset[str] = frozenset()
-    #: What may be asked without TLS at a port that speaks it.
+    #: Paths that may be requested without TLS on a TLS port.
     plain_paths: frozenset[str] = frozenset()
-    #: From connecting to the end of the first request's headers.
+    #: Time from connecting to the end of the first request's headers.
     header_timeout_s: float = 10.0
-    #: From an answer to the end of the next request's headers.
+    #: Time from a response to the end of the next request's headers.
     idle_timeout_s: float = 75.0
-    #: In each such time a client must send of a body, or take of an answer, `bytes_per_second_min` on average.
+    #: Window over which a client must send a body, or read a response, at `bytes_per_second_min` on average.
     body_timeout_s: float = 20.0
     bytes_per_second_min: int = 4_096
 
 
-#: What is under way, how far it had come, and when that was.
+#: A checkpoint of a transfer: its identity, its byte count, and the time of the checkpoint.
 Progress = tuple[object, int, float]
 
 
 class ListenerRunner(web.AppRunner):
-    """Serves `app` by a `Listener`. It calls `count_refused` with a word for each refusal of the listener itself.
-    `find` finds who answers a request ahead of `app` (`common.http_fast_path`)."""
+    """Serves `app` with a `Listener`. `count_refused` is called with the reason for each rejection by the listener.
+    `find` selects the requests that bypass `app` (see `common.http_fast_path`).
+    """
 
     def __init__(
         self, app: web.Application, limits: Limits, *, count_refused: Callable[[str], None] = lambda _: None,
@@ -100,12 +99,12 @@ class ListenerRunner(web.AppRunner):
 
 
 class Listener(web.Server):
-    """The connections of one port."""
+    """Manages the connections of one port."""
 
     def __init__(
         self, made: web.Server, limits: Limits, count_refused: Callable[[str], None], find: Find | None = None
     ) -> None:
-        """`made` is the application's own server, which this one replaces."""
+        """`made` is the server that aiohttp created for the application. This listener replaces it."""
         super().__init__(
             made.request_handler,
             request_factory=made.request_factory,
@@ -115,13 +114,12 @@ class Listener(web.Server):
         self.limits = limits
         self.count_refused = count_refused
         self._find = find
-        #: Those whose socket is open.
         self._open: dict[HttpConnection, asyncio.Transport] = {}
         self._by_address: dict[str, int] = {}
-        #: Those beyond the bounds, oldest first.
+        #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
         self._look_seconds = min(LOOK_SECONDS, limits.body_timeout_s / 4)
-        #: When the listener last looked at all, by the loop's clock, and for how long it had watched them by then.
+        #: Loop time of the last check, and the total time that the listener has run, without stalls.
         self._looked = self._loop.time()
         self._watched_s = 0.0
         self._timer: asyncio.Handle = self._loop.call_later(self._look_seconds, self._look_at_all)
@@ -134,13 +132,13 @@ class Listener(web.Server):
         return HttpConnection(self, loop=self._loop, find=self._find, **self._kwargs)
 
     def unencrypted(self) -> "HttpConnection":
-        """For a client that speaks no TLS at a port that does: it hears just that, or how the node is."""
+        """Returns the protocol for a client without TLS on a TLS port. It serves only `plain_paths`."""
         connection = self()
         connection.answer_only(self.limits.plain_paths, _NO_TLS)
         return connection
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
-        """Count a connection, or make sure that it is closed again."""
+        """Registers a connection. A connection above the limits becomes a spare connection or is closed."""
         assert isinstance(handler, HttpConnection)
         super().connection_made(handler, transport)
         limits, address = self.limits, handler.address
@@ -173,18 +171,18 @@ class Listener(web.Server):
             del self._by_address[handler.address]
 
     def handle(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
-        """Every request on the ordinary way passes here before anything reads it."""
+        """Runs the checks that precede the application for every request on the normal path."""
         connection, headers = request.protocol, request.headers
         assert isinstance(connection, HttpConnection)
         if connection._close:
-            # Of those that are about to begin when the node stops, `shutdown` knows nothing.
+            # `shutdown` misses requests that were just about to start, so handle them here.
             connection.stop_reading()
         if _CONTENT_ENCODING in headers or _EXPECT in headers:
             self._check_headers(request)
         return self.request_handler(request)
 
     def _check_headers(self, request: web.BaseRequest) -> None:
-        """Raise for a compressed body, and for an expectation that this server does not meet."""
+        """Rejects a compressed body and an unsupported `Expect` header."""
         for encoding in request.headers.getall(_CONTENT_ENCODING, ()):
             if encoding.strip().lower() not in ("", "identity"):
                 self.count_refused("content_encoding")
@@ -208,7 +206,7 @@ class Listener(web.Server):
 
     def _look_at_all(self) -> None:
         now = self._loop.time()
-        # The time in which this node itself stood still does not count against its clients.
+        # Do not count a stall of this node against its clients.
         self._watched_s += min(now - self._looked, 2 * self._look_seconds)
         self._looked = now
         self._look_on(iter(tuple(self._open)))
@@ -224,17 +222,15 @@ class Listener(web.Server):
 
 
 class HttpConnection(DirectHandler):
-    """One client's connection."""
-
     __slots__ = ("_listener", "_progress", "_transport", "address")
 
     def __init__(self, listener: Listener, **options: Any) -> None:
         super().__init__(listener, **options)
         self._listener = listener
         self._request_handler = listener.handle
-        #: aiohttp forgets its own before the last bytes have gone.
+        #: aiohttp clears its own reference to the transport before the last bytes are sent.
         self._transport: asyncio.Transport | None = None
-        #: The address under which it is counted: an address, or a network of IPv6.
+        #: The key for the per-address limit: an IPv4 address or an IPv6 network.
         self.address = ""
         self._progress: Progress | None = None
 
@@ -242,8 +238,8 @@ class HttpConnection(DirectHandler):
         self._transport = cast(asyncio.Transport, transport)
         self.address = counted_address(transport.get_extra_info("peername"))
         super().connection_made(transport)
-        # aiohttp has set its timer, for the pause between two requests. Before the first request the time is
-        # different. The timer must not be late for the first pause; if it fires too early, it is set again.
+        # aiohttp has set its timer to the idle timeout, but the first request has the header timeout. Use the
+        # earlier deadline, so that the timer is late for neither. aiohttp restarts a timer that fires too early.
         if self._keepalive_handle is not None:
             self._keepalive_handle.cancel()
         limits, now = self._listener.limits, self._loop.time()
@@ -252,7 +248,7 @@ class HttpConnection(DirectHandler):
         self._keepalive_handle = self._loop.call_at(first, self._process_keepalive)
 
     def answer_only(self, paths: frozenset[str], refusal: ApiError) -> None:
-        """Answer everything but `paths` with this refusal from now on, and close after one answer."""
+        """Serves only `paths`, rejects other requests with `refusal`, and closes after one response."""
         answer = self._request_handler
         assert answer is not None, "it is forgotten only when the connection is lost"
 
@@ -266,8 +262,7 @@ class HttpConnection(DirectHandler):
         self._find = None
 
     def look(self, now: float) -> None:
-        """End what makes no progress. Called about once a second, with a time that stands still while the node
-        does."""
+        """Aborts a transfer that is too slow. Called about once a second. `now` excludes stalls of the node."""
         self.leave_to_aiohttp()
         limits = self._listener.limits
         under_way = self._under_way()
@@ -284,7 +279,7 @@ class HttpConnection(DirectHandler):
             self._transport.abort()
 
     def stop_reading(self) -> None:
-        """From now on aiohttp drops what comes: nobody may wait for the rest of a body."""
+        """Fails a request whose body is incomplete, because aiohttp discards all input during shutdown."""
         detail = "This node is shutting down; not done, send it again or to another node."
         error = ApiError(503, "stopping", detail, headers=_CLOSE)
         request = self._current_request
@@ -292,10 +287,10 @@ class HttpConnection(DirectHandler):
             self._give_up_body(request, error)
 
     async def shutdown(self, timeout: float | None = 15.0) -> None:
-        """Wait for the present request, then close.
+        """Waits for the current request, then closes the connection.
 
-        aiohttp's own wait cancels its future on a timeout. A request that ends at that moment then fails with
-        `InvalidStateError`, so this method waits without cancelling.
+        aiohttp's own implementation cancels its future on a timeout. A request that ends at that moment then fails
+        with `InvalidStateError`, so this method waits without cancelling.
         """
         self._force_close = True
         if self._request_in_progress:
@@ -305,25 +300,24 @@ class HttpConnection(DirectHandler):
         await super().shutdown(timeout)
 
     def _under_way(self) -> tuple[object, int] | None:
-        """What must make progress (a request whose body comes, or an answer that the client takes), and a number that
-        rises with that progress."""
+        """Returns the current transfer (a request body or a response) and a number that grows as it progresses."""
         request, transport = self._current_request, self._transport
         assert transport is not None
         if transport.is_closing():
             return "the last answer", -transport.get_write_buffer_size()
         if request is None and self.writing_paused:
-            # Names the answer: the number of requests that have come, and of those that wait.
+            # The numbers of received and queued requests identify the response.
             return (self._request_count, len(self._messages)), -transport.get_write_buffer_size()
         if request is None or self._reading_paused or request.content.is_eof() or request.content.exception():
             return None
         if self._messages:
-            # After half a body there is no next request: the parser found something that does not belong to the body.
+            # A new message in the middle of a body means that the parser found invalid data in the body.
             self._give_up_body(request, bad_request("The body is not chunked as HTTP asks; send it again whole."))
             return None
         return request, request.content.total_bytes
 
     def _give_up_body(self, request: web.BaseRequest, error: ApiError) -> None:
-        """Tell the reader of the body; ignore everything that comes after it."""
+        """Raises `error` in the code that reads the body, and discards all later input."""
         error.headers.update(_CLOSE)
         self._messages.clear()
         self._lingering_time = 0.0
@@ -336,7 +330,7 @@ class HttpConnection(DirectHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """The answer to an error outside of the application: nearly always, what came is not HTTP."""
+        """Returns the response for an error outside the application, which is usually malformed HTTP."""
         if request.writer.output_size > 0:
             raise ConnectionError("half an answer is on its way")
         if isinstance(exc, ApiError):
@@ -351,14 +345,14 @@ class HttpConnection(DirectHandler):
         else:
             log.error("request failed", repr(type(exc)), status=status, exc_info=exc)
             refusal = internal_error()
-        # aiohttp believes that a request which it could not read was HTTP/1.0.
+        # aiohttp assumes HTTP/1.0 for a request that it could not parse.
         request._version = HttpVersion11
         response = error_response(refusal)
         response.force_close()
         return response
 
     def log_exception(self, *args: Any, **fields: Any) -> None:
-        """What aiohttp would log about a connection that it then closes."""
+        """Replaces aiohttp's logging of an error that closes the connection."""
         error = fields.get("exc_info")
         if not isinstance(error, ApiError):
             log.error("connection failed", repr(type(error)), problem=str(args[0] if args else ""), exc_info=error)
@@ -367,10 +361,10 @@ class HttpConnection(DirectHandler):
 def follow(
     seen: Progress | None, under_way: tuple[object, int] | None, now: float, limits: Limits
 ) -> tuple[Progress | None, bool]:
-    """What is to be remembered of something that a client has to go on with, and whether it is too slow.
+    """Checks the rate of a transfer. Returns the checkpoint for the next call, and whether the client is too slow.
 
     Args:
-        under_way: what it is, and a number that rises as it goes on; None where there is nothing to wait for.
+        transfer: the identity of the transfer and a number that grows as it progresses, or None if there is none.
     """
     if under_way is None:
         return None, False
@@ -390,7 +384,7 @@ def _clip(text: str) -> str:
 
 
 def counted_address(peername: Any) -> str:
-    """The address by which connections are counted. An IPv6 address counts as its /64 network."""
+    """Returns the key for the per-address limit. An IPv6 address counts as its /64 network."""
     host = peername[0] if isinstance(peername, tuple) else ""
     if ":" not in host:
         return host
@@ -404,7 +398,7 @@ def counted_address(peername: Any) -> str:
 
 
 def probe_silence(sock: Any) -> None:
-    """Let the system probe from time to time whether the other side is still there. Connections inherit this from the
-    socket that accepts them: to set it on each of them would cost more than all the rest of the work for it here."""
+    """Enables TCP keepalive on a listening socket. Accepted connections inherit the options, which is much cheaper
+    than setting them on each connection."""
     with contextlib.suppress(OSError):
         probe_when_quiet(sock, PROBE_AFTER_MS, every_s=PROBE_SECONDS, lost_max=PROBES_MAX)

@@ -1,11 +1,11 @@
-"""The file that a node logs to: it rolls over while the node runs, and a full disk costs lines, nothing else.
+"""Provides a log handler that rotates its file and tolerates a full disk.
 
-The rule of the file: logging never stops the work that it reports. A line that cannot be written is dropped and
-counted; once there is room, one line says how many are missing.
+Logging never stops the node. A line that cannot be written is dropped, and the next successful write reports how
+many lines were lost.
 
-In local mode a node starts with its output in the same file: what it writes before the log is set up, and the last
-words of the interpreter. Each roll-over moves that output to the new file. Both sides append, so neither overwrites
-the other.
+In local mode, a node's stdout and stderr point to the same file, to capture output from before logging is set up
+and from an interpreter crash. Each rotation redirects them to the new file. All writers append, so none overwrites
+another.
 """
 
 import io
@@ -15,13 +15,12 @@ import sys
 from contextlib import suppress
 from typing import TextIO
 
-#: Standard output and error.
+#: File descriptors of stdout and stderr.
 _STANDARD = (1, 2)
 
 
 class LogFile(logging.Handler):
-    """Appends a line for each record; renames the file to FILE.1, in the place of an older one, before it would grow
-    beyond `bytes_max` (0: never).
+    """Appends one line per record. Before the file exceeds `bytes_max` (0: no limit), it replaces FILE.1.
 
     Raises:
         OSError: the file cannot be opened. Later errors are not raised.
@@ -31,9 +30,9 @@ class LogFile(logging.Handler):
         super().__init__()
         self._path = os.path.abspath(path)
         self._bytes_max = bytes_max
-        #: Never closed: a process may have something to say after `logging.shutdown`.
+        #: Never closed, because the process may still log after `logging.shutdown`.
         self._file = _opened(self._path)
-        #: Lines that could not be written since the last one that could.
+        #: Number of lines dropped since the last successful write.
         self._lost = 0
         #: The last write stopped in the middle of a line.
         self._torn = False
@@ -65,10 +64,10 @@ class LogFile(logging.Handler):
             raise OSError("the disk took a part of the line")
 
     def reopen(self) -> None:
-        """Go on in a new file, where somebody has renamed this one.
+        """Reopens the path after another program has renamed the file.
 
         Raises:
-            OSError: there can be none; lines still go into the old one.
+            OSError: the new file cannot be opened. Logging continues in the old file.
         """
         self.acquire()
         try:
@@ -77,7 +76,7 @@ class LogFile(logging.Handler):
             self.release()
 
     def _roll_over(self) -> None:
-        with suppress(OSError):  # if the file cannot be renamed, it grows until it can: that costs no line
+        with suppress(OSError):  # if the rename fails, the file keeps growing and no line is lost
             os.replace(self._path, self._path + ".1")
         self._open_anew()
 
@@ -92,7 +91,7 @@ class LogFile(logging.Handler):
 
 
 class LogStream(logging.StreamHandler[TextIO]):
-    """As the standard one, but silent if the stream takes nothing: a full disk, a terminal that is gone."""
+    """A `StreamHandler` that ignores write errors, such as a full disk or a closed terminal."""
 
     def handleError(self, record: logging.LogRecord) -> None:
         if not isinstance(sys.exc_info()[1], OSError):
@@ -100,7 +99,7 @@ class LogStream(logging.StreamHandler[TextIO]):
 
 
 def _opened(path: str) -> io.FileIO:
-    # Without a buffer: a line that found no room must not come out later, in pieces.
+    # Unbuffered, so that fragments of a failed write do not appear later.
     return open(path, "ab", buffering=0)
 
 

@@ -1,9 +1,8 @@
-"""Structured logs, on stderr or in a file: text for people on a terminal, one JSON object in each line everywhere
-else.
+"""Configures structured logging: readable text on a terminal, and JSON lines everywhere else.
 
-The rule of the file: an event is a short fixed text; what varies goes into fields
-(`log.warning("peer unreachable", peer="node2")`). Lines of libraries that use the standard logging have the same
-form. Nothing is logged per request. Secrets, tokens and clients' values are never logged.
+An event is a short constant text, and variable data goes into fields, as in `log.warning("peer unreachable",
+peer="node2")`. Records from the standard `logging` module get the same format. Never log per request, and never log
+secrets, tokens or client values.
 """
 
 import logging
@@ -16,12 +15,12 @@ import structlog
 
 from mufakat_server.common.log_file import LogFile, LogStream
 
-#: Of lines that others can cause, one of each kind is logged in this time.
+#: `SparseLog` writes at most one line of each kind in this interval.
 SPARSE_SECONDS = 10.0
-#: How many kinds of such lines are counted separately.
+#: Maximum number of kinds that `SparseLog` tracks.
 SPARSE_KINDS_MAX = 256
 
-#: What processes every line, ours and those of other libraries.
+#: Processors for all records, including those of other libraries.
 _SHARED = (
     structlog.stdlib.add_logger_name,
     structlog.stdlib.add_log_level,
@@ -38,13 +37,13 @@ def configure_logs(
     file_bytes_max: int = 0,
     **fields: Any,
 ) -> None:
-    """Send all logs to `stream` (stderr), or to `file` if one is named, as `format` (auto, json or text) says; every
-    line has `fields`. The file rolls over at `file_bytes_max`; 0: never.
+    """Sends all logs to `file` if it is set, and otherwise to `stream` (default: stderr). Call it once at startup.
 
-    Call it once, when the process starts: it replaces what was configured before.
+    `format` is auto, json or text. `fields` are added to every line. The file rotates at `file_bytes_max` (0:
+    never).
 
     Raises:
-        OSError: the file cannot be written; the configuration is as before.
+        OSError: the file cannot be opened. The previous configuration stays in effect.
     """
     target = stream or sys.stderr
     on_terminal = not file and target.isatty()
@@ -82,7 +81,7 @@ def configure_logs(
 
 
 def reopen_log_file() -> None:
-    """Go on in a new file where somebody has renamed the log, as `logrotate` does before it sends SIGHUP."""
+    """Reopens the log file. `logrotate` requests this with SIGHUP after it renames the file."""
     log = get_logger("common.logs")
     files = [handler for handler in logging.getLogger().handlers if isinstance(handler, LogFile)]
     try:
@@ -95,30 +94,29 @@ def reopen_log_file() -> None:
 
 
 def get_logger(name: str) -> Any:
-    """The logger of a part of the program, with its name; you may make it before you call `configure_logs`."""
+    """Returns a named logger. It may be called before `configure_logs`."""
     return structlog.stdlib.get_logger(name)
 
 
 class SparseLog:
-    """Lines that clients or peers can cause as often as they like: it logs one of each kind in `SPARSE_SECONDS`, with
-    the number of those that it left out before."""
+    """A rate-limited logger for events that clients or peers can trigger at will.
+    It writes one line of each kind per `SPARSE_SECONDS`, with the number of suppressed lines in `left_out`.
+    """
 
     def __init__(self, logger: Any, clock: Callable[[], float] = monotonic) -> None:
         self._logger = logger
         self._clock = clock
-        #: By kind: when the next line may come, and how many were left out since the last one.
+        #: For each event and kind: the earliest time of the next line, and the number of suppressed lines.
         self._kinds: dict[tuple[str, str], tuple[float, int]] = {}
 
     def info(self, event: str, kind: str = "", **fields: Any) -> None:
-        """As `warning`, for what is in order."""
         self._log(self._logger.info, event, kind, fields)
 
     def warning(self, event: str, kind: str = "", **fields: Any) -> None:
-        """Log `event` unless one of the same `kind` came just before."""
+        """Logs `event`, unless it was logged recently with the same `kind`."""
         self._log(self._logger.warning, event, kind, fields)
 
     def error(self, event: str, kind: str = "", **fields: Any) -> None:
-        """As `warning`, for what is this program's own fault; takes `exc_info`."""
         self._log(self._logger.error, event, kind, fields)
 
     def _log(self, write: Callable[..., None], event: str, kind: str, fields: dict[str, Any]) -> None:

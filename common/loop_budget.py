@@ -1,33 +1,33 @@
-"""Work that many tasks want to do at once: a little of it in each turn of the event loop, and others run between."""
+"""Spreads a burst of work over several iterations of the event loop, so that other tasks can run in between."""
 
 import asyncio
 from collections import deque
 
-#: A longer body of a request, such as that of a hundred messages, waits for its turn, in which so many bytes are
-#: decoded. A thousand that came at once would keep a node from its heartbeats, and it would lose what it leads.
+#: Larger request bodies wait for a budget that limits the bytes decoded per loop iteration. Otherwise a burst of
+#: large bodies would delay the node's heartbeats, and the node would lose leadership.
 SHORT_BODY_BYTES_MAX, BODY_BYTES_PER_TURN = 4 << 10, 128 << 10
-#: Tasks that are woken in one turn of the loop.
+#: Maximum number of tasks to wake per loop iteration.
 WOKEN_PER_TURN_MAX = 64
 
 
 class Turns:
-    """Work whose size is known before: so much of it begins in one turn of the loop, first come, first served."""
+    """Admits work in FIFO order, up to a total of about `size_max` per iteration of the event loop."""
 
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
-        #: What has begun in this turn; None: nothing has, and no turn is watched.
+        #: Total size admitted in this iteration. None while idle, when no reset is scheduled.
         self._begun: int | None = None
         self._line: deque[tuple[asyncio.Future[None], int]] = deque()
 
     async def wait(self, size: int) -> None:
-        """Return when work of this size may begin."""
+        """Waits until work of this size may start."""
         future = asyncio.get_running_loop().create_future()
         self.wake(future, size)
         if not future.done():
             await future
 
     def wake(self, future: asyncio.Future[None], size: int = 1) -> None:
-        """Give a future its result when work of this size may begin, perhaps at once."""
+        """Resolves `future` when work of this size may start, which may be immediately."""
         if self._begun is None:
             self._begun = 0
             asyncio.get_running_loop().call_soon(self._next_turn)
@@ -41,7 +41,7 @@ class Turns:
             self._begun = None
 
     def _begin_some(self, begun: int) -> int:
-        """Begin what this turn has room for, after so much. Returns how much has begun in it by then."""
+        """Admits waiters while the budget lasts. Takes and returns the amount used in this iteration."""
         while self._line and begun < self._size_max:
             future, size = self._line.popleft()
             if not future.done():

@@ -1,8 +1,7 @@
-"""Sorting of a million things on a thread, while the event loop runs on another.
+"""Sorts a large sequence on a worker thread without blocking the event loop.
 
-The rule of this file: `sorted` holds the interpreter's lock until it is done, a second for a million keys, and the
-loop stands still for as long. So this sorts short runs and then merges them; other threads may interrupt that at any
-step.
+`sorted` holds the GIL until it finishes, which takes a second for a million keys. This module sorts short runs and
+merges them, so other threads can run in between.
 """
 
 import heapq
@@ -11,11 +10,11 @@ from typing import Any, TypeVar
 
 Item = TypeVar("Item")
 
-#: Items of one run: some milliseconds.
+#: Items per run. Sorting one run takes a few milliseconds.
 RUN_MAX = 8192
 
 
 def in_order(items: Sequence[Item], *, key: Callable[[Item], Any]) -> Iterator[Item]:
-    """The items by rising key."""
+    """Returns an iterator over the items, sorted by `key`."""
     runs = [sorted(items[start : start + RUN_MAX], key=key) for start in range(0, len(items), RUN_MAX)]
     return heapq.merge(*runs, key=key)

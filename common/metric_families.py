@@ -1,8 +1,8 @@
-"""The kinds of metrics: what counts, and what turns the counts into Prometheus' types at a scrape.
+"""Implements cheap counters, gauges and histograms, which are converted to Prometheus types at scrape time.
 
-The rule of the file: counting is plain integer arithmetic, well below a microsecond. Bind what you count once
-(`child = family.labels("a")`), not per event, and count it from one thread only. A value that lives elsewhere, such
-as a term, is read at scrape time: `family.watch(read)`.
+Counting is plain integer arithmetic and takes well under a microsecond. Look up a child once (`child =
+family.labels("a")`) instead of per event, and update it from one thread only. To export a value that is stored
+elsewhere, such as the Raft term, register a callback with `family.watch(read)`.
 """
 
 from bisect import bisect_left
@@ -13,21 +13,19 @@ from typing import Generic, Self, TypeVar
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.utils import floatToGoString
 
-#: Upper bounds in seconds, for everything that uses the network or the disk.
+#: Histogram bucket bounds, for all network and disk latencies.
 SECONDS_BOUNDS = (
     0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0,
 )  # fmt: skip
 
-#: Units in which numbers are told; OpenMetrics says them beside the name.
+#: Name suffixes that are exported as the OpenMetrics unit.
 UNITS = ("seconds", "bytes", "entries")
 
-#: One labelled value of a scrape.
+#: A sample: the label values and the number.
 Row = tuple[tuple[str, ...], float]
 
 
 class Counter:
-    """A number that only grows."""
-
     __slots__ = ("value",)
 
     def __init__(self) -> None:
@@ -38,13 +36,13 @@ class Counter:
 
 
 class Histogram:
-    """How many observations fell under each bound. Bounds are in the unit of the metric's name."""
+    """Counts observed durations in the buckets of `SECONDS_BOUNDS`."""
 
     __slots__ = ("_bounds", "counts", "sum")
 
     def __init__(self) -> None:
         self._bounds = SECONDS_BOUNDS
-        #: One count for each bound, and a last one for everything above; not cumulative.
+        #: One count per bound, plus an overflow bucket. The counts are not cumulative.
         self.counts = [0] * (len(SECONDS_BOUNDS) + 1)
         self.sum = 0.0
 
@@ -53,7 +51,7 @@ class Histogram:
         self.sum += value
 
     def buckets(self) -> list[tuple[str, float]]:
-        """The cumulative buckets as Prometheus wants them."""
+        """Returns the cumulative buckets in Prometheus format."""
         total = 0
         buckets = []
         for bound, count in zip((*self._bounds, float("inf")), self.counts, strict=True):
@@ -63,7 +61,7 @@ class Histogram:
 
 
 class Family:
-    """A metric, which has the name of the attribute that it is declared as."""
+    """A metric. It takes its name from the class attribute that it is assigned to."""
 
     def __init__(self, doc: str, *label_names: str) -> None:
         self.name = ""
@@ -74,18 +72,18 @@ class Family:
         self.name = name
 
     def anew(self) -> Self:
-        """The same metric without any number, for one node."""
+        """Returns a copy of this metric without any samples or callbacks."""
         made = type(self)(self.doc, *self.label_names)
         made.name = self.name
         return made
 
     def collect(self, found: Iterable[Row] = ()) -> Metric:
-        """As Prometheus' library wants it, with what was `found` at this scrape."""
+        """Returns the metric as a `prometheus_client` object, including the extra samples in `found`."""
         raise NotImplementedError
 
     @property
     def _unit(self) -> str:
-        """The unit that the name ends in; empty where the metric counts things."""
+        """The unit suffix of the name, or an empty string if the name has no unit."""
         unit = self.name.removesuffix("_total").rpartition("_")[2]
         return unit if unit in UNITS else ""
 
@@ -94,7 +92,7 @@ Child = TypeVar("Child", Counter, Histogram)
 
 
 class _Counted(Family, Generic[Child]):
-    """Counted here: a child for each combination of label values."""
+    """A metric that stores its own values, with one child for each combination of label values."""
 
     _kind: type[Child]
 
@@ -105,7 +103,7 @@ class _Counted(Family, Generic[Child]):
             self.labels()
 
     def labels(self, *values: str) -> Child:
-        """What counts for these label values; made, and shown from then on, at the first call."""
+        """Returns the child for these label values. The first call creates the child, and scrapes then include it."""
         assert len(values) == len(self.label_names), (self.name, values)
         child = self._children.get(values)
         if child is None:
@@ -113,12 +111,12 @@ class _Counted(Family, Generic[Child]):
         return child
 
     def children(self) -> Collection[tuple[tuple[str, ...], Child]]:
-        """All that there are at each moment, with their label values."""
+        """Returns a live view of the (label values, child) pairs."""
         return self._children.items()
 
 
 class _Watched(Family):
-    """Numbers that live elsewhere and are read at each scrape."""
+    """A metric whose values are read through callbacks at each scrape."""
 
     _metric: type[GaugeMetricFamily | CounterMetricFamily]
 
@@ -127,11 +125,11 @@ class _Watched(Family):
         self._watches: list[Callable[[], Iterable[Row]]] = []
 
     def watch(self, read: Callable[[], Iterable[Row]]) -> None:
-        """Call `read` at each scrape; it answers `((label value, ...), number)` rows, without suspending."""
+        """Registers `read`, which is called at each scrape and returns `((label value, ...), number)` rows."""
         self._watches.append(read)
 
     def rows(self, found: Iterable[Row] = ()) -> dict[tuple[str, ...], float]:
-        """What was found at this scrape, and what is watched."""
+        """Returns the samples from `found` and from the callbacks. Samples with the same labels are added up."""
         rows: dict[tuple[str, ...], float] = {}
         for values, number in chain(found, *(read() for read in self._watches)):
             assert len(values) == len(self.label_names), (self.name, values)
@@ -146,19 +144,17 @@ class _Watched(Family):
 
 
 class GaugeFamily(_Watched):
-    """Numbers that go up and down."""
-
     _metric = GaugeMetricFamily
 
 
 class CounterFamily(_Counted[Counter], _Watched):
-    """Numbers that only grow, counted here (`labels`) or elsewhere (`watch`)."""
+    """A counter whose values are stored here (`labels`) or read through callbacks (`watch`)."""
 
     _kind = Counter
     _metric = CounterMetricFamily
 
     def add(self, count: int = 1) -> None:
-        """Count, if the metric has no labels."""
+        """Increments a metric that has no labels."""
         self._children[()].value += count
 
     def rows(self, found: Iterable[Row] = ()) -> dict[tuple[str, ...], float]:
@@ -167,12 +163,10 @@ class CounterFamily(_Counted[Counter], _Watched):
 
 
 class HistogramFamily(_Counted[Histogram]):
-    """How long things took, or how large they were."""
-
     _kind = Histogram
 
     def observe(self, value: float) -> None:
-        """Observe, if the metric has no labels."""
+        """Records a value in a metric that has no labels."""
         self._children[()].observe(value)
 
     def collect(self, found: Iterable[Row] = ()) -> Metric:

@@ -1,8 +1,7 @@
-"""Every metric of a node, declared once, under the name that the docs and dashboards use.
+"""Declares all metrics of a node, under the names that the docs and dashboards use.
 
-The rule of the file: no label ever carries a key, a client, a session or a message id, so the number of series is
-bounded. One `Metrics` belongs to one node object and has a registry of its own: several nodes in one process do not
-clash.
+Labels never contain a key, client, session or message id, so the number of series is bounded. Each node has its own
+`Metrics` object and registry, so several nodes can run in one process.
 """
 
 import asyncio
@@ -17,30 +16,30 @@ from mufakat_server.common.metric_families import CounterFamily, Family, GaugeFa
 
 RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
-#: One labelled value of a metric.
+#: A sample: the metric, the label values and the number.
 Found = tuple[GaugeFamily | CounterFamily, tuple[str, ...], float]
-#: Told which queues a scrape names.
+#: A scrape callback. It receives the names of the queues that the scrape requested.
 Read = Callable[[Collection[str]], Iterable[Found]]
 
 
 @dataclass(slots=True)
 class Served:
-    """What this node has answered to its own clients since it started: the counters of `/metrics?format=json`."""
+    """Counts the client operations that this node has served since it started, for `/metrics?format=json`."""
 
-    #: Acquires that were answered `ok`, one for each lock.
+    #: Successful acquires, counted per lock.
     locks_acquired: int = 0
-    #: Acquires with another answer: held by others, timed out, deadlock.
+    #: Acquires that failed because the lock was held, the wait timed out, or a deadlock was detected.
     locks_failed: int = 0
     locks_released: int = 0
     queue_push: int = 0
-    #: Messages handed to consumers.
+    #: Messages delivered to consumers.
     queue_pop: int = 0
     cache_writes: int = 0
     cache_reads: int = 0
 
 
 class Metrics:
-    """All metrics of one node. Register nothing elsewhere."""
+    """All metrics of one node. Declare every new metric here."""
 
     rpc_latency_seconds = HistogramFamily("Time from sending a Raft RPC to its reply", "op")
     raft_term = GaugeFamily("Current term", "group")
@@ -140,14 +139,14 @@ class Metrics:
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
-        #: Held by the scrape that is written.
+        #: Held while a scrape response is being written.
         self.scraping = asyncio.Lock()
         self.served = Served()
-        #: Answers that say that something was not done, by operation.
+        #: Number of `"ok": false` responses per operation.
         self.declined: Counter[str] = Counter()
         declared = [each for each in vars(Metrics).values() if isinstance(each, Family)]
         self._families = tuple(each.anew() for each in declared)
-        # What is declared above has no numbers: each node has its own.
+        # The class attributes are only templates. Each node gets its own copies.
         vars(self).update((each.name, each) for each in self._families)
         for operation in RPC_OPERATIONS:
             self.rpc_latency_seconds.labels(operation)
@@ -156,12 +155,11 @@ class Metrics:
         self._process = ProcessCollector(registry=self.registry)
 
     def watch(self, read: Read) -> None:
-        """Call `read` once at each scrape, without suspending: for numbers of several metrics that are found in one
-        go. It is told which queues the scrape names."""
+        """Registers a callback that is called once per scrape and can return samples for several metrics."""
         self._reads.append(read)
 
     def collect(self, queues: Collection[str] = ()) -> Iterator[Metric]:
-        """What Prometheus' registry calls at a scrape."""
+        """Yields all metrics. The Prometheus registry calls this method."""
         found: defaultdict[str, list[Row]] = defaultdict(list)
         for read in self._reads:
             for family, values, number in read(queues):
@@ -170,14 +168,14 @@ class Metrics:
             yield each.collect(found.get(each.name, ()))
 
     def scrape(self, queues: Collection[str] = ()) -> "Scrape":
-        """All metrics at this moment, for an encoder of Prometheus' library. `queues` are those that shall have a
-        label of their own; none: the node chooses."""
+        """Returns a collector for a `prometheus_client` encoder. `queues` names the queues that get their own
+        label. If it is empty, the node chooses them."""
         return Scrape(self, self._process, queues)
 
 
 @dataclass(frozen=True, slots=True)
 class Scrape:
-    """See `Metrics.scrape`."""
+    """Collects the node metrics and the process metrics for one scrape."""
 
     metrics: Metrics
     process: ProcessCollector

@@ -1,7 +1,7 @@
-"""The one middleware of a node's client side: guard, time, count, and turn every trouble into JSON.
+"""Provides the middleware for client requests, which checks access, records latency and converts errors to JSON.
 
-It is one and not three, because each layer of aiohttp costs a coroutine per request. Its rules: a client never sees a
-trace; a metric's label is the template of a route, never what a client typed; a refusal says what to do.
+A single middleware does all three, because each aiohttp middleware costs a coroutine per request. Clients never see
+a stack trace. Metrics are labelled with the route template, never with text from the client.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,23 +16,23 @@ from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.web import error_response, json_response
 
-#: Status that is counted if the client went away before its answer (as nginx does).
+#: Status recorded if the client disconnects before the response, as in nginx.
 CLIENT_CLOSED_REQUEST = 499
 
-#: Label of requests that no route takes.
+#: Metric label for requests that match no route.
 UNMATCHED_ROUTE = "unmatched"
 
-#: Longest part of a path that a hint considers and repeats.
+#: Maximum length of a path that is used for a suggestion or quoted in an error.
 HINT_PATH_LENGTH_MAX = 60
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-#: The answer to an error of a lower layer; None for one that it does not know.
+#: Converts an exception from a lower layer to an error response. Returns None for an unknown exception.
 Translate = Callable[[Exception], ApiError | None]
 
-#: Paths that ask about the server as a whole; some load balancers can ask nothing but `OPTIONS /`.
+#: Paths for `OPTIONS` requests about the whole server. Some load balancers can only probe with `OPTIONS /`.
 WHOLE_SERVER_PATHS = frozenset({"/", "*"})
 WHOLE_SERVER_METHODS = ("GET", "HEAD", "OPTIONS", "POST")
 
-#: If a request can cause an error, clients can cause it at any rate.
+#: Rate-limited, because clients can repeat a failing request at any rate.
 log = SparseLog(get_logger("common.middleware"))
 
 
@@ -43,8 +43,8 @@ def request_middleware(
     translate: Translate,
     unknown_path: Callable[[web.Request], ApiError],
 ) -> Middleware:
-    """The middleware. `guard` raises `ApiError` for a request that may not be served; it does not suspend.
-    `unknown_path` gives the refusal for a path that no route takes."""
+    """Returns the middleware. `guard` raises `ApiError` to reject a request. `unknown_path` returns the error for a
+    path that matches no route."""
     observers: dict[tuple[Any, int], Callable[[float], None]] = {}
 
     @web.middleware
@@ -81,7 +81,7 @@ def request_middleware(
 
 def _observer(metrics: Metrics, request: web.Request, route: Any, status: int) -> Callable[[float], None]:
     if route.resource is None:
-        # The method is left out too: a client may send any word.
+        # Omit the method, too, because a client can send any word as the method.
         labels = (UNMATCHED_ROUTE, UNMATCHED_ROUTE, str(status))
     else:
         method = route.method if route.method != hdrs.METH_ANY else "any"
@@ -90,16 +90,15 @@ def _observer(metrics: Metrics, request: web.Request, route: Any, status: int) -
 
 
 def _error_response(request: web.Request, error: Exception, translate: Translate) -> web.Response:
-    """The answer to what a handler raised. Raises `error` again if it is unknown and it is too late for an answer."""
+    """Returns the response for a handler's exception. Re-raises an unknown exception if the client disconnected."""
     known = error if isinstance(error, ApiError) else translate(error)
     if request.transport is None or request.transport.is_closing():
         if known is None:
             raise error
-        # Nobody reads the answer. An error that is raised again would look like a failure of the node, which this is
-        # not.
+        # The client disconnected. Return a response anyway, because an exception would look like a node failure.
         return error_response(known)
     if request.writer.output_size > 0:
-        # Half an answer is on its way: only a cut connection tells the client that it is not whole.
+        # Part of the response was already sent. Closing the connection is the only way to signal the failure.
         route = _template(request)
         log.error("answer cut short", f"{route} {type(error).__name__}", route=route, exc_info=error)
         raise ConnectionResetError("the answer was cut short") from error
@@ -109,7 +108,7 @@ def _error_response(request: web.Request, error: Exception, translate: Translate
 
 
 def unforeseen(error: Exception, route: str) -> ApiError:
-    """What a client is told of an error that nobody knows; the log says the rest."""
+    """Logs an unexpected exception and returns the 500 error for the client."""
     log.error("request failed", f"{route} {type(error).__name__}", route=route, exc_info=error)
     return internal_error()
 
@@ -117,7 +116,7 @@ def unforeseen(error: Exception, route: str) -> ApiError:
 def _http_error(
     request: web.Request, error: web.HTTPException, unknown_path: Callable[[web.Request], ApiError]
 ) -> web.Response:
-    """The answer to what aiohttp itself refused. A request for the allowed methods is not a refusal."""
+    """Returns the response to a request that aiohttp rejected. `OPTIONS` gets the list of allowed methods."""
     if request.method == hdrs.METH_OPTIONS:
         if request.path in WHOLE_SERVER_PATHS:
             return _methods(WHOLE_SERVER_METHODS)
@@ -133,7 +132,7 @@ def _methods(methods: Sequence[str]) -> web.Response:
 
 
 def _refusal(request: web.Request, error: web.HTTPException) -> ApiError:
-    """What aiohttp itself refused, in our words."""
+    """Converts an aiohttp HTTP exception to an `ApiError`."""
     if isinstance(error, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(error.allowed_methods - {hdrs.METH_HEAD}))
         return ApiError(
@@ -151,7 +150,7 @@ def _refusal(request: web.Request, error: web.HTTPException) -> ApiError:
 
 
 def shown_path(request: web.Request) -> str:
-    """The part of the path that an answer repeats to its sender."""
+    """Returns the request path, truncated and quoted for an error message."""
     path = request.path
     return f"`{path if len(path) <= HINT_PATH_LENGTH_MAX else path[:HINT_PATH_LENGTH_MAX] + '...'}`"
 

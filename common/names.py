@@ -1,10 +1,10 @@
-"""What may be the name of a lock, a queue, a key or an owner.
+"""Validates the names of locks, queues, cache keys and owners.
 
-Names are compared byte by byte, so two that look alike are two locks, and two jobs run at once. A name that nobody
-means is refused for a new lock or queue; what some mean is told of in the log. Keys of the cache are made of data, so
-they may end as they like. What is there already can always be named.
+Names are compared byte by byte. Two names that only look the same are different locks, so two jobs could run at
+once. For a new lock or queue, an almost certain mistake (a space at either end) is rejected, and a possible mistake
+is logged. Cache keys are built from data, so they may have such spaces. Existing names always remain usable.
 
-Some fields have a short and a long name (`key` or `name`, `client_id` or `owner`). Every operation accepts both.
+Some fields have an alias (`key` or `name`, `client_id` or `owner`). Every operation accepts both.
 """
 
 import re
@@ -16,21 +16,21 @@ from msgspec import Meta, Struct
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.logs import SparseLog, get_logger
 
-#: Longest name in bytes of UTF-8, unless the caller says another length.
+#: Default maximum length of a name, in UTF-8 bytes.
 NAME_BYTES_MAX = 256
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
-#: The library makes locks for dogpile.cache of a function's arguments, which may end in a space.
+#: The dogpile.cache adapter builds lock names from function arguments, so these names may end with a space.
 _MADE_OF_DATA = "dogpile:"
 
 _UNSEEN = r"\u0000-\u001f\u007f-\u009f\ufeff"
-#: The types of fields that `check_name` checks, and `check_spelling`: they only say so, to whoever reads a schema.
+#: Field types that document the rules of `check_name` and `check_spelling` in the schema. They validate nothing.
 Name = Annotated[str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^{_UNSEEN}]*$"})]
 NewName = Annotated[
     str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^\s{_UNSEEN}]([^{_UNSEEN}]*[^\s{_UNSEEN}])?$"})
 ]
 
-#: Short word -> long word. A struct that has both has one field in truth, and exactly one of them has to be given.
+#: Maps a field to its alias. If a struct has both, a request must set exactly one of them.
 ALIASES = {"key": "name", "client_id": "owner", "val": "value"}
 
 Mode = Literal["X", "S", "exclusive", "shared"]
@@ -40,13 +40,14 @@ log = SparseLog(get_logger("common.names"))
 
 
 def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_new: bool = True) -> str:
-    """`value`, if it may name a lock, a queue, a key or an owner: 1 to `bytes_max` bytes, nothing invisible.
+    """Returns `value` if it is a valid name: 1 to `bytes_max` bytes, without control characters.
 
     Args:
-        is_new: something of that name may begin now. What `fc3f489` began may hold U+FEFF, and can still be named.
+        is_new: the request may create the name, so U+FEFF is rejected, too. Release `fc3f489` allowed this
+            character, and the names that it created must remain usable.
 
     Raises:
-        ApiError: 400 naming `field`.
+        ApiError: 400, with a message that names `field`.
     """
     if not value:
         raise bad_request(f"The field `{field}` is empty; give 1 to {bytes_max} bytes of text.")
@@ -57,18 +58,17 @@ def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_ne
         if _CONTROL.search(value):
             raise bad_request(f"The field `{field}` holds a control character; leave it out.")
         if is_new and "\ufeff" in value:
-            # A client whose file was saved with one would lock another lock than its neighbour, under the same
-            # visible name.
+            # A name read from a file with a byte order mark looks the same, but refers to a different lock.
             raise bad_request(f"The field `{field}` holds a byte order mark (U+FEFF), unseen; leave it out.")
     return value
 
 
 def check_spelling(name: str, field: str) -> None:
-    """Refuse a name that nobody means for a new lock or queue. Raises: ApiError 400 naming `field`."""
+    """Checks the name of a new lock or queue. Raises a 400 `ApiError` if it starts or ends with a space."""
     if name != name.strip() and not name.startswith(_MADE_OF_DATA):
         raise bad_request(f"The field `{field}` begins or ends with a space; leave it out.")
     if not name.isascii() and not (name.isprintable() and unicodedata.is_normalized("NFC", name)):
-        # Where all programs write it so, it does no harm.
+        # Only warn: the name is harmless if all clients spell it the same way.
         log.warning("name looks like another one; write it in NFC, without what cannot be seen", name=ascii(name))
 
 
@@ -77,16 +77,16 @@ def is_exclusive(mode: Mode) -> bool:
 
 
 def are_one(kind: type[Struct], word: str) -> bool:
-    """Whether `word` and its alias are the same field of `kind`."""
+    """Returns whether the struct has both the field `word` and its alias."""
     fields = kind.__struct_fields__
     return word in ALIASES and word in fields and ALIASES[word] in fields
 
 
 def name_of(body: Any, word: str, bytes_max: int, *, is_new: bool) -> str:
-    """The name that stands under `word` or its alias in `body`; `is_new` as in `check_name`.
+    """Returns the name in the field `word` of `body`, or in its alias. See `check_name` for `is_new`.
 
     Raises:
-        ApiError: 400, neither or both are there, or it cannot be a name.
+        ApiError: 400 if neither or both fields are set, or if the name is invalid.
     """
     alias = ALIASES[word]
     short_value, long_value = getattr(body, word), getattr(body, alias)

@@ -1,10 +1,8 @@
-"""Why a parser refused a request, in one sentence that says what would be right: of a body or a query it names the
-field.
+"""Turns parser errors from msgspec and aiohttp into one sentence that explains how to fix the request.
 
-The rule of the file: it only runs once a request is refused. It reads the messages of msgspec and aiohttp, and tests
-fix their forms. A form of msgspec's that it does not know is passed on as it is, so nothing is lost when there is a
-new one. Of what is not HTTP it repeats nothing: the parser quotes the line that it could not read, and that may be a
-header with a secret.
+This code runs only for rejected requests. It matches the libraries' message formats, which tests pin down. An
+unknown msgspec message is passed through. An aiohttp message is never passed through, because it quotes the
+malformed line, which may be a header with a secret.
 """
 
 import difflib
@@ -16,7 +14,7 @@ import msgspec
 from aiohttp import http_exceptions
 from msgspec import inspect
 
-#: Longest piece of a client's own text that is repeated to it.
+#: Maximum length of client input that is quoted in an error.
 QUOTED_LENGTH_MAX = 60
 
 _AT = re.compile(r"(?P<what>.*?)(?: - at `(?P<path>\$.*)`)?", re.DOTALL)
@@ -26,7 +24,7 @@ _WRONG_TYPE = re.compile(r"Expected `(?P<wanted>[^`]*)`, got `(?P<got>[^`]*)`")
 _LENGTH = re.compile(r"Expected `(?P<kind>[^`]*)` of length (?P<relation>[<>]=)?\s?(?P<bound>\d+)")
 _BOUND = re.compile(r"Expected `[^`]*` (?P<relation>[<>]=?) (?P<bound>\S+)")
 _MALFORMED = re.compile(r"JSON is malformed: (?P<what>.*) \(byte (?P<at>\d+)\)", re.DOTALL)
-#: How gzip and zstd begin.
+#: Magic numbers of gzip and zstd.
 _PACKED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")
 _FORM = re.compile(rb"[\w.%+-]+=")
 _WORD = re.compile(rb"[A-Za-z_]+")
@@ -34,7 +32,7 @@ _WORD_LENGTH_MAX = 16
 _ENUM = re.compile(r"Invalid enum value (?P<value>.*)", re.DOTALL)
 _STEP = re.compile(r"\.([^.\[]+)|\[(\d+|\.\.\.)\]")
 
-#: Words of other languages that clients send as values.
+#: Literals from programming languages that clients send by mistake, with the hint for each.
 _LITERALS = {
     **dict.fromkeys((b"True", b"TRUE"), "`true` is"),
     **dict.fromkeys((b"False", b"FALSE"), "`false` is"),
@@ -54,7 +52,7 @@ _TYPES = {
 _GOT_TYPES = {**_TYPES, "str": "a text", "float": "a decimal number"}
 _RELATIONS = {">=": "at least", "<=": "at most", ">": "above", "<": "below", None: "exactly"}
 _UNITS = {"str": "character", "array": "item", "object": "field"}
-#: What aiohttp's parser says, by its beginning, in our words.
+#: Maps the start of an aiohttp parser error to the message for the client.
 _NO_HTTP = (
     ("Missing 'Host'", "The header `Host` is missing; HTTP/1.1 needs it"),
     ("Too many headers", "The request has too many headers; send fewer"),
@@ -70,8 +68,9 @@ _NO_HTTP = (
 def refusal_of(
     error: Exception, kind: type[msgspec.Struct], *, noun: str = "field", whole: str = "body", text: bytes = b""
 ) -> str:
-    """The sentence for what msgspec raised while it read a `kind` from the `whole`, whose parts are `noun`s. `text`
-    is what it read, if that was JSON or should have been."""
+    """Returns the message for an error that msgspec raised while decoding the struct `kind`.
+    `whole` names the input ("body"), `noun` names its parts ("field"), and `text` is the raw JSON input, if any.
+    """
     if isinstance(error, UnicodeDecodeError):
         return f"The {whole} is not valid UTF-8: {_encoding(text) or 'send text encoded as UTF-8'}."
     if isinstance(error, RecursionError):
@@ -84,7 +83,7 @@ def refusal_of(
 
 
 def _not_json(message: str, text: bytes) -> str:
-    """What is wrong with a text that is not JSON, and what would be right."""
+    """Explains why `text` is not valid JSON."""
     if message == "Input data was truncated":
         return "it ends too early, or an escape in it is half of a surrogate pair" if text.strip() else "it is blank"
     match = _MALFORMED.fullmatch(message)
@@ -99,7 +98,7 @@ def _not_json(message: str, text: bytes) -> str:
 
 
 def _encoding(text: bytes) -> str:
-    """What to do about a text that does not have the encoding of JSON; empty if nothing shows that."""
+    """Returns a hint if `text` looks compressed or encoded as UTF-16 or UTF-32, and otherwise an empty string."""
     if text.startswith(_PACKED):
         return "it is compressed; send it as it is"
     if text.startswith((b"\xff\xfe", b"\xfe\xff")) or b"\x00" in text[:4]:
@@ -108,7 +107,7 @@ def _encoding(text: bytes) -> str:
 
 
 def _advice(what: str, text: bytes, at: int) -> str:
-    """What would be right, judged by the byte where reading ended."""
+    """Returns a hint based on the byte at which parsing failed."""
     if what.startswith("trailing comma"):
         return "; leave out the comma behind the last item"
     if what == "trailing characters":
@@ -134,7 +133,7 @@ def _advice(what: str, text: bytes, at: int) -> str:
 
 
 def _word_at(text: bytes, at: int) -> bytes:
-    """The bare word that the byte at `at` belongs to; empty if it belongs to none."""
+    """Returns the unquoted word that contains the byte at offset `at`, or empty bytes."""
     if not _WORD.match(text, at):
         return b""
     start = at
@@ -145,7 +144,7 @@ def _word_at(text: bytes, at: int) -> bytes:
 
 
 def _invalid(what: str, path: str, kind: type[msgspec.Struct], noun: str, whole: str) -> str:
-    """`path` is empty for the whole, else like `locks[0].key`."""
+    """Explains a validation error. `path` looks like `locks[0].key`, or is empty for the top-level object."""
     subject = f"The {noun} `{_clip(path)}`" if path else f"The {whole}"
     if match := _MISSING.fullmatch(what):
         return f"The {noun} `{_join(path, match['name'])}` is missing; add it."
@@ -194,7 +193,7 @@ def _clip(text: str) -> str:
 
 
 def _type_at(kind: type[msgspec.Struct], path: str) -> inspect.Type | None:
-    """The type at `path` in a `kind`; None if it is unknown."""
+    """Returns the type at `path` in the struct `kind`, or None if it is unknown."""
     found: inspect.Type | None = inspect.type_info(kind)
     for name, index in _STEP.findall(f".{path}" if path else ""):
         found = next(_inside(found, name if not index else None), None)
@@ -202,7 +201,7 @@ def _type_at(kind: type[msgspec.Struct], path: str) -> inspect.Type | None:
 
 
 def _inside(container: inspect.Type | None, name: str | None) -> Iterator[inspect.Type]:
-    """The type of the field `name`, or of an item if `name` is None."""
+    """Yields the possible types of the field `name`, or of the container's items if `name` is None."""
     for each in _alternatives(container):
         if name is not None and isinstance(each, inspect.StructType):
             yield from (field.type for field in each.fields if field.encode_name == name)
@@ -233,7 +232,7 @@ def _choices(found: inspect.Type | None) -> list[Any]:
 
 
 def sentence_for(error: http_exceptions.HttpProcessingError) -> str:
-    """Why what came is not HTTP."""
+    """Explains why a request is not valid HTTP."""
     if isinstance(error, http_exceptions.LineTooLong):
         return f"The request line or a header is over {error.args[1]} bytes; send less in it."
     for beginning, words in _NO_HTTP:

@@ -1,7 +1,7 @@
-"""How a field of `common.config.Settings` is declared, and how the text of each kind of setting becomes its value.
+"""Provides the parsers and the field declaration for `common.config.Settings`.
 
-The rule of the file: a parser takes text and returns the value, or raises ValueError with a message that says what
-would be right; it never repeats a secret. `read` puts the name of the variable before the message.
+A parser converts text to a value, or raises ValueError with a message that explains the valid form. The message
+never includes a secret. `read` adds the name of the variable to the message.
 """
 
 import ipaddress
@@ -14,21 +14,20 @@ GROUPS = ("lock", "queue", "cache")
 ROLES = ("reader", "client", "admin")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("auto", "json", "text")
-#: Which of a node's held lines goes first (`services.cache.local.held`).
+#: Eviction policies for the cache lines that a node keeps in memory.
 CACHE_POLICIES = ("lru", "w-tinylfu")
 
-#: Shortest token of a client, in characters.
+#: Minimum length of an access token.
 TOKEN_LENGTH_MIN = 8
-#: Longest id of a cluster, in characters.
 CLUSTER_ID_LENGTH_MAX = 60
 
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 _CLUSTER_ID = re.compile(rf"[A-Za-z0-9._-]{{1,{CLUSTER_ID_LENGTH_MAX}}}", re.ASCII)
-#: RFC 1123, and underscores, which the names of containers have.
+#: An RFC 1123 label. Underscores are also allowed, because container names use them.
 _LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*\.?", re.ASCII)
 _TOKEN = re.compile(r"[!-+\--~]+", re.ASCII)
-#: A second token behind a semicolon. With the first one it would be one long token, which nobody has.
+#: Detects tokens that are separated by a semicolon. They would otherwise be read as one long token.
 _RUN_TOGETHER = re.compile(rf";\s*({'|'.join(ROLES)}):", re.IGNORECASE)
 
 #: Host and client port of a node.
@@ -36,7 +35,7 @@ Address = tuple[str, int]
 
 
 class SettingsError(ValueError):
-    """A setting is missing or wrong; `variable` is its `MUFAKAT_*` name, which the text names too."""
+    """A setting is missing or invalid. `variable` is its `MUFAKAT_*` name."""
 
     def __init__(self, variable: str, problem: str) -> None:
         super().__init__(f"{variable}: {problem}")
@@ -45,17 +44,17 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One row of the table of settings."""
+    """The metadata of one setting."""
 
     field: str
     variable: str
     default: Any
     parse: Callable[[str], Any]
-    #: Bounds of a number, both included; None if there is none.
+    #: Inclusive bounds of a numeric setting. None means unbounded.
     minimum: int | None
     maximum: int | None
     doc: str
-    #: Nothing may show its value.
+    #: The value must never be displayed.
     secret: bool = False
 
 
@@ -67,7 +66,7 @@ def setting(
     bounds: tuple[int | None, int | None] = (None, None),
     secret: bool = False,
 ) -> Any:
-    """A field of the settings. Without `parse` its text is read as the type of the default asks."""
+    """Declares a field of `Settings`. If `parse` is omitted, the type of the default selects the parser."""
     parse = parse or {bool: parse_flag, int: parse_int}.get(type(default), str)
     metadata = {"parse": parse, "doc": doc, "minimum": bounds[0], "maximum": bounds[1], "secret": secret}
     if isinstance(default, dict):
@@ -76,10 +75,10 @@ def setting(
 
 
 def read(row: Setting, value: Any) -> Any:
-    """The value of a setting, from text or as it is.
+    """Parses `value` if it is text, checks the bounds, and returns the result.
 
     Raises:
-        SettingsError: it cannot be read, or is out of bounds.
+        SettingsError: the value is malformed or out of bounds.
     """
     if isinstance(value, str):
         try:
@@ -108,7 +107,7 @@ def parse_flag(text: str) -> bool:
 
 
 def parse_file(text: str) -> str:
-    """The name of a file that means the same in each folder."""
+    """Parses a file path, which must be absolute."""
     if text and not text.startswith("/") and text[1:2] != ":":
         raise ValueError(f"{text!r} is no whole path; begin it with /, since nodes may run in another folder")
     return text
@@ -157,7 +156,7 @@ def parse_address(text: str) -> Address:
 
 
 def join_address(host: str, port: int) -> str:
-    """`host:port`, with brackets around an IPv6 address."""
+    """Returns `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -188,7 +187,7 @@ def parse_site(text: str) -> dict[str, tuple[str, ...]]:
 
 
 def parse_tokens(text: str) -> tuple[tuple[str, str], ...]:
-    # The text is secret, so no message repeats any of it but the role.
+    # The text is secret, so error messages may quote only the role.
     if found := _RUN_TOGETHER.search(text):
         raise ValueError(f"a comma must stand between two tokens, not a semicolon as before {found[1]}:")
     tokens = []

@@ -1,10 +1,9 @@
-"""The chance of a process: names that nobody else has, and numbers that no earlier process had.
+"""Provides the default random number generator, which is used for unique ids among other things.
 
-The rule of the file: who needs chance is given a `Random`, and this is the only one of ours. So a simulation can give
-a whole node one that begins with its seed.
+Code that needs randomness receives a `Random` object and never creates its own. A simulation can therefore run a
+whole node with a seeded generator.
 """
 
 from random import Random, SystemRandom
 
-#: What the system gives; whoever is given no other one uses it.
 SYSTEM_RANDOM: Random = SystemRandom()

@@ -1,7 +1,7 @@
-"""Running a node's process: the event loop, the signals, the tasks that must not die, and how late the loop is.
+"""Runs a node's process: the event loop, signal handlers, background tasks and the measurement of loop lag.
 
-The rule of the file: a background task has one owner, and one that dies takes the process down. A node that limps on
-without its run loop or its disk thread is worse than a node that is gone.
+Every background task has one owner. If an essential task fails, the process exits, because a node that continues
+without its Raft loop or its disk thread does more harm than a stopped node.
 """
 
 import asyncio
@@ -16,19 +16,18 @@ from typing import Any, TypeVar
 
 from mufakat_server.common.logs import SparseLog, get_logger
 
-#: How often the lateness of the event loop is measured, in seconds.
+#: Interval between measurements of the event loop's lag.
 LAG_INTERVAL_SECONDS = 0.25
 
-#: How long a thread may keep the interpreter while another waits for it. Python's own 5 ms would delay the loop at
-#: each of its system calls while a thread restores a snapshot.
+#: How long a thread may hold the GIL while another thread waits. With Python's default of 5 ms, a thread that
+#: restores a snapshot would delay the event loop at every system call.
 SWITCH_INTERVAL_SECONDS = 0.001
 
-#: Allocations before a young collection, young ones before a middle one, middle ones before a full one. A node makes
-#: very few cycles, and with Python's own 700 the collector would look for them several times a millisecond under
-#: load.
+#: Arguments for `gc.set_threshold`. A node creates very few reference cycles, and with Python's default of 700 the
+#: collector would run several times per millisecond under load.
 GARBAGE_THRESHOLDS = (20_000, 20, 50)
 
-#: No descriptor is left, in this process or on the whole machine.
+#: The process or the host has run out of file descriptors.
 DESCRIPTOR_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE})
 
 Result = TypeVar("Result")
@@ -38,7 +37,7 @@ sparse_log = SparseLog(log)
 
 
 def run(main: Coroutine[Any, Any, int]) -> int:
-    """Run `main` to its end and return its exit status; on uvloop if there is one (not on Windows)."""
+    """Runs `main` and returns its exit status. Uses uvloop if it is installed (it is not available on Windows)."""
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.get_loop().set_exception_handler(on_loop_error)
@@ -46,8 +45,8 @@ def run(main: Coroutine[Any, Any, int]) -> int:
 
 
 def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """An error that the loop could give to nobody. If no descriptor is left to accept connections, this happens again
-    for every connection that waits, so the log says it only from time to time, in one line."""
+    """Handles uncaught errors in the event loop. Running out of descriptors causes an error for every pending
+    connection, so this error is logged as a single rate-limited line."""
     error = context.get("exception")
     if isinstance(error, OSError) and error.errno in DESCRIPTOR_ERRNOS:
         sparse_log.error(
@@ -68,36 +67,36 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def freeze_garbage() -> None:
-    """Hide everything that start-up made from the garbage collector: its full runs stall the loop by milliseconds for
-    each 100,000 objects. Call this once the node is wired."""
+    """Excludes all objects created at startup from garbage collection. Call it once the node is set up.
+    A full collection blocks the event loop for milliseconds per 100,000 objects.
+    """
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GARBAGE_THRESHOLDS)
 
 
 class Background:
-    """The owner of tasks that outlive what began them, such as a request."""
+    """Owns tasks that outlive the code that started them, such as a request handler."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def __len__(self) -> int:
-        """Tasks that run."""
         return len(self._tasks)
 
     def start(self, name: str, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Run `work` as a task called `name` until it ends or `stop` is called."""
+        """Runs `work` as a named task until it finishes or `stop` is called."""
         task = asyncio.get_running_loop().create_task(work, name=name)
         self.keep(task)
         return task
 
     def keep(self, task: asyncio.Task[Any]) -> None:
-        """Own a task that runs already."""
+        """Takes ownership of a running task."""
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
 
     async def stop(self) -> None:
-        """Cancel what still runs and wait for its end."""
+        """Cancels all tasks and waits for them to finish."""
         tasks = tuple(self._tasks)
         for task in tasks:
             task.cancel()
@@ -108,10 +107,9 @@ class Background:
 
 
 class Tasks(Background):
-    """The owner of a process's background tasks.
+    """Owns the essential background tasks of a process.
 
-    `failed` is done as soon as one of them raises, or `fail` is called; whoever runs the process waits for it and
-    exits.
+    The future `failed` completes when a task raises or `fail` is called. The process must then exit.
     """
 
     def __init__(self) -> None:
@@ -119,7 +117,7 @@ class Tasks(Background):
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
 
     def fail(self, error: BaseException) -> None:
-        """The process must not survive this; the first such error counts."""
+        """Reports a fatal error. Only the first error is kept."""
         if not self.failed.done():
             self.failed.set_result(error)
 
@@ -133,7 +131,7 @@ class Tasks(Background):
 
 
 def settle(future: asyncio.Future[Result], result: Result, error: BaseException | None = None) -> None:
-    """Give a future its outcome, the error where there is one. Where it has one already, who waited may have gone."""
+    """Completes `future` with `error` or else `result`, unless it is already done (for example, cancelled)."""
     if future.done():
         return
     if error is not None:
@@ -143,7 +141,7 @@ def settle(future: asyncio.Future[Result], result: Result, error: BaseException 
 
 
 def on_stop_signals(callback: Callable[[], None]) -> None:
-    """Call `callback` in the running loop at SIGINT and SIGTERM, each time one arrives."""
+    """Calls `callback` in the running loop on every SIGINT and SIGTERM."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         try:
@@ -154,12 +152,11 @@ def on_stop_signals(callback: Callable[[], None]) -> None:
 
 
 def on_hangup(callback: Callable[[], None], *, on_closed: Callable[[], None]) -> None:
-    """Call `callback` in the running loop at each SIGHUP, or `on_closed` where the terminal of this process is gone.
-    Windows has no such signal."""
+    """Calls `callback` on every SIGHUP, or `on_closed` if the terminal was closed. Does nothing on Windows."""
     if sys.platform == "win32":
         return
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
-        # Whoever starts it by nohup(1) means it to outlive the terminal.
+        # The process was started with nohup(1), so it must outlive the terminal.
         on_closed = callback
     before = _terminals()
     asyncio.get_running_loop().add_signal_handler(
@@ -168,14 +165,14 @@ def on_hangup(callback: Callable[[], None], *, on_closed: Callable[[], None]) ->
 
 
 def _terminals() -> list[int]:
-    """Which of the standard files are terminals. One that was closed is none."""
+    """Returns the standard file descriptors that are connected to an open terminal."""
     return [number for number in range(3) if os.isatty(number)]
 
 
 async def measure_loop_lag(
     observe: Callable[[float], None], *, interval_seconds: float = LAG_INTERVAL_SECONDS
 ) -> None:
-    """Report for ever how many seconds too late the loop wakes a sleeper."""
+    """Periodically calls `observe` with the seconds by which the event loop overslept."""
     while True:
         due = perf_counter() + interval_seconds
         await asyncio.sleep(interval_seconds)

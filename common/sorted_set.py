@@ -1,8 +1,7 @@
-"""A set in order whose calls are short however much it holds: a list of short sorted lists.
+"""Implements a sorted set as a list of short sorted lists (chunks), so that no operation pauses for long.
 
-The rule of this file: one call moves `CHUNK_MAX` references at most, plus one for each chunk. There are no leftovers
-and no clean-up. So the result of a call depends only on the items in the set, and is the same on every replica,
-whatever its history.
+Adding or removing an item moves at most `CHUNK_MAX` references, plus one per chunk. There are no tombstones and no
+deferred cleanup. So results depend only on the current items, and are the same on every replica.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -11,27 +10,23 @@ from typing import Any, Generic, Protocol, TypeVar
 
 
 class Ordered(Protocol):
-    """An item that can be compared with others of its type."""
-
     def __lt__(self, other: Any, /) -> bool: ...
 
 
 Item = TypeVar("Item", bound=Ordered)
 
-#: Items of one chunk before it is cut into two.
+#: A chunk that grows beyond this size is split.
 CHUNK_MAX = 1024
-#: Items of one chunk that are removed one by one: to go through the whole chunk takes longer.
+#: Fewer items than this are removed one by one, which is faster than filtering the whole chunk.
 FEW = 32
 
 
 class SortedSet(Generic[Item]):
-    """Different items that can be compared with each other."""
-
     __slots__ = ("_chunks", "_lasts", "_length")
 
     def __init__(self, items: Sequence[Item] = ()) -> None:
-        """`items` are in order and different."""
-        #: No chunk is empty; every item of a chunk is less than all of the next.
+        """`items` must be sorted and unique."""
+        #: No chunk is empty. All items of a chunk are less than all items of the next chunk.
         self._chunks: list[list[Item]] = []
         #: The greatest item of each chunk.
         self._lasts: list[Item] = []
@@ -59,13 +54,13 @@ class SortedSet(Generic[Item]):
         self._length = 0
 
     def take_parts(self) -> list[list[Item]]:
-        """Remove all items; gives them in short lists. To drop a million at once takes as long as to sort them."""
+        """Empties the set and returns its chunks, so that the caller can free them gradually to avoid a pause."""
         parts, self._chunks = self._chunks, []
         self.clear()
         return parts
 
     def add(self, item: Item) -> None:
-        """Add an item that is not there."""
+        """Adds an item, which must not be in the set yet."""
         lasts = self._lasts
         self._length += 1
         if not lasts:
@@ -85,7 +80,7 @@ class SortedSet(Generic[Item]):
             self._split(place)
 
     def add_all(self, items: Sequence[Item]) -> None:
-        """Add items that are in order, different and not there: at once if they come behind the greatest item."""
+        """Adds sorted, unique, new items. Appends them in bulk if they are greater than all current items."""
         if self._lasts and items and items[0] < self._lasts[-1]:
             for item in items:
                 self.add(item)
@@ -103,7 +98,7 @@ class SortedSet(Generic[Item]):
         self._length += len(items)
 
     def remove(self, item: Item) -> None:
-        """Remove an item that is there. Raises: KeyError."""
+        """Removes an item. Raises KeyError if it is missing."""
         place = bisect_left(self._lasts, item)
         if place == len(self._lasts):
             raise KeyError(item)
@@ -114,7 +109,8 @@ class SortedSet(Generic[Item]):
         self._take(place, offset)
 
     def remove_all(self, items: Sequence[Item]) -> None:
-        """Remove items that are there, given in order. Many in one chunk take little more time than one."""
+        """Removes sorted items, which must all be in the set. Many items in one chunk are removed in a single pass.
+        """
         start = 0
         while start < len(items):
             place = bisect_left(self._lasts, items[start])
@@ -127,7 +123,7 @@ class SortedSet(Generic[Item]):
             start = end
 
     def _filter(self, place: int, gone: set[Item]) -> None:
-        """Remove items of one chunk that are in it."""
+        """Removes the given items from one chunk, which must contain all of them."""
         kept = [item for item in self._chunks[place] if item not in gone]
         assert len(kept) == len(self._chunks[place]) - len(gone), "only what is there is removed"
         self._length -= len(gone)
@@ -137,22 +133,21 @@ class SortedSet(Generic[Item]):
             del self._chunks[place], self._lasts[place]
 
     def discard(self, item: Item) -> None:
-        """Remove an item, if it is there."""
         if item in self:
             self.remove(item)
 
     def first(self) -> Item | None:
-        """The least item; None if there is none."""
+        """Returns the smallest item, or None if the set is empty."""
         return self._chunks[0][0] if self._chunks else None
 
     def pop_first(self) -> Item:
-        """Remove and return the least item, which must be there."""
+        """Removes and returns the smallest item. The set must not be empty."""
         item = self._chunks[0][0]
         self._take(0, 0)
         return item
 
     def after(self, item: Item) -> Iterator[Item]:
-        """The items greater than this one, in order. Nothing may be changed meanwhile."""
+        """Yields the items greater than `item`, in order. The set must not change during the iteration."""
         place = bisect_right(self._lasts, item)
         if place < len(self._lasts):
             chunk = self._chunks[place]
@@ -161,7 +156,8 @@ class SortedSet(Generic[Item]):
             yield from self._chunks[number]
 
     def begins_with(self: "SortedSet[str]", prefix: str, after: str = "") -> Iterator[str]:
-        """The texts greater than `after` that begin with `prefix`, in order. Nothing may be changed meanwhile."""
+        """Yields the strings greater than `after` that start with `prefix`. The set must not change in the
+        meantime."""
         if after < prefix:
             if prefix in self:
                 yield prefix
@@ -182,7 +178,7 @@ class SortedSet(Generic[Item]):
 
     def _split(self, place: int) -> None:
         chunk = self._chunks[place]
-        # Items that come in order fill their chunks: the cut is then at the end.
+        # Split the last chunk at its end, so that items added in ascending order fill their chunks completely.
         half = CHUNK_MAX if place == len(self._chunks) - 1 else CHUNK_MAX // 2
         self._chunks[place : place + 1] = [chunk[:half], chunk[half:]]
         self._lasts[place : place + 1] = [chunk[half - 1], chunk[-1]]

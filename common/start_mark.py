@@ -1,6 +1,6 @@
-"""When a process started, as a text to compare.
+"""Reads the start time of a process as an opaque string, called its start mark.
 
-The system uses process ids again. An id together with its start mark names exactly one process.
+The operating system reuses process ids, but an id together with its start mark identifies exactly one process.
 """
 
 import os
@@ -9,14 +9,12 @@ from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
-#: The environment for `ps`: it shows times in the zone and the language of its caller, and the mark must not depend
-#: on them.
+#: A fixed environment for `ps`, so that its output does not depend on the caller's time zone or locale.
 _PS_ENVIRON = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "LC_ALL": "C", "TZ": "UTC0"}
 
 
 def start_mark(pid: int) -> str | None:
-    """When a process started; None if there is none or it is a zombie. It differs for every process that ever has the
-    same id."""
+    """Returns the start mark of a process, or None if the process does not exist or is a zombie."""
     if os.path.isdir("/proc/self"):
         return _from_proc(pid)
     return mark_from_ps(pid)
@@ -35,14 +33,14 @@ def _from_proc(pid: int) -> str | None:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except OSError:
         return None
-    # The command's name is in brackets and may hold anything; what follows the last one is fixed (proc(5)).
+    # The command name is in parentheses and may contain anything, so parse after the last ")". See proc(5).
     fields = stat.rpartition(")")[2].split()
     state, started_ticks = fields[0], fields[19]
     return None if state in "ZX" else f"{_boot_id()}/{started_ticks}"
 
 
 def mark_from_ps(pid: int, environ: Mapping[str, str] = _PS_ENVIRON) -> str | None:
-    """The mark on a system without /proc (macOS)."""
+    """Returns the start mark on a system without /proc (macOS)."""
     told = subprocess.run(
         ["ps", "-o", "stat=,lstart=", "-p", str(pid)], capture_output=True, text=True, check=False, env=environ
     )

@@ -1,8 +1,8 @@
-"""Threads of a node's own, what is handed to them, and the clock that they wait by.
+"""Defines a node's interface to threads, thread queues and events, so that a simulation can replace them.
 
-The rule of the file: what may wait for a disk that hangs runs on such a thread. It is a daemon: unlike the threads of
-the event loop's executor, it cannot keep the process from ending. A simulation has threads of its own, which take
-turns as its seed says; so nothing else of ours begins a thread or makes a queue between threads.
+Work that may block on a hanging disk runs on these threads. They are daemon threads, so unlike the event loop's
+executor they cannot prevent the process from exiting. A simulation schedules its threads deterministically from a
+seed, so other node code must not create threads or thread queues directly.
 """
 
 import queue
@@ -15,19 +15,19 @@ Item = TypeVar("Item")
 
 
 class Queue(Protocol[Item]):
-    """Things for another thread, first in, first out. Errors are those of the standard library."""
+    """The subset of `queue.Queue` that nodes use."""
 
     def put(self, item: Item, /) -> None:
-        """Wait for room where the queue is full."""
+        """Blocks while the queue is full."""
 
     def put_nowait(self, item: Item, /) -> None:
-        """Raises queue.Full."""
+        """Raises `queue.Full` if the queue is full."""
 
     def get(self, *, timeout: float | None = None) -> Item:
-        """Wait for something; for `timeout` seconds at most, then it raises queue.Empty."""
+        """Blocks until an item is available. Raises `queue.Empty` after `timeout` seconds."""
 
     def get_nowait(self) -> Item:
-        """Raises queue.Empty."""
+        """Raises `queue.Empty` if the queue is empty."""
 
     def empty(self) -> bool: ...
 
@@ -35,34 +35,34 @@ class Queue(Protocol[Item]):
 
 
 class Event(Protocol):
-    """Something that happens once, and for which threads can wait."""
+    """The subset of `threading.Event` that nodes use."""
 
     def set(self) -> None: ...
 
     def is_set(self) -> bool: ...
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is set, for `timeout` seconds at most. Whether it is set."""
+        """Blocks until the event is set or `timeout` seconds have passed. Returns whether it is set."""
 
 
 class Threads(Protocol):
-    """Where threads come from."""
+    """A factory for threads and their synchronization objects."""
 
     def start(self, name: str, body: Callable[[], None]) -> None:
-        """Run `body` on a thread of its own, which cannot keep the process from ending."""
+        """Runs `body` on a new daemon thread."""
 
     def queue(self, size_max: int = 0) -> Queue[Any]:
-        """An empty one, of `size_max` things at most; 0 for any number."""
+        """Returns a new queue for at most `size_max` items. 0 means unbounded."""
 
     def event(self) -> Event:
-        """One that is not set."""
+        """Returns a new event that is not set."""
 
     def monotonic(self) -> float:
-        """Seconds of a clock that never runs backward, to measure what a thread takes."""
+        """Returns monotonic time in seconds, for timing work on a thread."""
 
 
 class _Unbounded(queue.SimpleQueue[Any]):
-    """Faster than a bounded one, because it needs no lock of Python's."""
+    """An unbounded queue. It is faster than `queue.Queue`, because it needs no Python-level lock."""
 
     __slots__ = ()
 
@@ -71,7 +71,7 @@ class _Unbounded(queue.SimpleQueue[Any]):
 
 
 class SystemThreads:
-    """Those of the operating system."""
+    """Implements `Threads` with operating system threads."""
 
     def start(self, name: str, body: Callable[[], None]) -> None:
         threading.Thread(target=body, name=name, daemon=True).start()
@@ -86,5 +86,4 @@ class SystemThreads:
         return time.monotonic()
 
 
-#: Whoever is given no others uses these.
 SYSTEM_THREADS: Threads = SystemThreads()

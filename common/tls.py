@@ -1,10 +1,7 @@
-"""TLS of one port, and towards whom this node asks: contexts made of files that may be renewed at any time.
+"""Builds the TLS contexts of one port from certificate files, and reloads them when the files change.
 
-    TlsFiles    certificate, key and authorities, as the settings name them
-    Tls         the contexts made of them; `keep_renewed` makes new ones when the files have changed
-
-The rule of the file: a connection gets the contexts that are there when it begins, and these have shaken hands with
-each other. Files that cannot be used, or are half written, change nothing: they are told of, and looked at again.
+New contexts are used only after a test handshake in memory succeeds, and only for new connections. If the files are
+invalid or partly written, the node logs the problem, keeps the old contexts and tries again later.
 """
 
 import asyncio
@@ -18,11 +15,11 @@ from typing import Any
 
 from mufakat_server.common.logs import get_logger
 
-#: How often the files are looked at.
+#: Interval between checks for changed files.
 LOOK_SECONDS = 5.0
-#: Turns after which two sides that can talk to each other have done so.
+#: Number of rounds that is enough to complete the test handshake.
 HANDSHAKE_TURNS_MAX = 8
-#: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python has no name for.
+#: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the `ssl` module does not define.
 _IGNORE_TIME = ssl.VerifyFlags(0x200000)
 _NOTHING = ssl.VerifyFlags(0)
 
@@ -30,7 +27,7 @@ logger = get_logger("common.tls")
 
 
 class TlsError(ValueError):
-    """A file cannot be used. `file` says which, by the name of its field in `TlsFiles`."""
+    """A TLS file is unusable. `file` is the name of its field in `TlsFiles`."""
 
     def __init__(self, file: str, problem: str) -> None:
         super().__init__(problem)
@@ -39,72 +36,72 @@ class TlsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Paths of files in PEM form."""
+    """Paths of the PEM files."""
 
-    #: This node's certificate, and behind it those that lead to its authority.
+    #: This node's certificate, followed by any intermediate certificates.
     cert: str
     key: str
-    #: The authorities that others' certificates must come from; empty: those that the system trusts.
+    #: The CA certificates for verifying the other side. If empty, the system's trust store is used.
     ca: str = ""
 
     def marks(self) -> tuple[tuple[int, ...], ...]:
-        """What differs once a file, or what a symbolic link leads to, is another one. Raises OSError."""
+        """Returns values that change when a file or a symlink target is modified or replaced. Raises OSError."""
         found = (os.stat(path) for path in (self.cert, self.key, self.ca) if path)
         return tuple((each.st_dev, each.st_ino, each.st_size, each.st_mtime_ns) for each in found)
 
 
 @dataclass(frozen=True, slots=True)
 class _Contexts:
-    """What one state of the files makes."""
+    """The contexts that were built from one version of the files."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
-    #: When the certificate ends, seconds since 1970.
+    #: Expiry of the certificate, in Unix seconds.
     expires_s: int
 
 
 class Tls:
-    """See the module.
+    """Holds the current server and client contexts.
 
     Args:
-        mutual_name: where both sides show a certificate: the name that ours has to have. Empty: only who is asked
-            shows one, under whatever names.
+        mutual_name: enables mutual TLS, and is the name that this node's certificate must contain. If empty, only
+            the server presents a certificate, and its names are not checked when it is loaded.
 
     Raises:
-        TlsError: a file cannot be used.
+        TlsError: a file is unusable.
     """
 
     def __init__(self, files: TlsFiles, *, mutual_name: str = "") -> None:
         self._files = files
         self._mutual_name = mutual_name
         self._marks = self._seen()
-        #: Why the files as they are now are not in use; empty: they are.
+        #: The error of the last reload, or an empty string if the current files are in use.
         self._problem = ""
-        # A node starts with a certificate that is over, too, and takes a new one as soon as that is there.
+        # Start even with an expired certificate. The node loads a new certificate as soon as it appears.
         self._contexts = _load(files, mutual_name, ignored=_IGNORE_TIME)
 
     @property
     def server(self) -> ssl.SSLContext:
-        """For who connects to this node from now on."""
+        """The context for new incoming connections."""
         return self._contexts.server
 
     @property
     def client(self) -> ssl.SSLContext:
-        """For whom this node connects to from now on."""
+        """The context for new outgoing connections."""
         return self._contexts.client
 
     @property
     def expires_s(self) -> int:
-        """When the certificate that is in use ends, seconds since 1970."""
+        """The expiry of the current certificate, in Unix seconds."""
         return self._contexts.expires_s
 
     def renew(self) -> bool:
-        """Use the files as they are now, if they have changed. Whether they are in use from now on."""
+        """Reloads the files if they have changed. Returns whether new contexts were installed."""
         marks = self._seen()
-        # What could not be used may do later without a change: its time may not have begun.
+        # After a failure, retry even if nothing changed. The certificate may not have been valid yet.
         if marks == self._marks and not self._problem:
             return False
-        # What is written from now on is a change of its own.
+        # Record the file state before loading, so that a concurrent write is detected as another change.
         self._marks = marks
         try:
             self._contexts = _load(self._files, self._mutual_name)
@@ -118,7 +115,7 @@ class Tls:
         return True
 
     async def keep_renewed(self) -> None:
-        """Look at the files as long as the node runs."""
+        """Periodically reloads changed files until cancelled."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             await asyncio.to_thread(self.renew)
@@ -130,15 +127,15 @@ class Tls:
 
 
 def names_of(certificate: Mapping[str, Any]) -> set[str]:
-    """Whom a certificate names, as `ssl` shows it, in lower case. What looks like an address is one to `ssl`."""
+    """Returns the DNS names and IP addresses in a certificate from `getpeercert`, in lower case."""
     return {name.lower() for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")}
 
 
 def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTHING) -> _Contexts:
-    """Contexts of files that do; `ignored` is what the proof that they do does not look at.
+    """Builds and tests the contexts. `ignored` holds flags that disable checks in the test handshake.
 
     Raises:
-        TlsError: they do not. So it is for a file that could be read a moment ago: somebody may be writing it.
+        TlsError: a file is unusable. A concurrent write can cause this at any step.
     """
     _check_text("cert", files.cert, "CERTIFICATE")
     _check_text("key", files.key, "PRIVATE KEY")
@@ -147,15 +144,16 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     with _told_of("ca", files.ca):
         client = ssl.create_default_context(cafile=files.ca or None)
-    # Python of Debian leaves this to the system, and Debian 13's says nothing.
+    # Debian's Python leaves the minimum version to the system configuration, and Debian 13 sets none.
     server.minimum_version = client.minimum_version = ssl.TLSVersion.TLSv1_2
     if files.ca:
-        # Since Python 3.13 an authority as `openssl req -x509` makes it would not do: it names no key usage.
+        # Strict mode, the default since Python 3.13, rejects a CA from `openssl req -x509`, which has no key usage.
         server.verify_flags &= ~ssl.VERIFY_X509_STRICT
         client.verify_flags &= ~ssl.VERIFY_X509_STRICT
     _load_chain(server, files)
     if not mutual_name:
-        # Whoever asks trusts whom they like. This proof trusts the certificate itself, so that it finds its end.
+        # Clients may trust any CA. So the test client trusts the certificate itself, which is enough to read its
+        # expiry.
         trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         trusting.check_hostname = False
         with _told_of("cert", files.cert):
@@ -176,7 +174,7 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
 
 @contextmanager
 def _told_of(file: str, path: str) -> Iterator[None]:
-    """What OpenSSL or the system says of a file becomes a `TlsError`, without numbers."""
+    """Converts OpenSSL and OS errors about a file to a `TlsError` with a readable message."""
     try:
         yield
     except ssl.SSLError as error:
@@ -186,7 +184,7 @@ def _told_of(file: str, path: str) -> Iterator[None]:
 
 
 def _check_text(file: str, path: str, kind: str) -> None:
-    """Raises: TlsError: nothing of that kind is in the file."""
+    """Raises TlsError if the file is unreadable, is encrypted, or has no PEM block of this kind."""
     with _told_of(file, path):
         text = Path(path).read_bytes()
     if b"-----BEGIN ENCRYPTED" in text or b"Proc-Type: 4,ENCRYPTED" in text:
@@ -196,7 +194,7 @@ def _check_text(file: str, path: str, kind: str) -> None:
 
 
 def _load_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
-    """Raises: TlsError."""
+    """Loads the certificate and the key into `context`. Raises TlsError."""
     with _told_of("cert", f"{files.cert} with {files.key}"):
         try:
             context.load_cert_chain(files.cert, files.key, password="")
@@ -207,10 +205,10 @@ def _load_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
 
 
 def _shake_hands(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext, name: str | None) -> int:
-    """Let the two sides meet in memory. When the certificate ends, seconds since 1970.
+    """Performs a handshake in memory. Returns the expiry of the certificate, in Unix seconds.
 
     Raises:
-        TlsError: one of them does not take the other's certificate.
+        TlsError: one side rejects the certificate of the other side.
     """
     asked, answered = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:

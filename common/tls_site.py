@@ -1,10 +1,10 @@
-"""A port on which a listener serves by TLS: `TlsPort` for any protocol, `TlsSite` for aiohttp's runner.
+"""Accepts TLS connections for a listener: `TlsPort` for any protocol, and `TlsSite` for an aiohttp runner.
 
-    accepted ──first byte: TLS──> handshake ──> the listener's, with all its bounds
-                     └──else──> the same without TLS, as far as the port lets it
+    accept ──first byte is TLS──> handshake ──> listener
+                   └──otherwise──> listener without TLS, restricted unless `is_plain_served`
 
-The rule of the file: who has not shaken hands yet is none of the listener's connections. There are few of them, each
-has little time, and where there are too many the oldest of the address that has most makes room.
+The listener's limits apply only after the handshake, so this module limits the number and duration of handshakes.
+If too many are pending, it drops the oldest handshake of the address that has the most.
 """
 
 import asyncio
@@ -22,43 +22,43 @@ from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.parsers import join_address
 from mufakat_server.common.tls import Tls
 
-#: From connecting to the end of the handshake.
+#: Time from connecting to the end of the handshake.
 HANDSHAKE_SECONDS_MAX = 5.0
-#: Before the next try, where the system does not hand over a connection: it may have no descriptor left.
+#: Pause after a failed `accept`, for example when no file descriptors are left.
 ACCEPT_PAUSE_SECONDS = 0.1
-#: With this byte TLS begins (RFC 8446, 5.1: a record with a handshake), and no request of HTTP or of Redis's clients.
+#: The first byte of a TLS handshake (RFC 8446, 5.1). No HTTP or Redis request starts with this byte.
 HANDSHAKE_RECORD = b"\x16"
 
 log = SparseLog(get_logger("common.tls_site"))
 
 
 class Patience(Protocol):
-    """What a port needs to know of a listener's limits."""
+    """The part of a listener's limits that a port needs."""
 
     @property
     def body_timeout_s(self) -> float:
-        """So long a client may take for what is left of the last answer."""
+        """The time that a client has to read the rest of the last response."""
 
 
 class PortListener(Protocol):
-    """Who serves the connections of a port, in whatever protocol."""
+    """Serves the connections of a port, in any protocol."""
 
     @property
     def limits(self) -> Patience: ...
 
     @property
     def count_refused(self) -> Callable[[str], None]:
-        """Told a word for each connection that the port refuses."""
+        """A callback that receives the reason for each connection that the port rejects."""
 
     def __call__(self) -> asyncio.Protocol:
-        """For a new connection."""
+        """Returns the protocol for a new connection."""
 
     def unencrypted(self) -> asyncio.Protocol:
-        """For a client that speaks no TLS at a port that does."""
+        """Returns the protocol for a client that connects to a TLS port without TLS."""
 
 
 class TlsPort:
-    """See the module. It accepts connections from `open` until `close`."""
+    """Accepts connections and performs their handshakes, from `open` until `close`."""
 
     def __init__(
         self, listener: PortListener, sockets: list[socket.socket], tls: Tls, *, backlog: int, is_plain_served: bool
@@ -69,29 +69,29 @@ class TlsPort:
         self._listener = listener
         self._make_plain = listener if is_plain_served else listener.unencrypted
         self._backlog = backlog
-        #: Those that shake hands, oldest first, and the address from which each comes.
+        #: Maps each pending handshake to the client's address, oldest first.
         self._arriving: dict[asyncio.Task[None], str] = {}
-        # Each closes the socket that it has.
+        # Each task closes its listening socket when it ends.
         self._accepting = [asyncio.create_task(self._accept(each), name="accept by TLS") for each in sockets]
 
     @classmethod
     async def open(
         cls, listener: PortListener, host: str, port: int, tls: Tls, *, backlog: int, is_plain_served: bool = False
     ) -> "TlsPort":
-        """Listen at each address that the host has.
+        """Listens on all addresses of `host`.
 
         Args:
-            backlog: connections that may wait to be accepted, and as many that may be shaking hands.
-            is_plain_served: whether who speaks no TLS is served like all others.
+            backlog: the listen backlog, which is also the limit for pending handshakes.
+            is_plain_served: serve clients without TLS like all other clients.
 
         Raises:
-            OSError: an address cannot be had.
+            OSError: an address cannot be bound.
         """
         sockets = await _bind(host, port, backlog)
         return cls(listener, sockets, tls, backlog=backlog, is_plain_served=is_plain_served)
 
     def close(self) -> None:
-        """Accept nobody any more. Who has shaken hands stays the listener's."""
+        """Stops accepting connections and cancels pending handshakes. Established connections stay open."""
         for task in (*self._accepting, *self._arriving):
             task.cancel()
 
@@ -111,18 +111,18 @@ class TlsPort:
                 arriving = asyncio.create_task(self._let_in(connection), name="shake hands")
                 self._arriving[arriving] = address
                 arriving.add_done_callback(lambda task: self._arriving.pop(task, None))
-                # Let it begin: a task that is cancelled before could not close its connection.
+                # Let the task start. A task that is cancelled before it starts would not close its connection.
                 await asyncio.sleep(0)
 
     def _make_room(self, address: str) -> None:
-        """For one more from this address. Whoever opens many connections only drives out their own."""
+        """Drops the oldest handshake of the busiest address, so that a flooding client displaces only itself."""
         busiest = Counter([*self._arriving.values(), address]).most_common(1)[0][0]
         oldest = next(task for task, its in self._arriving.items() if its == busiest)
         del self._arriving[oldest]
         oldest.cancel()
 
     async def _let_in(self, connection: socket.socket) -> None:
-        """Shake hands, and hand the connection over to the listener."""
+        """Performs the handshake and passes the connection to the listener."""
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(HANDSHAKE_SECONDS_MAX):
@@ -134,7 +134,7 @@ class TlsPort:
                     connection,
                     ssl=self._tls.server,
                     ssl_handshake_timeout=HANDSHAKE_SECONDS_MAX,
-                    # In this time a client has to take what is left of the last answer, too; then it is cut off.
+                    # The client must also read the rest of the last response within this time.
                     ssl_shutdown_timeout=self._listener.limits.body_timeout_s,
                 )
         except (OSError, TimeoutError) as error:
@@ -152,7 +152,7 @@ class TlsPort:
 
 
 class TlsSite(web.BaseSite):
-    """A `TlsPort` for the listener of a runner, which closes it."""
+    """Adapts `TlsPort` to an aiohttp runner. The runner closes the port."""
 
     def __init__(
         self, runner: ListenerRunner, host: str, port: int, tls: Tls, *, backlog: int, is_plain_served: bool = False
@@ -167,18 +167,18 @@ class TlsSite(web.BaseSite):
         return f"https://{join_address(self._host, self._port)}"
 
     async def start(self) -> None:
-        """Raises OSError."""
+        """Opens the port. Raises OSError."""
         await super().start()
         listener = self._runner.server
         assert isinstance(listener, Listener), "it is set up"
-        # The runner looks at its sockets, too.
+        # The runner also reads `_server.sockets`.
         self._server: Any = await TlsPort.open(
             listener, self._host, self._port, self._tls, backlog=self._backlog, is_plain_served=self._is_plain_served
         )
 
 
 async def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:
-    """Listen at each address that the host has. Raises OSError."""
+    """Returns a listening socket for each address of `host`. Raises OSError."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     with contextlib.ExitStack() as opened:
@@ -193,7 +193,7 @@ async def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:
 
 
 async def _first_byte(connection: socket.socket) -> bytes:
-    """What comes first, which stays there to be read; nothing where the other side hangs up. Raises OSError."""
+    """Returns the first byte without consuming it, or empty bytes if the client disconnects. Raises OSError."""
     loop = asyncio.get_running_loop()
     connection.setblocking(False)
     while True:

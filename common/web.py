@@ -1,7 +1,7 @@
-"""What every route handler needs: reading a request into a struct, and answering with JSON.
+"""Provides helpers for HTTP handlers that decode a request into a struct and build JSON responses.
 
-The rule of the file: every request passes here, so the good case does nothing unnecessary; only a refused request
-pays for a good sentence. Code refuses a request by raising `ApiError`, never by returning a response.
+Every request uses this module, so valid requests do the minimum of work. A helpful error message is built only
+after a request is rejected. Code rejects a request by raising `ApiError`, never by returning a response.
 """
 
 import select
@@ -22,26 +22,25 @@ from mufakat_server.common.json import LEVELS_MAX, check_levels, encode
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX, Turns
 from mufakat_server.common.parse_errors import refusal_of
 
-#: Most parameters of one query.
 QUERY_PARAMETERS_MAX = 32
 
 #: Windows PowerShell 5 reads JSON without a charset as Latin-1.
 JSON_CONTENT_TYPE = "application/json; charset=utf-8"
 
-#: Behind each answer: whoever asks with curl has the next one, or the prompt, on a line of its own.
+#: Ends each response, so that the shell prompt starts on a new line after curl.
 JSON_END = b"\n"
 
-#: What poll(2) says of a connection that the other side has closed; 0 if the system cannot tell.
+#: The poll(2) flag for a connection that the other side has closed, or 0 if the platform has no such flag.
 _HUNG_UP = getattr(select, "POLLRDHUP", 0)
 
 _CONTENT_TYPE = istr(hdrs.CONTENT_TYPE)
-#: Without a word about it, a cache on the way may keep the answer to a GET.
+#: Without `no-store`, an HTTP cache may store the response to a GET.
 _JSON_HEADERS: dict[str, str] = {_CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-store"}
 
-#: What Windows puts before a text that it saves as UTF-8.
+#: Windows tools write these bytes at the start of a UTF-8 file.
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
-#: Spellings of the JSON content type that were seen; a bound stops clients from growing it.
+#: Cache of valid `Content-Type` values. Its size is limited, because clients control the values.
 _json_spellings = {"application/json", JSON_CONTENT_TYPE}
 _JSON_SPELLINGS_MAX = 64
 
@@ -49,29 +48,27 @@ Body = TypeVar("Body", bound=msgspec.Struct)
 
 
 def json_response(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
-    """`value` as JSON. Values of `msgspec.Raw` are copied as they are, so they must be JSON already."""
+    """Returns `value` as a JSON response. `msgspec.Raw` values are copied unchanged and must be valid JSON."""
     all_headers = {**_JSON_HEADERS, **headers} if headers else _JSON_HEADERS
     return web.Response(body=encode(value) + JSON_END, status=status, headers=all_headers)
 
 
 def error_response(error: ApiError) -> web.Response:
-    """What a refused client gets."""
     return json_response(error.body, error.status, error.headers)
 
 
 def encoded_response(body: bytes) -> web.Response:
-    """200 with JSON that is encoded already."""
+    """Returns a 200 response for JSON that is already encoded."""
     return web.Response(body=body + JSON_END, headers=_JSON_HEADERS)
 
 
 async def read_body(request: web.Request, kind: type[Body], turns: Turns) -> Body:
-    """The request's JSON body as a `kind`; an empty body counts as an empty object, and a byte order mark before it
-    is ignored. A long one waits for its turn.
+    """Reads the JSON body and decodes it as the struct `kind`. A large body first waits for `budget`.
 
-    Everything in `msgspec.Raw` fields is valid JSON in valid UTF-8.
+    An empty body counts as `{}`, and a byte order mark is ignored. `msgspec.Raw` fields are valid JSON and UTF-8.
 
     Raises:
-        ApiError: 400 naming the field, or a parameter in the address, which nobody would read; 413, 415.
+        ApiError: 400 for an invalid field or for a query parameter, which would be ignored; 413; 415.
     """
     query = request.rel_url.raw_query_string
     if query and (pairs := _query_pairs(query)):
@@ -83,7 +80,7 @@ async def read_body(request: web.Request, kind: type[Body], turns: Turns) -> Bod
 
 
 def body_as(kind: type[Body], body: bytes, headers: Mapping[str, str]) -> Body:
-    """As `read_body`, for a body that is there."""
+    """Like `read_body`, for a body that was already received."""
     if not body:
         return _empty(kind)
     content_type = headers.get(_CONTENT_TYPE)
@@ -97,14 +94,14 @@ def body_as(kind: type[Body], body: bytes, headers: Mapping[str, str]) -> Body:
 
 
 def decode_body(body: bytes, kind: type[Body]) -> Body:
-    """JSON as a `kind`.
+    """Decodes JSON as the struct `kind`.
 
     Raises:
-        ApiError: 400 naming the field.
+        ApiError: 400, with a message that names the field.
     """
     try:
         if not body.isascii():
-            # msgspec checks the text that it decodes, but not what it skips or hands out as Raw.
+            # msgspec does not validate UTF-8 in the parts that it skips or returns as Raw.
             body.decode()
         if len(body) > LEVELS_MAX:
             check_levels(body)
@@ -115,16 +112,16 @@ def decode_body(body: bytes, kind: type[Body]) -> Body:
 
 
 def read_query(request: web.Request, kind: type[Body]) -> Body:
-    """The request's query parameters as a `kind`; see `query_as`."""
+    """Decodes the query parameters of the request. See `query_as`."""
     return query_as(kind, request.rel_url.raw_query_string)
 
 
 def query_as(kind: type[Body], query: str) -> Body:
-    """The parameters of a query string as a `kind`, whose fields are text, numbers, booleans or lists of such: a
-    parameter of that kind may be given several times.
+    """Decodes a query string as the struct `kind`, whose fields are strings, numbers, booleans or lists of them.
+    The parameter for a list field may be repeated.
 
     Raises:
-        ApiError: 400 naming the parameter: unknown, given twice, missing, null, not of its type, or not UTF-8.
+        ApiError: 400 if a parameter is unknown, repeated, missing, null, of the wrong type, or not UTF-8.
     """
     values: dict[str, Any] = {}
     for name, value in _query_pairs(query) if query else ():
@@ -149,7 +146,7 @@ def query_as(kind: type[Body], query: str) -> Body:
 
 @cache
 def _lists_in(kind: type[msgspec.Struct]) -> frozenset[str]:
-    """The fields that hold several values."""
+    """Returns the names of the struct's list fields."""
     found = set()
     for field in msgspec.structs.fields(kind):
         shown = type_info(field.type)
@@ -159,8 +156,9 @@ def _lists_in(kind: type[msgspec.Struct]) -> frozenset[str]:
 
 
 def is_hung_up(connection: Any) -> bool:
-    """Whether the kernel knows that the other side of this socket has closed it. It costs a system call or two; where
-    the system cannot tell, this is False."""
+    """Returns whether the kernel knows that the other side has closed the socket. Costs one or two system calls.
+    Always returns False on a platform without POLLRDHUP.
+    """
     if not _HUNG_UP:
         return False
     poll = select.poll()
@@ -169,8 +167,9 @@ def is_hung_up(connection: Any) -> bool:
 
 
 def has_hung_up(client: web.BaseRequest | RequestHandler, ask: Callable[[Any], bool] = is_hung_up) -> bool:
-    """Whether this client has closed its connection, as far as this machine knows, even if the event loop has not
-    heard of it yet. For answers that need a receiver. `ask` asks the kernel: `is_hung_up`."""
+    """Returns whether the client has disconnected, even if the event loop has not noticed it yet.
+    Use it for responses that must not be lost. `ask` queries the kernel, like `is_hung_up`.
+    """
     transport = client.transport
     if transport is None or transport.is_closing():
         return True
@@ -204,14 +203,14 @@ def _check_content_type(content_type: str | None) -> None:
 
 
 def _query_pairs(query: str) -> list[tuple[str, str]]:
-    """The decoded pairs of a query string that is not empty."""
+    """Returns the decoded (name, value) pairs of a non-empty query string."""
     parts = query.split("&", QUERY_PARAMETERS_MAX)
     if len(parts) > QUERY_PARAMETERS_MAX:
         raise bad_request(f"The query has over {QUERY_PARAMETERS_MAX} parameters; give fewer.")
     pairs = []
     try:
         if not query.isascii():
-            # Bytes that are not UTF-8 arrive as lone surrogates, which do not encode.
+            # Invalid UTF-8 bytes arrive as lone surrogates, which fail to encode.
             query.encode()
         for part in parts:
             name, _, value = part.partition("=")

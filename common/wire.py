@@ -1,9 +1,8 @@
-"""The only use of msgpack: everything for the disk and for other nodes is packed and unpacked here.
+"""Serializes data for the disk and for other nodes as msgpack. No other module uses msgpack directly.
 
-The rule of the file: `unpack` gives back what `pack` accepts. Its input may come from a broken disk or a hostile
-peer, so it returns a value or raises `WireError`, and never does anything else. Bytes stay bytes and text stays text;
-tuples come back as lists. Extension types, timestamps included, are refused. Where the types of all that comes are
-known beforehand, `unpacker` makes a reader that checks them while it reads.
+`unpack` can read everything that `pack` accepts. Its input may come from a corrupt disk or a hostile peer, so it
+either returns a value or raises `WireError`. Bytes and strings keep their types, and tuples become lists. Extension
+types, including timestamps, are rejected. If the expected type is known, `unpacker` validates it while decoding.
 """
 
 from collections.abc import Callable
@@ -12,31 +11,31 @@ from typing import Any, NoReturn
 import msgpack
 import msgspec
 
-#: Longest packed value, in bytes: room for a full AppendEntries or one command of the largest body.
+#: Maximum size of a packed value. It fits a full AppendEntries, or one command with the largest request body.
 MESSAGE_BYTES_MAX = 8 << 20
 
-#: Most items of one array or map. A header of five bytes can claim four billion items, and the decoder allocates room
-#: for all before it reads the first.
+#: Maximum number of items in an array or map. A five-byte header can claim four billion items, and the decoder
+#: allocates memory for all of them in advance.
 ITEMS_MAX = 1 << 20
 
-#: `pack` without its checks and in a fraction of its time, for code that knows the types and sizes of what it packs:
-#: this takes sets and dates, too, which `unpack` does not give back.
+#: A much faster `pack` without checks, for code that controls the types and sizes of its values. It also accepts
+#: sets and dates, which `unpack` cannot restore.
 pack_known: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 
-#: What the reader of `known_unpacker` raises.
+#: The exception that a decoder from `known_unpacker` raises.
 Unreadable = msgspec.DecodeError
 
 
 class WireError(ValueError):
-    """The value cannot be packed, or the bytes are not one whole packed value."""
+    """The value cannot be packed, or the bytes are not exactly one packed value."""
 
 
 def pack(value: Any) -> bytes:
-    """`value` as msgpack: None, bool, int of 64 bits, float, str, bytes, list or tuple, dict.
+    """Encodes `value` as msgpack. Supports None, bool, 64-bit int, float, str, bytes, list, tuple and dict.
 
     Raises:
-        WireError: another type, a larger number, text that is not Unicode, or more than `MESSAGE_BYTES_MAX`
-            or `ITEMS_MAX`.
+        WireError: an unsupported type, a larger integer, invalid Unicode, or a value that exceeds
+            `MESSAGE_BYTES_MAX` or `ITEMS_MAX`.
     """
     try:
         data: bytes = msgpack.packb(value)
@@ -45,16 +44,16 @@ def pack(value: Any) -> bytes:
     if len(data) > MESSAGE_BYTES_MAX:
         raise WireError(f"packed value has {len(data)} bytes, over the limit of {MESSAGE_BYTES_MAX}")
     if len(data) > ITEMS_MAX:
-        # Only a value this long can hold a list that `unpack` would refuse: find that out before it is on disk.
+        # A value of this size may have more items than `unpack` accepts. Detect that before it is written to disk.
         unpack(data)
     return data
 
 
 def unpack(data: bytes | bytearray | memoryview) -> Any:
-    """The value that `data` holds. It must use all of `data`: bytes that are left over are an error.
+    """Decodes `data`, which must contain exactly one value.
 
     Raises:
-        WireError: malformed, truncated, trailing bytes, text that is not UTF-8, or over a limit.
+        WireError: the data is malformed, truncated or over a limit, or has trailing bytes or invalid UTF-8.
     """
     size = len(data)
     if size > MESSAGE_BYTES_MAX:
@@ -78,8 +77,7 @@ def _refuse_extension(code: int, data: bytes) -> NoReturn:
 
 
 def unpacker(type: Any) -> Callable[[bytes | bytearray], Any]:
-    """A function that returns the value of this type that bytes hold. It raises as `unpack` does, and also where they
-    hold anything else."""
+    """Returns a decoder for values of `type`. The decoder raises `WireError` for invalid data or another type."""
     decode = msgspec.msgpack.Decoder(type).decode
 
     def unpack_known(data: bytes | bytearray) -> Any:
@@ -92,6 +90,5 @@ def unpacker(type: Any) -> Callable[[bytes | bytearray], Any]:
 
 
 def known_unpacker(type: Any) -> Callable[[bytes], Any]:
-    """`unpacker` for what this program has packed and a checksum covers: it takes a fraction of the time, and what
-    should never happen is `Unreadable`."""
+    """Returns a faster `unpacker` for checksummed data that this program packed. The decoder raises `Unreadable`."""
     return msgspec.msgpack.Decoder(type).decode

@@ -1,12 +1,11 @@
-"""Wires a node: the only place that knows every concrete class.
+"""Assembles and runs a node. This is the only module that knows all concrete classes.
 
-    create_app(settings)       the client application; its start-up brings up the groups and the peer listener
-    serve(settings, outside)   that, served until it is told to stop or meets a fatal error
-    run_node(settings)         that in a process of its own, until SIGTERM or SIGINT; what `mufakat serve` runs
+    create_app(settings)   builds the client application, whose startup opens the Raft groups and the peer port
+    serve(...)             serves the application until a stop request or a fatal error
+    run_node(settings)     runs `serve` as a process until SIGTERM or SIGINT; this is `mufakat serve`
 
-What a node takes from outside (clocks, chance, files, threads) comes to all parts from one `Environment`; a simulation
-calls `serve` with its own, on a loop of its own. A stopping node first hands leadership over and answers whoever
-waits, then closes its listeners.
+Clocks, randomness, files and threads come from one `Environment`, which a simulation replaces. A stopping node
+first transfers leadership and responds to waiting requests, and then closes its listeners.
 """
 
 import asyncio
@@ -67,36 +66,33 @@ from mufakat_server.services.version import VERSION
 from mufakat_server.services.version0.detection import beginning_of
 from mufakat_server.services.web_app import STREAMS, application
 
-#: Exit code where an address cannot be had: as the machine starts, it may be there a moment later (EX_TEMPFAIL).
+#: Exit code if an address cannot be bound (EX_TEMPFAIL). During boot, the address may appear a moment later.
 CANNOT_LISTEN_CODE = 75
-#: How long requests under way may take to end once the node stops.
+#: How long a stopping node waits for requests in progress.
 SHUTDOWN_TIMEOUT_S = 3.0
-#: What may be asked on a connection beyond those that there may be: an operator must see why a node is full.
+#: Paths that are served even above the connection limit, so that an operator can inspect a full node.
 SPARE_PATHS = OPERATIONS.paths("public") | {"/metrics"}
-#: What may be asked without TLS where clients speak it: a container engine asks whether a node is well, and knows no
-#: certificates.
+#: Paths that are served without TLS on a TLS port, because container health checks have no certificates.
 PLAIN_PATHS = OPERATIONS.paths("public")
-#: How often the node sees that its data directory is still there.
+#: Interval between checks that the data directory still exists.
 DIRECTORY_LOOK_SECONDS = 0.5
-#: The node's background tasks; their `failed` is done with the error once the node must not go on.
+#: The node's background tasks. Their `failed` future completes on a fatal error.
 TASKS: web.AppKey[Tasks] = web.AppKey("tasks", Tasks)
-#: Who gets how many of the descriptors that the node may have.
+#: The node's connection quotas.
 SHARES: web.AppKey[Shares] = web.AppKey("shares", Shares)
 
 OnFatal = Callable[[BaseException], None]
-#: Tasks that run beside a node as long as it does, by name: each is made with what it tells of an error that the node
-#: must not survive.
+#: Extra tasks that run as long as the node, by name. Each receives a callback for reporting a fatal error.
 Beside = Mapping[str, Callable[[OnFatal], Coroutine[Any, Any, None]]]
 
 logger = get_logger("services.app")
 
 
 def create_app(settings: Settings | None = None, environment: Environment = SYSTEM) -> web.Application:
-    """The application of one node for its clients. `adev runserver` calls it without settings: they then come
-    from the environment.
+    """Builds a node's client application. Without `settings`, as in `adev runserver`, reads them from `os.environ`.
 
     Raises:
-        SettingsError: a variable is wrong, or a file that one names.
+        SettingsError: a setting, or a file that a setting names, is invalid.
     """
     settings = settings or load_settings(os.environ)
     boot = environment.random.randbytes(8).hex()
@@ -119,12 +115,11 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
 
 
 async def run_node(settings: Settings, *, process_lock: str = "") -> int:
-    """Serve until told to stop; returns the exit code: 0 after SIGTERM or SIGINT, `CANNOT_LISTEN_CODE` where an
-    address cannot be had, 1 after any other fatal error.
+    """Runs a node and returns its exit code: 0 after SIGTERM or SIGINT, `CANNOT_LISTEN_CODE`, or 1 for other
+    errors.
 
     Args:
-        process_lock: the lock on the data directory that the starter took for this process
-        (`services.process_file`).
+        process_lock: the data directory lock inherited from the parent process (see `services.process_file`).
     """
     try:
         _configure_logs(settings, file=settings.log_file)
@@ -138,7 +133,7 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
         return 1
     stop = asyncio.Event()
     on_stop_signals(stop.set)
-    # Who logs to a file may have left its terminal long ago.
+    # A node that logs to a file keeps running when its terminal closes.
     on_hangup(reopen_log_file, on_closed=reopen_log_file if settings.log_file else stop.set)
     failure: BaseException | None
     try:
@@ -151,13 +146,13 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
         failure = error
     if failure is None:
         return 0
-    # The last line of the log: whoever looks why the node is gone looks there first.
+    # Log the cause last, because operators read the end of the log first.
     logger.critical("ended, because going on was not safe", error=describe(failure), advice=advice_for(failure))
     return CANNOT_LISTEN_CODE if isinstance(failure, CannotListen) else 1
 
 
 async def _run(settings: Settings, process: ProcessFile, stop: asyncio.Event) -> BaseException | None:
-    """Serve in this process; returns and raises as `serve`."""
+    """Runs `serve` with the real environment. Returns and raises like `serve`."""
     with contextlib.ExitStack() as start:
         start.enter_context(garbage_at_rest())
 
@@ -170,8 +165,8 @@ async def _run(settings: Settings, process: ProcessFile, stop: asyncio.Event) ->
 
 
 async def _watch_directory(process: ProcessFile, on_fatal: OnFatal) -> None:
-    """Let the node end once its data directory is another one than this process holds: what it would write goes
-    nowhere, and a second process could run on the new one under the same id."""
+    """Stops the node if its data directory is deleted or replaced. Otherwise its writes would be lost, and a second
+    process could use the new directory with the same node id."""
     while await asyncio.to_thread(process.is_in_place):  # noqa: ASYNC110 - no event tells of it
         await asyncio.sleep(DIRECTORY_LOOK_SECONDS)
     on_fatal(DataDirectoryGone(f"data directory {process.path.parent} was deleted or replaced while the node ran"))
@@ -196,17 +191,17 @@ async def serve(
     on_made: Callable[[NodeContext], None] = lambda context: None,
     on_serving: Callable[[], None] = lambda: None,
 ) -> BaseException | None:
-    """All that a node does, from its start until everything of it is closed: serve until `stop`. Returns the error
-    that the node must not survive, also one that it met while it stopped, or None. What belongs to the process is the
-    caller's: its lock, its signals, its logs, its garbage.
+    """Runs a node until `stop` is set, and then shuts it down. Returns the fatal error, if any, even from the
+    shutdown.
+    The caller manages process-wide state: the directory lock, signals, logging and garbage collection.
 
     Args:
-        beside: what runs from the moment that the groups are up.
-        on_made: told of the node as its operations see it, before anything of it runs.
-        on_serving: called once clients are let in.
+        extra_tasks: tasks to start once the Raft groups are running.
+        on_made: called with the node's context before anything starts.
+        on_serving: called once the client port is open.
 
     Raises:
-        StorageError, SettingsError, OSError: it cannot be started.
+        StorageError, SettingsError, OSError: the node cannot start.
     """
     app = create_app(settings, environment)
     on_made(app[CONTEXT])
@@ -236,7 +231,7 @@ async def serve(
 
 
 async def _until(stop: asyncio.Event, failed: asyncio.Future[BaseException]) -> BaseException | None:
-    """Wait for one of the two; returns the error that the node must not survive, or None."""
+    """Waits for a stop request or a fatal error. Returns the error, or None."""
     stopping = asyncio.create_task(stop.wait(), name="wait for a signal")
     either: set[asyncio.Future[Any]] = {stopping, failed}
     await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -249,7 +244,7 @@ async def _until(stop: asyncio.Event, failed: asyncio.Future[BaseException]) -> 
 
 
 async def _groups(app: web.Application) -> AsyncIterator[None]:
-    """Bring up this node's groups and its peer listener; take them down in the order that loses nothing."""
+    """Starts the Raft groups and the peer listener, and later stops them in an order that loses no data."""
     context = app[CONTEXT]
     settings = context.settings
     tasks = app[TASKS] = Tasks()
@@ -269,7 +264,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
                 problem=damage.problem,
                 advice=damage.advice,
             )
-    # After the groups' directories are locked: a second process on them must not write here.
+    # Write the cluster id only after the group directories are locked, so that a second process cannot write it.
     await context.cluster.maybe_keep()
     context.nodes = nodes
     scrape.watch_host(context)
@@ -318,7 +313,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
 
 
 async def _redis_port(app: web.Application) -> AsyncIterator[None]:
-    """Serve Redis's clients while the groups are up."""
+    """Serves Redis clients while the Raft groups are running."""
     async with serve_redis(app[CONTEXT], app[SHARES]):
         yield
 
@@ -328,16 +323,16 @@ async def _stop_nodes(app: web.Application) -> None:
 
 
 async def _leave_streams(app: web.Application) -> None:
-    """After the nodes: whoever waited has been answered."""
+    """Closes the streams. Runs after `_stop_nodes`, which responds to the waiting requests."""
     await app[STREAMS].leave()
 
 
 async def _cluster(context: NodeContext) -> ClusterId:
-    """Which cluster the settings or the data directory say that this node is of.
+    """Returns the cluster id from the settings or the data directory.
 
     Raises:
-        WrongCluster: they differ.
-        OSError: the disk does not do as asked.
+        WrongCluster: the two ids differ.
+        OSError: the data directory cannot be read.
     """
     directory, files = Path(context.settings.data_dir), context.environment.files
     id, kept = await asyncio.to_thread(check_cluster, directory, context.settings.cluster_id, files=files)
@@ -391,12 +386,12 @@ def _admission(
 
 
 async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> tuple[RaftNode, str]:
-    """Read one group's log and make its node; with it, the incarnation of its data directory. The node loads its
-    machine by itself, once it has started.
+    """Reads a group's log, and returns its Raft node and the incarnation (unique id) of its data directory.
+    The node restores its state machine after it starts.
 
     Raises:
-        CorruptStorage: it is damaged.
-        UnknownFormat: a newer release wrote it.
+        CorruptStorage: the data is damaged.
+        UnknownFormat: a newer release wrote the data.
     """
     loop = asyncio.get_running_loop()
     settings, metrics, environment = context.settings, context.metrics, context.environment
@@ -457,7 +452,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_max_ms=settings.election_timeout_max_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
-            # What is behind a snapshot when it begins to be sent may be as much as leads to the next one.
+            # When a snapshot transfer starts, the log may already have up to `snapshot_bytes` of newer entries.
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),
@@ -475,7 +470,8 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
 async def _listen_to_peers(
     app: web.Application, nodes: Mapping[str, RaftNode], peers: Peers
 ) -> ListenerRunner:
-    """Serve the other nodes; without a secret there can be none."""
+    """Returns the runner for the peer port. Without a cluster secret there are no peers, and the port stays closed.
+    """
     settings = app[CONTEXT].settings
     shares = app[SHARES]
     listener = PeerListener(nodes, peers, settings.cluster_secret)

@@ -1,11 +1,11 @@
-"""Which process runs a node on a data directory: a lock that it holds as long as it lives, and who it is.
+"""Manages the lock file that shows which process runs a node on a data directory.
 
-    DATA_DIR/PROCESS    held (flock) by the node's process; in it one JSON object, padded with blanks
+    DATA_DIR/PROCESS    locked with flock by the node; contains one JSON object, padded with spaces
 
-The rule of the file: whether a node runs is told by the lock, never by what is written. The kernel lets go of it
-however the process ends, and a copy of the folder is not locked. Who *starts* a node takes the lock and hands it down
-to the process: so it is held from the first moment, also where the starter is killed before the node has come to its
-first line. What is written has a fixed size and is written over in place, which needs no room on a full disk.
+Only the lock shows whether a node is running, never the content. The kernel releases the lock however the process
+ends, and a copy of the directory is not locked. The launcher takes the lock and the node inherits it, so the lock
+is held throughout startup even if the launcher is killed. The record has a fixed size and is overwritten in place,
+which also works on a full disk.
 """
 
 import contextlib
@@ -24,73 +24,72 @@ from mufakat_server.services.version0.pid_files import recorded_process
 try:
     import fcntl
 except ImportError:  # Windows
-    fcntl = None  # type: ignore[assignment]  # the type of the name is the module
+    fcntl = None  # type: ignore[assignment]  # the name is typed as a module
 
 PROCESS_NAME = "PROCESS"
-#: Tells a node that its lock was taken for it: the number of the open file.
+#: The variable that passes the file descriptor of the inherited lock to a node.
 INHERITED_VARIABLE = "MUFAKAT_PROCESS_LOCK"
-#: Size of the record, whatever stands in it.
 RECORD_BYTES = 1_024
-#: In the place of a process id: the last process ended in good order; one was to be started, and has not come to its
-#: first line.
+#: Special values of `pid`: the last process exited cleanly; a process is starting and has not recorded its id yet.
 NOBODY, TO_COME = 0, -1
-#: Who only looks holds the lock for a moment; whoever wants to keep it asks again for so long.
+#: How long to retry taking the lock, because `look` holds it briefly.
 TAKE_SECONDS_MAX = 1.0
 POLL_SECONDS = 0.01
 
 
 @dataclass(frozen=True, slots=True)
 class ProcessRecord:
-    """A node's process."""
+    """Identifies a node's process."""
 
     node: str
-    #: Above zero.
+    #: Always positive in a record that `look` returns.
     pid: int
-    #: `common.start_mark` of the process.
+    #: The start time of the process, from `common.start_mark`.
     started: str
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What a look at a data directory told."""
+    """The state of a data directory's lock file."""
 
-    #: A process holds it.
+    #: A process holds the lock.
     is_held: bool
-    #: Who it is; where nothing is held, who it was that ended without a word. None where nothing readable is noted:
-    #: a process that was just started, or none since the last one ended in good order.
+    #: The process that holds the lock or, if the lock is free, the process that crashed. None if the record is
+    #: unreadable, a process is just starting, or the last process exited cleanly.
     record: ProcessRecord | None
-    #: A process was started that never said who it is.
+    #: A process was started but has not recorded its id.
     was_to_come: bool = False
 
     @property
     def is_left_behind(self) -> bool:
-        """Whether the last process ended in any other way than in good order."""
+        """Whether the last process ended without a clean shutdown."""
         return not self.is_held and (self.record is not None or self.was_to_come)
 
 
 class ProcessFile:
-    """The lock of a node on its data directory, from `take_process` or `reserve`."""
+    """A node's lock on its data directory. Use `take_process` or `reserve` to get it."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
         self.path = path
-        #: Of the open file that carries the lock.
+        #: The open file that holds the lock.
         self.descriptor = descriptor
 
     def note(self, node: str) -> None:
-        """Write down that this process is the node. Raises OSError."""
+        """Records that this process runs the node. Raises OSError."""
         pid = os.getpid()
         self._write(json.dumps(asdict(ProcessRecord(node, pid, start_mark(pid) or ""))))
 
     def leave(self) -> None:
-        """Write down that nobody is here, and nobody died; whose directory it is stays. Raises OSError."""
+        """Records a clean exit, and keeps the node id in the record. Raises OSError."""
         self._note_instead(NOBODY)
 
     def expect(self) -> None:
-        """Write down that a process is to come. Raises OSError."""
+        """Records that a process is about to start. Raises OSError."""
         self._note_instead(TO_COME)
 
     def is_in_place(self) -> bool:
-        """Whether the path still leads to the file that is locked: nobody deleted or replaced the directory."""
+        """Returns whether the path still refers to the locked file. False if the directory was deleted or replaced.
+        """
         mine = os.fstat(self.descriptor)
         try:
             there = os.stat(self.path)
@@ -99,7 +98,7 @@ class ProcessFile:
         return (mine.st_dev, mine.st_ino) == (there.st_dev, there.st_ino)
 
     def close(self) -> None:
-        """Let go of the lock, unless another process was given it, too."""
+        """Closes the file. This releases the lock unless another process has inherited it."""
         os.close(self.descriptor)
 
     def _note_instead(self, pid: int) -> None:
@@ -113,16 +112,16 @@ class ProcessFile:
 
 
 def is_possible() -> bool:
-    """Whether a node can run as a process of this system: Windows has no lock that its starter could hand down."""
+    """Returns whether a node process can run on this platform. Windows has no inheritable file lock."""
     return fcntl is not None
 
 
 def reserve(directory: Path) -> ProcessFile:
-    """Take the lock for a process that is about to be started, and note that nobody is there yet.
+    """Takes the lock for a process that is about to start.
 
     Raises:
-        DataDirectoryInUse: a process holds it.
-        OSError: the file cannot be made.
+        DataDirectoryInUse: another process holds the lock.
+        OSError: the file cannot be created.
     """
     assert fcntl is not None
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -149,7 +148,7 @@ def reserve(directory: Path) -> ProcessFile:
 
 
 def take_process(data_dir: str, inherited: str = "") -> ProcessFile:
-    """The lock for this process: the one that its starter took for it, else a new one. Raises as `reserve`.
+    """Returns the inherited lock if it is valid, and otherwise takes the lock. Raises like `reserve`.
 
     Args:
         inherited: the value of `INHERITED_VARIABLE`.
@@ -165,10 +164,10 @@ def take_process(data_dir: str, inherited: str = "") -> ProcessFile:
 
 
 def look(directory: Path) -> Seen:
-    """Whether a process runs a node on this data directory, and which.
+    """Returns the state of the lock file in a data directory.
 
     Raises:
-        OSError: the file is there and cannot be opened.
+        OSError: the file exists but cannot be opened.
     """
     try:
         descriptor = os.open(directory / PROCESS_NAME, os.O_RDONLY | getattr(os, "O_CLOEXEC", 0))
@@ -208,7 +207,7 @@ def _is_free(descriptor: int) -> bool:
 
 
 def _field(content: bytes, name: str) -> Any:
-    """What is noted under this name; None where nothing readable is."""
+    """Returns a field of the record, or None if the field cannot be read."""
     try:
         return json.loads(content)[name]
     except (ValueError, TypeError, KeyError, RecursionError):

@@ -1,4 +1,4 @@
-"""The version of this software, as it was when this process began."""
+"""The version of this software, read once when the process starts."""
 
 from pathlib import Path
 

@@ -1,5 +1,4 @@
-"""The application that serves a node's clients: routes of what it carries, the stream, the pages for browsers, and
-the guard, times and refusals around."""
+"""Builds the aiohttp application for a node's clients: operation routes, the stream, web pages and middleware."""
 
 from collections.abc import Callable
 
@@ -20,12 +19,12 @@ from mufakat_server.services.http.stream.route import Streams
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.sqs import route as sqs
 
-#: All streams of the node that an application serves.
+#: The streams of the node that an application serves.
 STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
 
 
 def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_MAX) -> web.Application:
-    """What `context` carries of the operations of `table`. So many streams may pass through it to other nodes."""
+    """Returns the application for the operations that this node hosts. `relays_max` limits the relayed streams."""
     settings = context.settings
     guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), asking=sqs.ROUTES)
     middleware = request_middleware(
@@ -46,7 +45,7 @@ def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_
 
 
 def unknown_path(context: NodeContext, table: Table) -> Callable[[web.Request], ApiError]:
-    """What a request is answered whose path no route of this node takes."""
+    """Returns a function that builds the error for an unknown path. The error suggests the closest route."""
     groups = context.settings.groups
 
     def refuse(request: web.Request) -> ApiError:

@@ -1,1 +1,1 @@
-"""How HTTP says the operations: routes from the table, who may ask, and the ports."""
+"""Serves the operations over HTTP: routes, access control and listeners."""

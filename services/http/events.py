@@ -1,13 +1,14 @@
-"""Operations that go on, as server-sent events (WHATWG HTML, section 9.2).
+"""Sends the events of a streaming operation as server-sent events (WHATWG HTML, section 9.2).
 
-    retry: 1000                              once, at the beginning
+    retry: 1000                              sent once, at the start
+
     id: 120-9223372036854775807
     event: ready
     data: {"position": ...}
 
-    : heartbeat                              where nothing happened for a while
+    : heartbeat                              sent after a period without events
 
-The rule of the file: only this loop waits for its client; a client that takes nothing for long is let go.
+A slow client blocks only its own response, and a client that stops reading is disconnected.
 """
 
 import asyncio
@@ -20,42 +21,42 @@ from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.json import encode
 from mufakat_server.services.api.operation import Event
 
-#: A client that takes nothing for so long is let go.
+#: A client that reads nothing for this long is disconnected.
 STALL_SECONDS_MAX = 30.0
-#: What a browser waits before it connects again, milliseconds.
+#: How long a browser waits before it reconnects.
 RETRY_MS = 1000
 
-#: Names the last event that a client has, where it comes again.
+#: A reconnecting client sends the id of its last event in this header.
 LAST_EVENT_ID = "Last-Event-ID"
 _HEADERS = {hdrs.CONTENT_TYPE: "text/event-stream", hdrs.CACHE_CONTROL: "no-store", "X-Accel-Buffering": "no"}
 
 
 async def stream_events(request: web.Request, events: AsyncIterator[list[Event]]) -> web.StreamResponse:
-    """Tell the client of all events, to their end or its own.
+    """Sends the events until they end or the client disconnects.
 
     Raises:
-        ApiError: the operation refuses before it tells anything.
+        ApiError: the operation failed before its first batch of events.
     """
     told = await anext(events)
     response = web.StreamResponse(headers=_HEADERS)
     try:
         await response.prepare(request)
         await _send(response, b"retry: %d\n" % RETRY_MS + _encoded(told))
-        # A refusal that comes later has no place in here. The last event says why it is the last, and a browser
-        # connects again by itself.
+        # The status was already sent, so a later error only ends the stream. The last event explains why, and a
+        # browser reconnects automatically.
         with suppress(ApiError):
             async for told in events:
                 await _send(response, _encoded(told) or b": heartbeat\n\n")
         await response.write_eof()
     except ConnectionError:
-        # The client went, or takes nothing. That is no error of this node, so nothing is raised and logged.
+        # The client disconnected or stopped reading. This is not a node error, so do not raise or log it.
         if request.transport is not None:
             request.transport.abort()
     return response
 
 
 def _encoded(events: list[Event]) -> bytes:
-    """JSON has no bare line ends, so the data of each is one line."""
+    """Encodes the events. The JSON has no raw newlines, so each event needs only one `data` line."""
     told = bytearray()
     for event in events:
         position = f"id: {event.position}\n" if event.position else ""

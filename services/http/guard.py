@@ -1,11 +1,11 @@
-"""Who may ask this node for what: tokens with roles, and the defence against foreign web pages.
+"""Checks access tokens and their roles, and blocks requests from foreign web pages.
 
-The rule of the file: who may ask for an operation stands in its row of the table. A path of no operation needs a
-token, too, so that nothing is open by accident. A page from elsewhere must not reach a node through its visitor's
-browser, whether it calls it by name (its `Origin` is foreign) or makes its own name resolve to this machine (the
-`Host` is foreign); that holds with authentication off as well. An image's GET has no `Origin`: a browser that says
-itself that a page of another site asks (`Sec-Fetch-Site`) is believed. Tokens are compared by digest, in constant
-time for all that a client can measure.
+Each operation declares the role that it requires. A path without an operation also requires a token, so that
+nothing is public by accident. Tokens are compared by digest, so timing reveals nothing about them.
+
+A foreign page must not reach a node through a visitor's browser, even if authentication is off. Three headers are
+checked: `Origin` blocks cross-origin requests, `Host` blocks DNS rebinding, and `Sec-Fetch-Site` blocks cross-site
+GET requests that have no `Origin`, such as image loads.
 """
 
 import binascii
@@ -28,13 +28,13 @@ from mufakat_server.services.api.table import Table
 
 _RANKS = {"reader": 1, "client": 2, "admin": 3}
 
-#: Spellings of good `Host` headers kept, so that the check is one look-up.
+#: Maximum number of valid `Host` values to cache.
 _HOSTS_KEPT_MAX = 256
 
-#: What containers call the machine that they run on; no page can own a name under .internal.
+#: Names for the local host, also from inside a container. A foreign page cannot own a name under .internal.
 _LOOPBACK_NAMES = frozenset({"localhost", "host.docker.internal", "host.containers.internal"})
 
-#: `Sec-Fetch-Site` of what this node's own page or the visitor's own hand asks.
+#: `Sec-Fetch-Site` values of requests from a non-browser client, this node's own page, or the user directly.
 _OWN_SITES = frozenset({None, "same-origin", "none"})
 
 _SEC_FETCH_SITE = istr("Sec-Fetch-Site")
@@ -43,21 +43,21 @@ _ORIGIN = istr(hdrs.ORIGIN)
 _AUTHORIZATION = istr(hdrs.AUTHORIZATION)
 _SUBPROTOCOLS = istr(hdrs.SEC_WEBSOCKET_PROTOCOL)
 
-#: A browser can give a WebSocket no header but this one, so its page offers the token as a subprotocol: this, and the
-#: token in base64url without padding.
+#: A browser cannot set `Authorization` on a WebSocket, so a page offers its token as a subprotocol. The subprotocol
+#: is this prefix followed by the token in unpadded base64url.
 TOKEN_SUBPROTOCOL = "mufakat.token."
 
 
 class Guard:
-    """Refuses what may not be served; called with each request before its handler.
+    """Checks each request before its handler runs.
 
-    Hosts that are allowed: this machine's loopback names, those that containers have for it, IP literals (no page can
-    own one's name), the ids and hosts of the site's nodes, and the setting `allowed_hosts`. Origins that are
-    allowed: the same names and loopback addresses, and the host that the request itself was sent to.
+    Trusted names are the loopback names and addresses, the ids and hosts of all known nodes, and the
+    `allowed_hosts` setting. `Host` must be a trusted name or an IP literal. `Origin` must be a trusted name or
+    match `Host`.
 
     Args:
-        pages: routes of files that are no secret. Links of other sites may lead there, too.
-        asking: routes whose handlers call `check` themselves, as their clients read refusals of another kind.
+        pages: routes of public files. Other sites may link to them.
+        self_checking: routes whose handlers call `check` themselves, because they use another error format.
     """
 
     def __init__(
@@ -80,11 +80,7 @@ class Guard:
         self._good_hosts: set[str] = set()
 
     def __call__(self, request: web.Request) -> None:
-        """Return for a request that may be served.
-
-        Raises:
-            ApiError: 401, 403.
-        """
+        """Raises a 401 or 403 `ApiError` if the request is not allowed."""
         resource = request.match_info.route.resource
         if resource is not None and resource.canonical in self._pages:
             self._check_names(request.headers)
@@ -92,11 +88,7 @@ class Guard:
             self.check(request.headers, self._right_needed(request))
 
     def check(self, headers: CIMultiDictProxy[str], needed: Right) -> None:
-        """As a call, for a request with these headers that needs this right, and is for no page.
-
-        Raises:
-            ApiError: 401, 403.
-        """
+        """Checks the headers of an API request that requires the role `needed`. Raises a 401 or 403 `ApiError`."""
         self._check_names(headers)
         if headers.get(_SEC_FETCH_SITE) == "cross-site":
             raise _foreign_page()
@@ -123,7 +115,7 @@ class Guard:
             name = urlsplit(origin).hostname
         except ValueError:
             name = None
-        # Unlike in a Host, an IP literal proves nothing here: anybody may serve pages from an address.
+        # Unlike in `Host`, an IP literal is not safe here, because an attacker can serve pages from an IP address.
         if name is None or not (self._is_ours(name) or (host is not None and name == _host_name(host))):
             raise _foreign("Origin", origin)
 
@@ -144,7 +136,7 @@ class Guard:
         check_right(role, needed)
 
     def _right_needed(self, request: web.Request) -> Right:
-        """The least right that may ask this."""
+        """Returns the lowest role that may send this request."""
         if request.method == hdrs.METH_OPTIONS and request.path in WHOLE_SERVER_PATHS:
             return "public"
         resource, method = request.match_info.route.resource, request.method
@@ -157,44 +149,39 @@ class Guard:
 
 
 def check_right(role: str, needed: Right) -> None:
-    """Refuse what a token of this role may not do.
-
-    Raises:
-        ApiError: 403.
-    """
+    """Raises a 403 `ApiError` if `role` is lower than `needed`."""
     if needed != "public" and _RANKS[role] < _RANKS[needed]:
         raise refused("forbidden", f"This needs a token of the role `{needed}`; yours has the role `{role}`.")
 
 
 def check_own_page(headers: CIMultiDictProxy[str]) -> None:
-    """Refuse a GET that has an effect, where a browser says that another page made it: any page can do so by an
-    image. Who is no browser says nothing.
+    """Raises a 403 `ApiError` if a browser reports that another origin caused the request.
 
-    Raises:
-        ApiError: 403.
+    Use it for a GET with side effects, which any page could trigger with an image. Non-browser clients always pass.
     """
     if headers.get(_SEC_FETCH_SITE) not in _OWN_SITES:
         raise _foreign_page()
 
 
 def role_of(headers: CIMultiDictProxy[str], settings: Settings) -> str | None:
-    """The role of the token that came with these headers; None where none did or tokens are off. For handlers to
-    which the route alone does not tell what is asked."""
+    """Returns the role of the request's token, or None if there is no valid token or authentication is off.
+    Handlers use it when the required role depends on more than the route.
+    """
     return role_of_token(_token_of(headers), settings)
 
 
 def role_of_token(token: str, settings: Settings) -> str | None:
-    """The role that this token gives; None where it is none."""
+    """Returns the role of the token, or None if the token is unknown."""
     role_by_digest = {_digest(known): role for role, known in settings.auth_tokens}
     return role_by_digest.get(_digest(token))
 
 
 def _token_of(headers: CIMultiDictProxy[str]) -> str:
-    """The token that came with a request; empty where none did."""
+    """Returns the token of a request, or an empty string."""
     scheme, _, token = headers.get(_AUTHORIZATION, "").partition(" ")
     if scheme.lower() == "bearer":
         return token.strip()
-    # Another scheme is for a proxy on the way. A list may come as several headers.
+    # Other `Authorization` schemes are meant for a proxy. The subprotocol list may span several headers.
     for offered in ",".join(headers.getall(_SUBPROTOCOLS, ())).split(","):
         name = offered.strip()
         if name.startswith(TOKEN_SUBPROTOCOL):
@@ -207,7 +194,7 @@ def _token_of(headers: CIMultiDictProxy[str]) -> str:
 
 
 def _host_name(authority: str) -> str:
-    """The name in `name:port`, `1.2.3.4:port` or `[::1]:port`."""
+    """Returns the host part of `name:port`, `1.2.3.4:port` or `[::1]:port`."""
     if authority.startswith("["):
         return authority[1:].partition("]")[0].lower()
     return authority.partition(":")[0].lower().removesuffix(".")

@@ -1,4 +1,4 @@
-"""A node's ports: what the settings and the limit of open files leave for whom, and where it is counted."""
+"""Opens a node's ports, with limits that follow from the settings and from the limit of open files."""
 
 import asyncio
 import os
@@ -22,7 +22,7 @@ logger = get_logger("services.http.listeners")
 
 
 def share_descriptors(settings: Settings, open_files_max: int) -> descriptors.Shares:
-    """Who gets how many of the descriptors that there may be; says so where that is less than what is set."""
+    """Returns the connection quotas. Logs a warning if they allow fewer clients than `connections_max`."""
     shares = descriptors.share(open_files_max, settings.connections_max, ports=2 if settings.redis_port else 1)
     if shares.clients < settings.connections_max:
         logger.warning(
@@ -36,13 +36,13 @@ def share_descriptors(settings: Settings, open_files_max: int) -> descriptors.Sh
 
 
 class OpenPort(Protocol):
-    """A port on which connections are accepted."""
+    """A listening port."""
 
     @property
     def sockets(self) -> Iterable[Any]: ...
 
     def close(self) -> None:
-        """Accept nobody any more; who is connected stays so."""
+        """Stops accepting connections. Established connections stay open."""
 
 
 def client_runner(
@@ -53,9 +53,9 @@ def client_runner(
     plain_paths: frozenset[str] = frozenset(),
     **options: Any,
 ) -> ListenerRunner:
-    """Serves clients, as the settings of `app` say. A handler whose client goes is cancelled: it may wait long.
-    `spare_paths` may be asked for on a connection beyond those that there may be, and `plain_paths` without TLS where
-    that is spoken."""
+    """Returns the runner for the client port. It cancels a handler when its client disconnects.
+    `spare_paths` are served even above the connection limit, and `plain_paths` even without TLS on a TLS port.
+    """
     settings = app[CONTEXT].settings
     limits = Limits(
         connections_max=shares.clients,
@@ -74,7 +74,7 @@ def client_runner(
 def peer_runner(
     app: web.Application, peers_app: web.Application, shares: descriptors.Shares, **options: Any
 ) -> ListenerRunner:
-    """Serves `peers_app` to the other nodes, of which all may be on one machine."""
+    """Returns the runner for the peer port. There is no lower per-address limit, as all peers may share a host."""
     limits = Limits(connections_max=shares.peers, connections_per_address_max=shares.peers)
     return _runner(app, peers_app, "peers", limits, **options)
 
@@ -88,10 +88,10 @@ async def listen(
     tls: Tls | None = None,
     is_plain_served: bool = False,
 ) -> None:
-    """Accept connections on `port` from now on, where there is `tls` with it, and perhaps without it as well.
+    """Starts accepting connections. Uses TLS if `tls` is set, and `is_plain_served` then also allows plaintext.
 
     Raises:
-        CannotListen: the address cannot be had.
+        CannotListen: the address cannot be bound.
     """
     site: web.BaseSite
     if tls is None:
@@ -102,7 +102,7 @@ async def listen(
         await site.start()
     except OSError as error:
         raise _cannot_listen(host, port, error) from error
-    # uvloop's or asyncio's: they have no class in common that knows the sockets.
+    # The server classes of uvloop and asyncio have no common base class with `sockets`.
     server: Any = site._server
     _probe_silence(server)
 
@@ -116,10 +116,10 @@ async def listen_to(
     tls: Tls | None = None,
     is_plain_served: bool = False,
 ) -> OpenPort:
-    """As `listen`, for a listener that is not aiohttp's. The caller closes the port, the listener its connections.
+    """Like `listen`, without aiohttp. The caller closes the port, and the listener closes its connections.
 
     Raises:
-        CannotListen: the address cannot be had.
+        CannotListen: the address cannot be bound.
     """
     opened: OpenPort
     try:
@@ -135,7 +135,7 @@ async def listen_to(
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> CannotListen:
-    # The system's own words name no address where the name of the host is unknown, and twice where it is.
+    # The original message omits the address if the host is unknown, and would otherwise repeat it.
     number = None if isinstance(error, socket.gaierror) else error.errno
     why = os.strerror(number) if number else error.strerror or str(error)
     return CannotListen(error.errno, f"cannot listen on {join_address(host, port)}: {why}")

@@ -1,13 +1,12 @@
-"""Pages for browsers and their files, served as they lie in `services/web/`.
+"""Serves the static web pages in `services/web/`.
 
     GET /           page/index.html
     GET /docs       docs/index.html
-    GET /web/...    any file there: of page/, of docs/, of vendor/ (what others have written, each with its licence)
+    GET /web/...    any file in page/, docs/ or vendor/ (third-party code with its licenses)
 
-The rule of that folder: a page is what its files say; nothing builds them. They name each other by relative
-addresses, so that they work below any path of a proxy, and name no other host, so that they work offline. No script
-and no style stands in a page itself: the browser is told to refuse those, so that nothing that a user wrote becomes
-one. Nothing here is a secret, so no token is asked for.
+The pages have no build step. They use only relative URLs, so they work offline and under a proxy's path prefix. The
+Content Security Policy forbids inline scripts and styles, so that user data cannot be executed. The files are
+public and require no token.
 """
 
 from collections.abc import Iterator, Mapping
@@ -21,9 +20,8 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.api.other_nodes import site_of
 
 FOLDER = Path(__file__).parents[1] / "web"
-#: By path, the file of each page.
 PAGES: Mapping[str, Path] = {"/": FOLDER / "page" / "index.html", "/docs": FOLDER / "docs" / "index.html"}
-#: Where all other files are, as the router shows it.
+#: The route template for all other files, as the router reports it.
 FILES = "/web/{name}"
 
 CONTENT_TYPES = {
@@ -33,7 +31,7 @@ CONTENT_TYPES = {
     ".svg": "image/svg+xml",
     ".txt": "text/plain; charset=utf-8",
 }
-#: What a page may load and do (Content Security Policy, level 3).
+#: The Content Security Policy (level 3) of the pages.
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'{others}; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -41,13 +39,13 @@ POLICY = (
 HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
-    # A browser asks each time whether there is a newer one, and has no old script beside a new page.
+    # Make the browser revalidate every file, so that it never combines an old script with a new page.
     hdrs.CACHE_CONTROL: "no-cache",
 }
 
 
 def routes(settings: Settings) -> Iterator[web.RouteDef]:
-    """The routes of all pages and files."""
+    """Yields the routes of all pages and files."""
     headers = {**HEADERS, "Content-Security-Policy": POLICY.format(others=_streams_of_others(settings))}
     files = {
         str(path.relative_to(FOLDER).as_posix()): path
@@ -65,12 +63,12 @@ def routes(settings: Settings) -> Iterator[web.RouteDef]:
         return _served(path, headers)
 
     yield from (web.get(path, page) for path in PAGES)
-    # Folders, too.
+    # The pattern also matches files in subfolders.
     yield web.get(FILES.replace("name", "name:.+"), file)
 
 
 def _streams_of_others(settings: Settings) -> str:
-    """A page goes on by another node if the one that served it fails. (The policy cannot say IPv6 addresses.)"""
+    """Returns the WebSocket origins of all nodes, so that a page can fail over. CSP cannot list IPv6 addresses."""
     addresses = {address for group in site_of(settings).values() for address in group if "[" not in address}
     scheme = "wss" if settings.tls_cert else "ws"
     return "".join(f" {scheme}://{address}" for address in sorted(addresses))

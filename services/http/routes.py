@@ -50,7 +50,7 @@ from mufakat_server.services.http.guard import Guard, check_own_page, role_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
-#: A client that takes no bytes of its file for so long is given up: what the file is made of costs memory.
+#: A file download is aborted if the client reads nothing for this long, because its source data uses memory.
 FILE_STALL_SECONDS_MAX = 30.0
 
 #: The node that an application serves.
@@ -62,14 +62,14 @@ FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
 _IDEMPOTENCY_KEY = istr("Idempotency-Key")
 _STATUS = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
 
-#: All who ask by HTTP, each one thing at a time, in `raft.flow_control`.
+#: The single identity that all HTTP clients share in `raft.flow_control`.
 HTTP = object()
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class HttpCall(Call):
-    """A request with this method and these headers, which came by that connection."""
+    """The `Call` for an HTTP request."""
 
     __slots__ = ("_connection", "_headers", "_method")
 
@@ -109,7 +109,7 @@ class HttpCall(Call):
 
     @property
     def is_connected(self) -> bool:
-        """Whether what was written may still reach the caller."""
+        """Whether the connection is still open, so that written data may reach the client."""
         transport = self._connection.transport
         return transport is not None and not transport.is_closing()
 
@@ -119,7 +119,6 @@ class HttpCall(Call):
 
 
 def routes_of(operations: Iterable[Operation], context: NodeContext) -> list[web.RouteDef]:
-    """The routes of these operations at `context`."""
     handlers = [(each, _handler(each, context)) for each in operations]
     return [_route(each, path, handler) for each, handler in handlers for path in each.paths]
 
@@ -142,7 +141,7 @@ def _handler(operation: Operation, context: NodeContext) -> Handler:
 
 
 async def _read(request: web.Request, operation: Operation, context: NodeContext) -> Any:
-    """What a request asks, as the struct of its operation."""
+    """Decodes the query or the body into the request struct of the operation."""
     kind = operation.body
     if not kind.__struct_fields__:
         return kind()
@@ -158,14 +157,13 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     response = encoded_response(content)
     if call.undo is not None:
         await tell(call, partial(write, request, response))
-    # Last, with no await before its time is taken: the two are read together.
+    # Count last, with no await before the middleware records the latency. Scrapes combine the two metrics.
     count_declined(operation, call.context, answer)
     return response
 
 
 async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
-    """The operation's one answer, and how it is sent. If that fails, its caller does not hear of it: what it says is
-    to be taken back is taken back."""
+    """Runs the operation and returns its result and the encoded body. On any failure, runs the undo hook."""
     if call.context.starting:
         await call.context.wait_started(operation.group)
     try:
@@ -178,15 +176,15 @@ async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[An
 
 
 async def tell(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
-    """Write the answer. If the client did not get it, the call takes back what it is about."""
+    """Sends the response with `write`, and runs the undo hook if the response did not reach the client."""
     is_told = False
-    # Looked at before: who has the answer may hang up at once.
+    # Check before writing, because a client may disconnect as soon as it has the response.
     is_there = not call.has_gone()
     try:
         await write()
         is_told = is_there and call.is_connected
     except ConnectionError:
-        # Whoever writes the response for us meets the same, and knows that it is no error.
+        # aiohttp gets the same error when it finishes the response, and treats it as a normal disconnect.
         pass
     finally:
         if not is_told and call.undo is not None:
@@ -194,13 +192,13 @@ async def tell(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
 
 
 async def write(request: web.Request, response: web.Response) -> None:
-    """Send the whole answer, for `tell`."""
+    """Sends the complete response."""
     await response.prepare(request)
     await response.write_eof()
 
 
 def count_declined(operation: Operation, context: NodeContext, answer: Any) -> None:
-    """Count an answer that says "not done", which has the status of one that says "done"."""
+    """Counts an `"ok": false` response. Its status is 200, so the status does not distinguish it from a success."""
     if not getattr(answer, "ok", True):
         context.metrics.declined[operation.name] += 1
 
@@ -233,7 +231,7 @@ async def _send_file(request: web.Request, operation: Operation, call: HttpCall,
 
 
 class FastPath:
-    """Finds who answers a request directly: `common.http_fast_path.Find`."""
+    """Selects the fast-path handler for a request. Implements `common.http_fast_path.Find`."""
 
     def __init__(self, context: NodeContext, table: Table, guard: Guard) -> None:
         self._guard = guard
@@ -246,7 +244,7 @@ class FastPath:
         }
 
     def __call__(self, message: RawRequestMessage, body_bytes: int) -> Answer | None:
-        # With a query, a POST is refused on the ordinary way.
+        # A POST with a query matches no path here, so the normal path rejects it.
         path = message.path.partition("?")[0] if message.method == GET else message.path
         found = self._operations.get((message.method, path))
         if found is None or body_bytes > self._body_bytes_max or "#" in message.path:
@@ -259,7 +257,7 @@ class FastPath:
 
 
 class _Operation:
-    """An operation as one of its paths asks for it."""
+    """The fast-path handler for one path of an operation."""
 
     def __init__(self, operation: Operation, context: NodeContext, path: str) -> None:
         self.right = operation.right
@@ -267,13 +265,13 @@ class _Operation:
         self._context = context
         self._path = path
         kind = operation.body
-        #: What is read where nothing can be asked for.
+        #: The reusable request struct of an operation that has no parameters.
         self._nothing = None if kind.__struct_fields__ else kind()
-        #: Counts how long a request took, by the status of its answer.
+        #: The latency observer for each response status.
         self._observe: dict[int, Callable[[float], None]] = {}
 
     async def answer(self, connection: DirectHandler, message: RawRequestMessage, body: bytes) -> None:
-        """See `common.http_fast_path.Answer`."""
+        """Handles one request. Implements `common.http_fast_path.Answer`."""
         started, status, answer = perf_counter(), CLIENT_CLOSED_REQUEST, b""
         operation, context = self._operation, self._context
         try:
@@ -313,7 +311,7 @@ class _Operation:
 
 
 def _written(status: int, content: bytes, headers: Mapping[str, str] = MappingProxyType({})) -> bytes:
-    """An answer in JSON as aiohttp writes it."""
+    """Returns the bytes of a JSON response, exactly as aiohttp would write them."""
     further = "".join([f"{name}: {value}\r\n" for name, value in headers.items()]) if headers else ""
     length = len(content) + len(JSON_END)
     head = (

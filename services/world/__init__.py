@@ -1,1 +1,1 @@
-"""The earlier place of `services.simulation`."""
+"""The former location of `services.simulation`, kept for compatibility."""

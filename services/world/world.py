@@ -1,4 +1,4 @@
-"""The earlier place of the simulated world, from which programs import it."""
+"""Re-exports the simulated world under its former import path."""
 
 from mufakat_server.services.simulation.world import World, WorldFailed, mufakat_world
 

@@ -1,1 +1,1 @@
-"""The OpenAPI description of everything that can be asked of a cluster, made from the table of operations."""
+"""Generates the OpenAPI document from the operation table."""

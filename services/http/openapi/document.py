@@ -1,5 +1,6 @@
-"""The OpenAPI document: the same at every node of one version, whatever it carries and wherever it stands. `GET
-/openapi.json` makes it when it is asked for first, and keeps it."""
+"""Builds and serves the OpenAPI document (`GET /openapi.json`), which is cached after the first request.
+All nodes of one version serve the same document, regardless of their groups and addresses.
+"""
 
 import asyncio
 from hashlib import blake2b
@@ -23,7 +24,7 @@ _ABOUT = (
     'answer of `"ok": true` means that a majority of them has the change on disk.\n\n'
     "`GET /stream` is a WebSocket over which each of these operations can be asked by its `operationId`."
 )
-#: Families of operations, in the order in which they are shown.
+#: Descriptions of the operation tags, in display order.
 _TAGS = {
     "lock": "Shared and exclusive locks, with waiting in order, time limits and fencing tokens.",
     "queue": "Messages, each delivered at least once, until it is acknowledged.",
@@ -39,7 +40,7 @@ _TOKEN = {
 
 
 def document(table: Table) -> dict[str, Any]:
-    """All that can be asked by these operations."""
+    """Returns the OpenAPI document for the operations in `table`."""
     told = {kind for each in table for kind in (*each.answers, *each.events.values()) if kind is not Text}
     schemas = Schemas({each.body for each in table}, {*told, *map(refusal_as, REFUSALS)})
     paths: dict[str, Any] = {}
@@ -54,7 +55,7 @@ def document(table: Table) -> dict[str, Any]:
             "description": _ABOUT,
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
-        # Where the document is, so that it holds below any path of a proxy.
+        # A relative URL, so that the document also works under a proxy's path prefix.
         "servers": [{"url": ".", "description": "The node that serves this document."}],
         "tags": [{"name": name, "description": text} for name, text in _TAGS.items()],
         "paths": paths,
@@ -68,14 +69,14 @@ def document(table: Table) -> dict[str, Any]:
 
 
 def route(table: Table) -> web.RouteDef:
-    """The route of the document of these operations."""
+    """Returns the route that serves the document."""
     making = asyncio.Lock()
     made: list[tuple[bytes, str]] = []
 
     async def handle(request: web.Request) -> web.StreamResponse:
         async with making:
             if not made:
-                # It takes a tenth of a second, for which heartbeats do not wait.
+                # Building takes about 100 ms. Use a thread, so that heartbeats are not delayed.
                 made.append(await asyncio.to_thread(_encoded, table))
         body, tag = made[0]
         headers = {hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-cache", hdrs.ETAG: f'"{tag}"'}
@@ -87,6 +88,6 @@ def route(table: Table) -> web.RouteDef:
 
 
 def _encoded(table: Table) -> tuple[bytes, str]:
-    """The document as JSON, and a name for just this text."""
+    """Returns the document as JSON, and its ETag."""
     body = encode(document(table))
     return body, blake2b(body, digest_size=16).hexdigest()

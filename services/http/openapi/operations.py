@@ -1,6 +1,6 @@
-"""One operation, as HTTP asks it and as the stream does: what it takes, what it answers, and what follows on that.
+"""Builds the OpenAPI description of each operation: its request, responses, errors and links.
 
-The rule of the file: whatever is special about an operation stands in its row; only `NEXT` knows some by name.
+All details come from the operation table. Only `NEXT` refers to specific operations.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -25,12 +25,12 @@ from mufakat_server.services.http.openapi.schemas import (
     ref_to,
 )
 
-#: The name under which the document has tokens.
+#: The name of the security scheme.
 TOKEN = "token"
 IDEMPOTENCY_KEY = "Idempotency-Key"
-#: What `Call.idempotency_key` takes. HTTP cuts off spaces at the ends of a header.
+#: The values that `Call.idempotency_key` accepts. HTTP strips spaces at both ends of a header value.
 _IDEMPOTENCY_KEY = {"type": "string", "minLength": 1, "maxLength": 128, "pattern": "^[!-~]([ -~]*[!-~])?$"}
-#: By the name of an operation, those that follow on what it answers.
+#: Maps an operation to the operations that typically follow it. They become OpenAPI links.
 NEXT: Mapping[str, tuple[str, ...]] = {
     "lock.acquire": ("lock.release", "lock.renew", "lock.validate", "lock.status"),
     "queue.enq": ("queue.deq", "queue.peek", "queue.stats"),
@@ -39,12 +39,12 @@ NEXT: Mapping[str, tuple[str, ...]] = {
     "cache.put": ("cache.get", "cache.line", "cache.delete"),
     "cache.incr": ("cache.get", "cache.line"),
 }
-#: Fields that name a thing, whatever the operation.
+#: Identifier fields, which a link passes on to the next operation.
 _NAMING = ("key", "client_id", "token", "queue", "msg_id", "receipt")
 
 
 def http_operations(operation: Operation, schemas: Schemas, table: Table) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Each of its paths, with the operation as HTTP asks it there; none where only the stream has it."""
+    """Yields each HTTP path of the operation with its description. A stream-only operation has no paths."""
     for path in operation.paths:
         described = _about(operation) | _asked(operation, schemas) | _answered(operation, schemas, table)
         if path != operation.at.path:
@@ -55,7 +55,7 @@ def http_operations(operation: Operation, schemas: Schemas, table: Table) -> Ite
 
 
 def stream_operation(operation: Operation) -> dict[str, Any]:
-    """An operation that only the stream has: what a form for it needs."""
+    """Describes a stream-only operation, with enough detail to render a request form."""
     return {
         "name": operation.name,
         **{name: value for name, value in _about(operation).items() if name not in ("operationId", "security")},
@@ -69,7 +69,7 @@ def _about(operation: Operation) -> dict[str, Any]:
     found = {
         "operationId": operation.name,
         "tags": [operation.name.partition(".")[0]],
-        # It is shown as it is, unlike descriptions.
+        # Unlike descriptions, summaries are not rendered as Markdown.
         "summary": operation.sentence.replace("`", ""),
         "description": plain(operation.text),
         "security": [] if operation.right == "public" else [{TOKEN: []}],
@@ -79,7 +79,7 @@ def _about(operation: Operation) -> dict[str, Any]:
     return {name: value for name, value in found.items() if value != ""}
 
 
-# What it takes
+# Requests
 
 
 def _asked(operation: Operation, schemas: Schemas) -> dict[str, Any]:
@@ -93,7 +93,7 @@ def _asked(operation: Operation, schemas: Schemas) -> dict[str, Any]:
 
 
 def _query(operation: Operation, schemas: Schemas) -> Iterator[dict[str, Any]]:
-    """Its fields as parameters. No schema can say there that one of two is to be given, so words do."""
+    """Yields the query parameters. A schema cannot relate parameters to each other, so the descriptions do."""
     kind = operation.body
     words = {word: alias for alias, word in aliases_in(kind).items()}
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
@@ -112,7 +112,7 @@ def _query(operation: Operation, schemas: Schemas) -> Iterator[dict[str, Any]]:
 
 
 def _beside(kind: type[Struct], name: str) -> Iterator[str]:
-    """What has to be given beside this parameter, and what cannot be."""
+    """Yields sentences that name the alternatives to this parameter and the parameters that it excludes."""
     others = [other for choice in getattr(kind, "ONE_OF", ()) if name in choice for other in choice if other != name]
     if others:
         yield f"Give either this or `{others[0]}`."
@@ -126,7 +126,7 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
         said = "A text of your own for this request. Sent again with it, it is carried out once."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": said, "schema": _IDEMPOTENCY_KEY}
     elif "idempotency_key_reused" in operation.refuses:
-        # Only some of these requests look at it.
+        # Only some requests of this operation use the key, so its format is not always checked.
         said = "As with a write, where this takes a lease."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": said, "schema": {"type": "string"}}
     if operation.kind is Kind.EVENTS:
@@ -138,7 +138,7 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
         }
 
 
-# What it answers
+# Successful responses
 
 
 def _answered(operation: Operation, schemas: Schemas, table: Table) -> dict[str, Any]:
@@ -153,7 +153,7 @@ def _answered(operation: Operation, schemas: Schemas, table: Table) -> dict[str,
         done |= {"description": "A file.", "content": _bytes(operation.media_types)}
     else:
         refs = [ref_to(kind) for kind in operation.answers if kind is not Text]
-        # Not `oneOf`: an answer with few fields has room for the fields of others.
+        # Not `oneOf`: schemas allow extra fields, so a response may match several of them.
         done["content"] = {"application/json": {"schema": refs[0] if len(refs) == 1 else {"anyOf": refs}}}
         done["content"] |= _bytes(operation.media_types)
     refused = {str(status): _ref_to_response(reasons) for status, reasons in refusals_of(operation).items()}
@@ -165,7 +165,7 @@ def _bytes(media_types: Sequence[str]) -> dict[str, Any]:
 
 
 def _server_sent(operation: Operation) -> Iterator[Schema]:
-    """The events with the same data: their names, and that data, which travels as a text."""
+    """Yields one schema for each type of event data, with the names of the events that carry this type."""
     for kind in dict.fromkeys(operation.events.values()):
         names = [name for name, data in operation.events.items() if data is kind]
         properties = {
@@ -176,16 +176,16 @@ def _server_sent(operation: Operation) -> Iterator[Schema]:
         yield {"type": "object", "properties": properties, "required": ["event", "data"]}
 
 
-# What it may answer instead
+# Error responses
 
 
 def refusals_of(operation: Operation) -> dict[int, list[str]]:
-    """By status, in its order, why HTTP may refuse this operation."""
+    """Returns the possible error reasons of the operation, grouped by HTTP status."""
     reasons = {*ALWAYS, *operation.refuses}
     if operation.right == "public":
         reasons.remove("unauthenticated")
     if operation.group:
-        # Of a node that does not carry the group.
+        # Returned by a node that does not host the group.
         reasons.add("no_such_route")
     found: dict[int, list[str]] = {}
     for reason, refusal in REFUSALS.items():
@@ -195,7 +195,7 @@ def refusals_of(operation: Operation) -> dict[int, list[str]]:
 
 
 def shared_responses(table: Table) -> dict[str, Any]:
-    """What a status may mean, by a name. All operations share it that may be refused for just the same reasons."""
+    """Returns the reusable error responses by name. Operations with the same reasons for a status share one."""
     shared = {tuple(reasons) for each in table for reasons in refusals_of(each).values()}
     return {_response_name(reasons): _response(reasons) for reasons in sorted(shared)}
 
@@ -220,18 +220,19 @@ def _response(reasons: Sequence[str]) -> dict[str, Any]:
     return found
 
 
-# What a client does next with the answer
+# Links
 
 
 def links_of(operation: Operation, table: Table) -> dict[str, Any]:
-    """By their names, the operations that follow on this one."""
+    """Returns the OpenAPI links to the operations that follow this operation, by name."""
     following = (table.by_name[name] for name in NEXT.get(operation.name, ()) if name in table.by_name)
     return {each.name: _link(operation, each) for each in following}
 
 
 def _link(before: Operation, after: Operation) -> dict[str, Any]:
-    """It hands on what names the thing that was asked about, from the answer or else from the request; what else the
-    next operation needs is that of its example."""
+    """Builds the link from `before` to `after`. Identifiers come from the response, or else from the request.
+    Other required fields come from the example of `after`.
+    """
     answered = {field.encode_name for field in msgspec.structs.fields(before.answers[0])}
     asked = before.body.__struct_fields__
     fields = [field for field in msgspec.structs.fields(after.body) if not is_ignored(after.body, field)]

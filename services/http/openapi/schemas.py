@@ -1,7 +1,7 @@
-"""JSON schemas of what goes over the wire: what msgspec says of a struct, and what it cannot say.
+"""Generates the JSON schemas of requests and responses, and adds the rules that msgspec cannot express.
 
-The rule of the file: a schema is true. What a node refuses by hand is said here as well (`choices_in`, `NOT_BOTH`); a
-field of an answer that is always sent is required; and an answer may have further fields, for later nodes do.
+The schemas must match the actual behavior. They include the checks that handlers make themselves (`choices_in`,
+`NOT_BOTH`). A response field that is always sent is required. Responses allow extra fields, for future releases.
 """
 
 import re
@@ -17,13 +17,13 @@ from mufakat_server.common.names import ALIASES, are_one
 Schema = dict[str, Any]
 
 REF = "#/components/schemas/{name}"
-#: What a client does with a number decides about its size: without this, generated code often takes 32 bits.
+#: Without this format, code generators often use 32-bit integers.
 _INTEGER_FORMAT = "int64"
-#: Links of a docstring lead to pages of the docs, which a node does not serve.
+#: Matches Markdown links. They are removed, because they point to docs that a node does not serve.
 _LINK = re.compile(r"\[([^]]+)\]\([^)]+\)")
 
-#: What the fields of requests mean, in the words of docs/glossary.md, by a field or by a service and its field. A
-#: struct says only what is special about one of its own.
+#: Descriptions of request fields, keyed by `field` or `service.field`. A struct's own description of a field is
+#: appended, and contains only the details that are specific to the struct.
 _WORDS = {
     "add": "A server that is to become a member",
     "address": "Where clients reach the server, as `host:port`",
@@ -75,7 +75,7 @@ _WORDS = {
 
 
 class Schemas:
-    """The schemas of these structs and of all within them, each under a name of its own."""
+    """The named schemas of the given structs and of all structs nested in them."""
 
     def __init__(self, bodies: Iterable[type[Struct]], answers: Iterable[type[Struct]]) -> None:
         asked, told = _within(bodies), _within(answers)
@@ -84,7 +84,6 @@ class Schemas:
         refs, found = msgspec.json.schema_components(kinds, ref_template="{name}")
         names = {ref["$ref"]: name_of(kind) for ref, kind in zip(refs, kinds, strict=True)}
         assert len(set(names.values())) == len(names) == len(found), "two structs have one name"
-        #: All of them, by name.
         self.components: dict[str, Schema] = {}
         for kind, ref in zip(kinds, refs, strict=True):
             schema = _worded(found[ref["$ref"]], names)
@@ -92,7 +91,7 @@ class Schemas:
             self.components[name_of(kind)] = _asked(kind, schema) if kind in asked else _told(kind, schema)
 
     def parameters(self, kind: type[Struct]) -> dict[str, Schema]:
-        """The schemas of the fields of a query, which has neither null nor two words for one thing."""
+        """Returns the schemas of the struct's fields as query parameters, without null values and aliases."""
         schema = self.components[name_of(kind)]
         hidden = aliases_in(kind)
         return {name: _without_null(each) for name, each in schema["properties"].items() if name not in hidden}
@@ -116,12 +115,12 @@ def ref_to(kind: type[Struct]) -> Schema:
 
 
 def plain(text: str) -> str:
-    """A docstring as one paragraph, without links."""
+    """Converts a docstring to one paragraph without links."""
     return _LINK.sub(r"\1", " ".join(text.split()))
 
 
 def _within(kinds: Iterable[type[Struct]]) -> set[type[Struct]]:
-    """These, and the structs of their fields."""
+    """Returns the given structs and all structs nested in them."""
     todo, found = [*kinds], set()
     while todo:
         kind = todo.pop()
@@ -135,7 +134,7 @@ def _within(kinds: Iterable[type[Struct]]) -> set[type[Struct]]:
 
 
 def _worded(schema: Any, names: Mapping[str, str]) -> Any:
-    """A copy of msgspec's schema in our names, with what it leaves to the reader."""
+    """Returns a copy of a msgspec schema with the public names in references, and with explicit types and formats."""
     if isinstance(schema, list):
         return [_worded(each, names) for each in schema]
     if not isinstance(schema, dict):
@@ -150,17 +149,17 @@ def _worded(schema: Any, names: Mapping[str, str]) -> Any:
     if isinstance(copy.get("enum"), list):
         copy["type"] = "string"
     if "default" in copy and copy["default"] is None:
-        # As if the field was left out. Generated code takes a default for what is always there.
+        # Null means that the field is omitted. Code generators treat a field with a default as always present.
         del copy["default"]
     for each in copy.get("anyOf", ()):
-        # What is said of the one thing that a field may be beside null is said of the field.
+        # Move the description of a nullable field's non-null type to the field itself.
         if "description" in each:
             copy.setdefault("description", each.pop("description"))
     return copy
 
 
 def _asked(kind: type[Struct], schema: Schema) -> Schema:
-    """The schema of a body, with what is checked by hand."""
+    """Returns the schema of a request body, including the rules that handlers check themselves."""
     properties, words = schema["properties"], aliases_in(kind)
     for field in msgspec.structs.fields(kind):
         name = field.encode_name
@@ -178,13 +177,13 @@ def _asked(kind: type[Struct], schema: Schema) -> Schema:
 
 
 def _description(service: str, name: str, special: str) -> str:
-    """One sentence on the field `name` of a request to a service; `special` is what its struct says of it."""
+    """Returns the description of a request field. `special` is the struct's own description of the field."""
     text = "; ".join(filter(None, (_WORDS.get(f"{service}.{name}") or _WORDS.get(name), special)))
     return f"{text[:1].upper()}{text[1:]}." if text else ""
 
 
 def _rules(kind: type[Struct], properties: Mapping[str, Schema]) -> Iterator[Schema]:
-    """Which fields exclude each other, and which of them are needed."""
+    """Yields the rules for fields that exclude each other, or of which exactly one is required."""
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
     for choice in choices_in(kind):
         given = [_given(properties, name) for name in choice]
@@ -194,7 +193,7 @@ def _rules(kind: type[Struct], properties: Mapping[str, Schema]) -> Iterator[Sch
 
 
 def _given(properties: Mapping[str, Schema], name: str) -> Schema:
-    """That a body has this field. Where not any JSON may stand, null, false and no text are as if it had not."""
+    """Returns a schema that requires the field to be set. Null, false and "" count as unset, except in raw JSON."""
     schema = properties[name]
     if schema.get("type") == "boolean":
         return {"required": [name], "properties": {name: {"const": True}}}
@@ -206,7 +205,7 @@ def _given(properties: Mapping[str, Schema], name: str) -> Schema:
 
 
 def _told(kind: type[Struct], schema: Schema) -> Schema:
-    """The schema of an answer: what has a default is sent all the same, unless that is to leave it out."""
+    """Returns the schema of a response. Fields with a default are required, too, unless the default is UNSET."""
     schema["required"] = []
     for field in msgspec.structs.fields(kind):
         shown = schema["properties"][field.encode_name]
@@ -215,7 +214,7 @@ def _told(kind: type[Struct], schema: Schema) -> Schema:
         schema["required"].append(field.encode_name)
         default = shown.pop("default", NODEFAULT)
         if isinstance(default, bool):
-            # It tells one answer from another: `ok`, `hit`.
+            # Such a flag (`ok`, `hit`) distinguishes the response types.
             shown["const"] = default
     return schema
 
@@ -228,11 +227,11 @@ def _without_null(schema: Schema) -> Schema:
     return {**left[0], **kept}
 
 
-# What a struct says of its fields
+# Struct introspection
 
 
 def alternatives(shown: Type) -> Iterator[Type]:
-    """A type, or those that it is made of: of a union, a list, a dict's values."""
+    """Yields the leaf types of a type, by unwrapping annotations, unions, collections and dict values."""
     if isinstance(shown, Metadata):
         yield from alternatives(shown.type)
     elif isinstance(shown, UnionType):
@@ -247,23 +246,22 @@ def alternatives(shown: Type) -> Iterator[Type]:
 
 
 def aliases_in(kind: type[Struct]) -> dict[str, str]:
-    """Fields of `kind` that mean the same as another one, and which."""
+    """Maps each alias field of the struct to the field that it is an alias of."""
     return {ALIASES[word]: word for word in ALIASES if are_one(kind, word)}
 
 
 def choices_in(kind: type[Struct]) -> tuple[tuple[str, ...], ...]:
-    """Fields of `kind` of which just one is to be given: two words for one thing, and what the struct itself names in
-    `ONE_OF`."""
+    """Returns the sets of alternative fields: each field with its alias, and the sets in the struct's `ONE_OF`."""
     return (*((word, alias) for alias, word in aliases_in(kind).items()), *getattr(kind, "ONE_OF", ()))
 
 
 def is_ignored(kind: type[Struct], field: Any) -> bool:
-    """Whether a field is one of the other vocabulary that means nothing here."""
+    """Returns whether the field is accepted but ignored. Such a field is optional raw JSON and is in no choice."""
     is_anything = field.type is Raw and not field.required
     return is_anything and not any(field.encode_name in choice for choice in choices_in(kind))
 
 
 def may_be_left_out(field: Any) -> bool:
-    """Whether a field with two words needs neither of them."""
+    """Returns whether a request may omit both the field and its alias."""
     shown = type_info(field.type)
     return isinstance(shown, Metadata) and bool((shown.extra or {}).get("optional"))

@@ -1,1 +1,1 @@
-"""The stream: many requests over one WebSocket, answered as they become known."""
+"""The stream protocol, which multiplexes many requests over one WebSocket and responds in any order."""

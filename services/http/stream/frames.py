@@ -1,9 +1,10 @@
-"""What the stream carries: a list of requests in each frame one way, a list of answers the other.
+"""Encodes and decodes stream frames. A client frame is a list of requests, and a node frame a list of responses.
 
-    -> [[1, "lock.acquire", {"key": "A", "client_id": "c"}], [2, "queue.enq", {"value": 1}, {"idempotency_key": "k"}]]
+    -> [[1, "lock.acquire", {"key": "A", "client_id": "c"}], [2, "queue.enq", {"value": 1}, {"idempotency_key":
+        "k"}]]
     <- [[2, 200, {"ok": true, "msg_id": "17"}], [1, 200, {"ok": true, "token": 9}]]
 
-The rule of the file: it knows no operation. A request's body stays as it came until its operation reads it.
+This module knows no specific operations. A request body stays raw JSON until its operation is known.
 """
 
 from typing import Annotated, Any
@@ -17,28 +18,26 @@ from mufakat_server.common.json import encode
 from mufakat_server.common.parse_errors import refusal_of
 from mufakat_server.services.api.call import CREDIT_MAX
 
-#: The answer that is about the socket itself: its first frame, and what is wrong with a frame as a whole.
+#: The id of responses that belong to no request: the greeting, and errors about a whole frame.
 SOCKET_ID = 0
-#: Every language has this number, also those that know fractions alone (JavaScript).
+#: The largest integer that is safe in languages that have only floats (JavaScript).
 ID_MAX = 2**53 - 1
 
-#: One event of an operation that goes on; more answers come under this id.
+#: The status of an event from a streaming operation. More responses with the same id follow.
 GOES_ON = 100
 
 Credit = Annotated[int, Meta(ge=0, le=CREDIT_MAX)]
 
 
 class Options(Struct, forbid_unknown_fields=True):
-    """What HTTP says in headers."""
+    """Request options, which correspond to headers in HTTP."""
 
     idempotency_key: str | None = None
-    #: How many events may come before `$credit` lets more come.
+    #: The number of events that the node may send before the client grants more with `$credit`.
     credit: Credit = 0
 
 
 class Asked(Struct, array_like=True, forbid_unknown_fields=True):
-    """One request."""
-
     id: Annotated[int, Meta(ge=1, le=ID_MAX)]
     operation: str
     body: Raw = Raw(b"{}")
@@ -49,14 +48,14 @@ _decode = msgspec.json.Decoder(list[Asked]).decode
 
 
 def requests_in(frame: bytes) -> list[Asked]:
-    """The requests of a frame, whose bodies are valid JSON in valid UTF-8.
+    """Returns the requests in a frame. Their bodies are valid JSON and valid UTF-8.
 
     Raises:
-        ApiError: 400, it is no list of requests.
+        ApiError: 400 if the frame is not a list of requests.
     """
     try:
         if not frame.isascii():
-            # msgspec checks the text that it decodes, but not what it skips or hands out as Raw.
+            # msgspec does not validate UTF-8 in the parts that it skips or returns as Raw.
             frame.decode()
         return _decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -65,12 +64,12 @@ def requests_in(frame: bytes) -> list[Asked]:
 
 
 def answer_to(id: int, status: int, body: Any) -> bytes:
-    """One answer, encoded."""
+    """Encodes one response."""
     return encode((id, status, body))
 
 
 def refusal_to(id: int, error: ApiError) -> bytes:
-    """A refusal, encoded. When to come again, HTTP says in a header."""
+    """Encodes an error response. The `Retry-After` header becomes the field `retry_after_s`."""
     after = error.headers.get(hdrs.RETRY_AFTER)
     return encode((id, error.status, error.body if after is None else {**error.body, "retry_after_s": int(after)}))
 

@@ -1,9 +1,8 @@
-"""Answers on their way to one client, and how many events it lets come.
+"""Buffers the responses for one stream client, and implements credit-based flow control for events.
 
-The rule of the file: what is told in one turn of the loop leaves in one frame, or in a few where it is long. Only the
-writer waits for the client; who tells an answer does not, so one that takes nothing is let go before it costs more
-than `UNREAD_BYTES_MAX`. Where an answer says what to take back, that happens if it was not written to a client that
-was there.
+Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
+Adding a response never blocks, so a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered for it. If a
+response cannot be written to a connected client, its undo hook runs.
 """
 
 import asyncio
@@ -14,23 +13,23 @@ from aiohttp import WSMsgType, web
 from mufakat_server.services.api.call import CREDIT_MAX
 from mufakat_server.services.http.stream.frames import frame_of
 
-#: What may wait for a client that does not read, in bytes. One more answer may pass this.
+#: Maximum size of the buffered responses. The last response may exceed the limit.
 UNREAD_BYTES_MAX = 8 * 1024 * 1024
-#: Who has more to tell than was asked for waits while so much waits for the client.
+#: Streaming operations pause while more than this many bytes are buffered.
 ROOM_BYTES = 64 * 1024
-#: Answers of one frame are shorter together, but for one that is longer by itself.
+#: Maximum total size of the responses in one frame. A larger response gets its own frame.
 FRAME_BYTES_MAX = 256 * 1024
 
 TakeBack = Callable[[], None]
 
 
 class Outbox:
-    """See the module.
+    """The send buffer of one stream.
 
     Args:
-        socket: which has been prepared.
-        has_gone: whether the client is known to have gone.
-        let_go: called once, where the client takes nothing.
+        socket: a prepared WebSocket.
+        has_gone: returns whether the client is known to have disconnected.
+        on_overflow: called when the buffer exceeds its limit.
     """
 
     __slots__ = ("_answers", "_bytes", "_has_gone", "_has_room", "_let_go", "_socket", "_writing")
@@ -41,17 +40,17 @@ class Outbox:
         self._socket = socket
         self._has_gone = has_gone
         self._let_go = let_go
-        #: Not written yet, oldest first, with what to take back where one reaches nobody. An empty list takes a tenth
-        #: of what an empty deque does, and most streams are idle.
+        #: Unsent responses with their undo hooks, oldest first. This is a list because most streams are idle, and
+        #: an empty deque takes ten times as much memory.
         self._answers: list[tuple[bytes, TakeBack | None]] = []
         self._bytes = 0
-        #: Runs while there is something to write.
+        #: The writer task. It exists only while there is data to write.
         self._writing: asyncio.Task[None] | None = None
-        #: Somebody waits for room.
+        #: Completes when the buffer has drained enough for `wait_capacity` to return.
         self._has_room: asyncio.Future[None] | None = None
 
     def tell(self, answer: bytes, undo: TakeBack | None = None) -> None:
-        """Send this with what else is told in this turn."""
+        """Queues a response. It is sent together with the other responses of this loop iteration."""
         if self._bytes > UNREAD_BYTES_MAX:
             self._let_go()
         self._answers.append((answer, undo))
@@ -60,24 +59,24 @@ class Outbox:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
 
     def ping(self) -> None:
-        """Let something come to the client where nothing does."""
+        """Sends a WebSocket ping, unless a write is already in progress."""
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(first=self._socket.ping), name="ping a stream")
 
     async def wait_room(self) -> None:
-        """For who tells one thing after the other."""
+        """Waits until the buffer has drained. Streaming operations call this between batches of events."""
         while self._bytes > ROOM_BYTES:
             if self._has_room is None or self._has_room.done():
                 self._has_room = asyncio.get_running_loop().create_future()
             await asyncio.shield(self._has_room)
 
     async def flush(self) -> None:
-        """Return once all is written, or cannot be."""
+        """Waits until all responses are written or the connection fails."""
         while self._writing is not None:
             await asyncio.wait({self._writing})
 
     def drop(self) -> None:
-        """The client has gone: take back what it has not got."""
+        """Discards the unsent responses and runs their undo hooks. Called after the client has disconnected."""
         dropped, self._answers = self._answers, []
         self._bytes = 0
         for _, undo in dropped:
@@ -96,7 +95,7 @@ class Outbox:
             self._writing = None
 
     async def _write_one(self) -> None:
-        """One frame."""
+        """Writes one frame."""
         answers: list[bytes] = []
         size = 0
         for answer, _ in self._answers:
@@ -107,7 +106,7 @@ class Outbox:
         take_backs = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
         is_told = False
-        # Looked at before: who has the answers may hang up at once.
+        # Check before writing, because a client may disconnect as soon as it has the responses.
         is_there = not take_backs or not self._has_gone()
         try:
             await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)
@@ -122,7 +121,7 @@ class Outbox:
 
 
 class Credit:
-    """How many events of one operation may come: the client raises it, and each event lowers it."""
+    """The number of events that an operation may still send. The client adds credit, and each event uses one unit."""
 
     __slots__ = ("_is_over", "_left", "_more")
 
@@ -136,19 +135,19 @@ class Credit:
         self._wake()
 
     def end(self) -> None:
-        """Nothing more may come, whatever the client lets come."""
+        """Stops all further events, regardless of the remaining credit."""
         self._is_over = True
         self._wake()
 
     async def wait(self) -> int:
-        """How many may come, once there is one; 0: nothing more may come."""
+        """Waits until there is credit, and returns the amount. Returns 0 after `end`."""
         while not self._left and not self._is_over:
             self._more = asyncio.get_running_loop().create_future()
             await self._more
         return 0 if self._is_over else self._left
 
     async def take(self) -> bool:
-        """Use one up, once there is one. False: nothing more may come."""
+        """Waits for one unit of credit and uses it. Returns False after `end`."""
         if not await self.wait():
             return False
         self._left -= 1

@@ -1,13 +1,12 @@
-"""The stream of another node of the site, through this one: `GET /stream?node=queue1`.
+"""Relays a client's stream to another node, as in `GET /stream?node=queue1`.
 
-Who can reach one port of a site can so ask every node of it: the page of a node shows all of them.
+A client such as the web page can therefore reach all nodes through one port. Frames, pings and the end of the
+stream are forwarded in both directions, with backpressure and without inspection. Both nodes check the token. The
+relay passes the client's address to the target node for its logs, signed with the cluster secret.
 
-The rule of the file: frames pass as they are, both ways, pings too, and so does the end. Either side waits for the
-other to read. This node has looked at the token, the other one does so again, and nobody here knows what is asked.
-The other node is told who asks, for its records, with a proof that only a node of the cluster can give.
-
-The client is let in before the other node is asked, and hears of trouble in a frame of its own, `[[0, 503, {...}]]`:
-a browser opens one WebSocket after the other, and does not tell a page why one failed.
+The relay accepts the client's WebSocket before it connects to the target, and reports a failure in a frame such as
+`[[0, 503, {...}]]`. Browsers open WebSockets one at a time, and hide the reason for a failed handshake from the
+page.
 """
 
 import asyncio
@@ -24,28 +23,24 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.http.stream.frames import SOCKET_ID, refusal_to
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, SILENCE_MS
 
-#: How long the other node may take to answer.
+#: Timeout for connecting to the target node.
 CONNECT_SECONDS_MAX = 2.0
 
-#: Who asks, and the proof that a node says so.
+#: Header with the client's address and its signature.
 VOUCHED_HEADER = "Mufakat-Asked-From"
 
-#: What the other node may have against the client, by the status that it says so with.
+#: Maps the statuses with which the target node may reject the client to error reasons.
 _REFUSALS = {401: "unauthenticated", 403: "forbidden", 429: "overloaded"}
 _PASSED = frozenset({WSMsgType.TEXT, WSMsgType.BINARY, WSMsgType.PING, WSMsgType.PONG})
 
 
 class Relays:
-    """All streams that pass through one node, `count_max` at a time."""
+    """Manages the streams that one node relays, up to `count_max` at a time."""
 
     def __init__(self, count_max: int, secret: str, tls: Tls | None = None, *, is_tls_optional: bool = False) -> None:
-        """
-        Args:
-            tls: with which nodes serve their clients; None: they do so without.
-            is_tls_optional: some of them may do so still.
-        """
+        """`tls` is the TLS configuration of the client ports, if any. `is_tls_optional` allows plaintext nodes."""
         self._tls = tls
-        #: How a node is asked, one after the other until it answers.
+        #: The URL schemes to try, in order.
         self._schemes = ("ws",) if tls is None else ("wss", "ws") if is_tls_optional else ("wss",)
         self._count_max = count_max
         self._secret = secret
@@ -53,10 +48,10 @@ class Relays:
         self._leaving = asyncio.Event()
 
     async def serve(self, request: web.Request, socket: web.WebSocketResponse, node_id: str, address: str) -> None:
-        """Connect `socket`, which is not prepared yet, with the stream of that node, until either side ends it.
+        """Prepares `socket` and relays it to the target node until either side closes.
 
         Raises:
-            ApiError: 429.
+            ApiError: 429 if this node relays too many streams.
         """
         if self._count >= self._count_max:
             raise refused("overloaded", f"{self._count} streams pass through this node; ask `{node_id}` itself.")
@@ -79,7 +74,7 @@ class Relays:
     async def _connect(
         self, session: aiohttp.ClientSession, request: web.Request, node_id: str, address: str
     ) -> aiohttp.ClientWebSocketResponse[bool]:
-        """Raises: ApiError."""
+        """Opens the stream of the target node. Raises `ApiError` if the node is unreachable or rejects the client."""
         trouble: Exception | None = None
         for scheme in self._schemes:
             try:
@@ -109,13 +104,13 @@ class Relays:
             timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_SECONDS_MAX),
             autoping=False,
             decode_text=False,
-            # What a node tells is as long as its operations make it; nobody reads more of it than comes.
+            # No size limit, because responses can be large. Only the bytes that actually arrive are buffered.
             max_msg_size=0,
             ssl=True if self._tls is None else self._tls.client,
         )
 
     async def _join(self, socket: Any, other: Any) -> None:
-        """Both sockets, until one of them ends, or this node stops."""
+        """Forwards frames in both directions until one socket closes or this node stops."""
         ways = (
             asyncio.create_task(_pass_on(socket, other), name="relay a client's frames"),
             asyncio.create_task(_pass_on(other, socket), name="relay a node's frames"),
@@ -131,23 +126,23 @@ class Relays:
         await socket.close(code=WSCloseCode.GOING_AWAY, message=b"the other node has ended this stream")
 
     def leave(self) -> None:
-        """The node stops."""
+        """Ends all relayed streams. Called at shutdown."""
         self._leaving.set()
 
 
 async def _pass_on(source: Any, target: Any) -> None:
-    """Until the source ends, or the target takes no more."""
+    """Forwards frames until the source closes or a write to the target fails."""
     while (message := await source.receive()).type in _PASSED:
         await target.send_frame(message.data, message.type)
 
 
 def vouched(address: str, secret: str) -> str:
-    """What a node tells another one of the client that asks through it."""
+    """Returns the header value with the client's address and its HMAC."""
     return f"{address} {hmac.digest(secret.encode(), address.encode(), 'sha256').hex()}"
 
 
 def vouched_for(request: web.Request, secret: str) -> str | None:
-    """The address that a node of the cluster says is the client's; None where none does."""
+    """Returns the client address that a relaying node sent, or None if the signature is missing or invalid."""
     said = request.headers.get(VOUCHED_HEADER, "")
     address = said.partition(" ")[0]
     return address if secret and hmac.compare_digest(said.encode(), vouched(address, secret).encode()) else None

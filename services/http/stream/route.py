@@ -1,8 +1,7 @@
-"""Where a stream begins: `GET /stream`, a WebSocket (RFC 6455) on the port for clients. With `?node=` it is that of
-another node (`services.http.stream.relay`).
+"""Handles `GET /stream`, which opens a WebSocket (RFC 6455) on the client port.
 
-The rule of the file: the guard has seen the request like any other, so its Host, Origin and token are in order. What
-each request of the stream needs is looked at when it comes.
+With `?node=`, the stream is relayed to another node (`services.http.stream.relay`). The guard has already checked
+the `Host`, `Origin` and token of the handshake. The role is checked separately for each request on the stream.
 """
 
 import asyncio
@@ -24,47 +23,47 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.version import VERSION
 
 PATH = "/stream"
-#: What a client may offer as subprotocol. A browser that offers any, such as its token (`services.http.guard`), wants
-#: one to be chosen.
+#: The subprotocol that the node selects. A browser that offers subprotocols, for example to pass its token
+#: (`services.http.guard`), requires the server to select one.
 SUBPROTOCOL = "mufakat"
-#: A frame may have so much more than the largest body: what stands around it.
+#: A frame may exceed the largest body by this many bytes, for the id, the operation and the options.
 ENVELOPE_BYTES_MAX = 4_096
 
 
 class StreamLimits(Struct):
-    """What one stream may take."""
+    """The limits of one stream."""
 
-    #: Under way at one time.
+    #: Maximum number of requests in progress.
     requests: int
-    #: Of a frame that comes.
+    #: Maximum size of a frame from the client.
     frame_bytes: int
-    #: That wait for a client which does not read.
+    #: Maximum size of the responses that the client has not read yet.
     unread_bytes: int
 
 
 class Greeting(Struct):
-    """The first that a client hears."""
+    """The first message that the node sends on a stream."""
 
     node: str
     groups: tuple[str, ...]
     version: str
-    #: By group, where clients reach it.
+    #: The client addresses of each group.
     site: Mapping[str, tuple[str, ...]]
-    #: Ids of all nodes of the site that this one knows: those that `?node=` takes.
+    #: The ids of all known nodes, which are the valid values for `?node=`.
     nodes: tuple[str, ...]
-    #: What the client's token may do; None where tokens are not in use.
+    #: The role of the client's token, or None if authentication is off.
     role: str | None
     limits: StreamLimits
 
 
 class Streams:
-    """All streams of one node."""
+    """Manages the streams of one node."""
 
     def __init__(self, context: NodeContext, table: Table, relays_max: int) -> None:
         self._context = context
         self._table = table
         self._carried = {each.name: each for each in table.carried(context.settings.groups)}
-        #: Kept in the order of their coming, so that a stop is the same each time.
+        #: A dict keeps the insertion order, which makes the shutdown deterministic.
         self._streams: dict[Stream, None] = {}
         settings = context.settings
         self._relays = Relays(
@@ -75,7 +74,7 @@ class Streams:
         context.metrics.mufakat_streams.watch(lambda: [((), len(self._streams))])
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
-        """One stream, from its handshake to its end."""
+        """Serves one stream from the handshake until it closes."""
         node_id = request.query.get("node", self._context.node_id)
         if node_id != self._context.node_id:
             address = nodes_of(self._context).get(node_id)
@@ -103,11 +102,11 @@ class Streams:
         return Greeting(settings.node_id, settings.groups, VERSION, site_of(settings), nodes, role, self._limits)
 
     def _socket(self, request: web.Request, *, autoping: bool = True) -> web.WebSocketResponse:
-        """To be prepared. Raises: ApiError, the request is not for one."""
-        # The first of several such headers is all that the library looks at.
+        """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""
+        # aiohttp reads only the first header with this name.
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL)
         if offered is not None and SUBPROTOCOL not in (each.strip() for each in offered.split(",")):
-            # It would write what was offered into the log, with the token.
+            # Reject it here, because aiohttp would log the offered subprotocols, including the token.
             raise bad_request(f"Offer the subprotocol `{SUBPROTOCOL}`, beside others or alone, or none at all.")
         socket = web.WebSocketResponse(
             timeout=CLOSE_SECONDS_MAX,
@@ -115,7 +114,7 @@ class Streams:
             autoping=autoping,
             compress=False,
             decode_text=False,
-            # Of the library this is the least size that it refuses.
+            # aiohttp rejects a message of exactly `max_msg_size` bytes.
             max_msg_size=self._limits.frame_bytes + 1,
         )
         if not socket.can_prepare(request):
@@ -124,12 +123,13 @@ class Streams:
         return socket
 
     async def leave(self) -> None:
-        """The node stops, and has told whoever waits."""
+        """Closes all streams at shutdown. Call it after the Raft nodes have stopped and failed their waiting
+        requests."""
         self._relays.leave()
         await asyncio.gather(*(each.leave() for each in self._streams))
 
     def _find(self, name: str, role: str | None) -> Operation:
-        """The operation of that name, if this node carries it out over a stream. Raises: ApiError."""
+        """Returns the named operation. Raises `ApiError` if the role may not use it on this node's streams."""
         operation = self._carried.get(name)
         if operation is None:
             raise self._not_carried(name)
@@ -141,7 +141,7 @@ class Streams:
         return operation
 
     def _not_carried(self, name: str) -> ApiError:
-        """There is no such operation, or it is another group's."""
+        """Returns the error for an operation that is unknown or belongs to a group that this node does not host."""
         names = self._table.by_name
         if name in names:
             return elsewhere(self._context, names[name], f"`{name}` is an operation")

@@ -1,12 +1,13 @@
-"""One client's stream: its requests under way, each a task, and what ends them.
+"""Runs the requests of one stream, each in its own task.
 
-    asked ──a task──> answered                  with the status and the body that HTTP would give
-      │                 100, 100, ... answered  where it goes on, as far as the client lets events come
-      ├──$cancel──────> 499
-      └──the client has gone──> withdrawn, as a closed HTTP request is
+A request ends in one of these ways:
 
-The rule of the file: it knows no operation. What a row of the table says is all that there is to be known, and a
-request costs what its operation does and little besides.
+    normal operation      one response, with the same status and body as over HTTP
+    streaming operation   events with status 100 while the client grants credit, then a final response
+    `$cancel`             a response with status 499
+    disconnect            the request is cancelled, as when an HTTP client disconnects
+
+This module knows no specific operations. It uses only the operation table, and adds little overhead per request.
 """
 
 import asyncio
@@ -43,22 +44,22 @@ from mufakat_server.services.http.stream.outbox import Credit, Outbox
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
-#: Requests of one stream that may be under way.
+#: Maximum number of requests in progress on one stream.
 REQUESTS_MAX = 10_000
-#: How long a node that stops waits for the requests under way of all its streams.
+#: How long a stopping node waits for the requests in progress on its streams.
 LEAVE_SECONDS_MAX = 2.0
 
-#: How long a client may take to read its last answers and to say that it has heard of the end. One that is busy with
-#: thousands of answers, on a busy machine, needs a second.
+#: How long a client may take to read its last responses and acknowledge the close frame. On a busy host, a client
+#: with thousands of pending responses needs about a second.
 CLOSE_SECONDS_MAX = 2.0
 
-#: A client is sent a ping this often: proxies close a connection that is silent for a minute.
+#: Interval between pings. Proxies close a connection that is idle for a minute.
 PING_SECONDS = 20.0
-#: The kernel breaks a connection on which nothing was acknowledged for so long: the client's machine has gone. A
-#: client that is merely busy acknowledges, although it may not answer a ping for as long as it likes.
+#: TCP_USER_TIMEOUT, which detects a dead client host. Pongs are not required, because a busy client may delay them
+#: indefinitely while its kernel still acknowledges data.
 SILENCE_MS = 60_000
 
-#: What a client asks of the stream itself.
+#: Control operations, which the stream handles itself.
 CANCEL, CREDIT = "$cancel", "$credit"
 
 Find = Callable[[str, str | None], Operation]
@@ -67,19 +68,19 @@ log = SparseLog(get_logger("services.http.stream"))
 
 
 class Of(Struct, forbid_unknown_fields=True):
-    """What `$cancel` takes."""
+    """The body of `$cancel`. `of` is the id of the target request."""
 
     of: Annotated[int, Meta(ge=1, le=ID_MAX)]
 
 
 class More(Of, forbid_unknown_fields=True):
-    """What `$credit` takes."""
+    """The body of `$credit`."""
 
     count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
 
 
 class StreamCall(Call):
-    """A request, as its operation sees it. Whose hand asks was looked at when the stream began."""
+    """The `Call` for a stream request. The origin of the client was already checked during the handshake."""
 
     __slots__ = ("_asked", "_stream", "credit", "is_over")
 
@@ -89,9 +90,9 @@ class StreamCall(Call):
         super().__init__(stream.context, group)
         self._stream = stream
         self._asked = asked
-        #: Of an operation that goes on.
+        #: Set only for a streaming operation.
         self.credit: Credit | None = None
-        #: Its caller was told that it failed, or has withdrawn it.
+        #: The request has failed or was cancelled.
         self.is_over = False
 
     @property
@@ -139,13 +140,13 @@ class StreamCall(Call):
         self._stream.when_gone(do)
 
     async def _in_turn(self, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
-        """As every call does it, once this stream may put another command into the log."""
+        """Runs `propose` once flow control allows this stream to propose another command."""
         share = self._stream.share_of(self.group)
         if not share.may_begin():
             await share.wait_turn(memoryview(self._asked.body).nbytes)
         try:
             if self.is_over:
-                # Some operations go on without their callers, but this one has not begun.
+                # Some operations continue after a cancellation, but this command was not proposed yet, so drop it.
                 raise refused("cancelled")
             return await propose()
         except (NoLeader, NoQuorum) as error:
@@ -156,12 +157,12 @@ class StreamCall(Call):
 
 
 class Stream:
-    """See the module.
+    """One client's stream.
 
     Args:
-        socket: which has been prepared.
-        role: of the token that it was opened with.
-        find: the operation of that name, where that role may ask it here. Raises ApiError.
+        socket: a prepared WebSocket.
+        role: the role of the token from the handshake.
+        find: returns the operation for a name and a role, or raises `ApiError`.
         asked_from: the address of the client.
     """
 
@@ -177,16 +178,16 @@ class Stream:
         self._find = find
         self._outbox = Outbox(socket, self.has_gone, self._let_go)
         self._asker = Asker()
-        #: Of the logs, by group.
+        #: This stream's flow control quota for each Raft group.
         self._shares: dict[str, Share] = {}
         self._under_way: dict[int, asyncio.Task[None]] = {}
-        #: Of the requests that go on.
+        #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
-        #: See `Call.kept_for_caller`.
+        #: Per-connection state of operations.
         self.kept: dict[type, Any] = {}
-        #: What is to be done once the client has gone.
+        #: Callbacks to run after the client disconnects.
         self._when_gone: list[Callable[[], None]] = []
-        #: While this node listens to the client: `leave` lets the time be over.
+        #: Set while frames are being read. `leave` expires this timeout to stop the reading.
         self._listening: asyncio.Timeout | None = None
         self._pinging: asyncio.TimerHandle
 
@@ -203,7 +204,7 @@ class Stream:
         return share
 
     async def run(self, greeting: Any) -> None:
-        """Answer what comes, until the client goes or `leave` is called."""
+        """Serves requests until the client disconnects or `leave` is called."""
         self._outbox.tell(answer_to(SOCKET_ID, GOES_ON, greeting))
         if (connection := self._socket.get_extra_info("socket")) is not None:
             set_tcp_options(connection, {"TCP_USER_TIMEOUT": SILENCE_MS})
@@ -213,12 +214,12 @@ class Stream:
         except TimeoutError:
             await self._close(WSCloseCode.GOING_AWAY, b"this node stops; use another")
         except ApiError as error:
-            # Nothing more is read of who may mean something else than it says.
+            # Stop reading after a protocol error, because later frames could be misinterpreted.
             self._outbox.tell(refusal_to(SOCKET_ID, error))
             await self._close(WSCloseCode.POLICY_VIOLATION)
         finally:
             self._pinging.cancel()
-            # A task of its own: this one is cancelled when the connection is lost, in the middle of it, too.
+            # Clean up in a separate task, because a lost connection can cancel this task even during the cleanup.
             await asyncio.shield(self.context.background.start("end a stream", self._end()))
 
     def _ping_later(self) -> None:
@@ -229,7 +230,7 @@ class Stream:
         self._ping_later()
 
     async def _listen(self) -> None:
-        """Raises: ApiError, a frame is not in order; TimeoutError, `leave` was called."""
+        """Reads frames. Raises `ApiError` for an invalid frame, and TimeoutError after `leave` is called."""
         async with asyncio.timeout(None) as self._listening:
             try:
                 async for message in self._socket:
@@ -241,20 +242,20 @@ class Stream:
                 self._listening = None
 
     async def leave(self) -> None:
-        """The node stops and has told whoever waits: let `run` send the last answers, and close."""
+        """Makes `run` send the last responses and close the stream. Called at shutdown, after Raft has stopped."""
         for credit in self._credits.values():
             credit.end()
-        # The client has not gone: what it has it can end at another node.
+        # Skip the disconnect callbacks. The client is still alive and can finish its work on another node.
         self._when_gone.clear()
         if self._under_way:
             await asyncio.wait(tuple(self._under_way.values()), timeout=LEAVE_SECONDS_MAX)
-        # If this task closed the socket, aiohttp would hang up without the client's last word: it waits for that only
-        # where nobody else listens. A client that still asks would then lose the last answers.
+        # Let the reading task close the socket. If another task closes it, aiohttp does not wait for the client's
+        # close frame, and a client that is still sending would lose the last responses.
         if self._listening is not None:
             self._listening.reschedule(0)
 
     async def _close(self, code: WSCloseCode, why: bytes = b"") -> None:
-        """Say what is left to be said, to a client that listens, and why it is the last."""
+        """Flushes the remaining responses and sends a close frame. Aborts the connection on a timeout."""
         try:
             async with asyncio.timeout(CLOSE_SECONDS_MAX):
                 await self._outbox.flush()
@@ -263,7 +264,7 @@ class Stream:
             self._abort()
 
     async def _end(self) -> None:
-        """The client has gone: end what is under way, each in its own way, and then what it leaves behind."""
+        """Cleans up a closed stream. Cancels its requests, then runs the undo hooks and the disconnect callbacks."""
         tasks = tuple(self._under_way.values())
         async for task in in_turns(tasks):
             task.cancel()
@@ -284,7 +285,7 @@ class Stream:
     # Requests
 
     async def _begin_all(self, requests: list[Asked]) -> None:
-        """Raises: ApiError, one of them cannot be told from another. None has begun then."""
+        """Starts the requests of a frame. Raises `ApiError` before it starts any if a request id is not unique."""
         ids = {asked.id for asked in requests}
         if len(ids) < len(requests) or not self._under_way.keys().isdisjoint(ids):
             ((twice, _),) = Counter([*self._under_way, *(asked.id for asked in requests)]).most_common(1)
@@ -307,10 +308,10 @@ class Stream:
         self._under_way[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
 
     def _steer(self, asked: Asked) -> None:
-        """What concerns another request. Raises: ApiError."""
+        """Handles `$cancel` and `$credit`. Raises `ApiError` for an invalid request."""
         if asked.operation == CANCEL:
             of = decode_body(bytes(asked.body), Of).of
-            # One that was asked in this very turn begins first: it is to tell that it was withdrawn.
+            # Defer the cancellation. A task created in this loop iteration must start first, or it sends no 499.
             asyncio.get_running_loop().call_soon(self._cancel, of)
             is_there = of in self._under_way
         elif asked.operation == CREDIT:
@@ -332,7 +333,7 @@ class Stream:
     async def _answer(
         self, asked: Asked, operation: Operation, work: Callable[[StreamCall, Operation, Asked], Any]
     ) -> None:
-        """Carry a request out, whatever comes of it."""
+        """Runs a request and queues its response or its error."""
         began = perf_counter()
         call = StreamCall(self, operation.group, asked)
         status = 200
@@ -343,7 +344,7 @@ class Stream:
                 self.context.metrics.declined[operation.name] += 1
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
-            # Whatever went wrong behind the decision: its caller does not hear of it.
+            # The command may have been applied, but the client receives an error, so undo the command.
             if call.undo is not None:
                 call.undo()
                 call.undo = None
@@ -363,7 +364,7 @@ class Stream:
         return answer.body.decode() if type(answer) is Text else answer
 
     async def _go_on(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
-        """Tell events as far as the client lets them come."""
+        """Sends the events of a streaming operation while the client grants credit."""
         body = decode_body(bytes(asked.body), operation.body)
         credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
         try:
@@ -381,7 +382,7 @@ class Stream:
             del self._credits[asked.id]
 
     def _refusal(self, error: BaseException, operation: Operation) -> ApiError:
-        """What the client is told of this error."""
+        """Converts an exception to the error response for the client."""
         if isinstance(error, ApiError):
             return error
         if isinstance(error, asyncio.CancelledError):
