@@ -1,4 +1,4 @@
-"""`python -m services.cli`: the program without its script."""
+"""Runs the `mufakat` command with `python -m`."""
 
 from mufakat_server.services.cli.entry import main
 

@@ -1,11 +1,11 @@
-"""The program `mufakat` where the server is known to be here: nothing has to look for it."""
+"""The entry point of the `mufakat` command in the server package."""
 
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-# An installed server brings the library along (`server_wheel.py`), and a clone has it. The command uses that one,
-# where the library of another release is installed besides, and where none is, as after `pip install --editable .`
+# Use the client library that is bundled with the server (`server_wheel.py`) or that is in the clone. The installed
+# library may be from another release, or may be missing, as after `pip install --editable .`.
 _HERE = Path(__file__).parents[2]
 sys.path[:0] = [str(path) for path in (_HERE / "shared", _HERE / "clients" / "python") if path.is_dir()]
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
 
 def main() -> None:
-    """Run the command line."""
     entry.main(_commands)
 
 

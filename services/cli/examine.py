@@ -1,4 +1,4 @@
-"""What is wrong with a data directory, for `mufakat doctor --data-dir`. It only reads, and its node may run."""
+"""Checks a data directory for `mufakat doctor --data-dir`. The check is read-only, so the node may be running."""
 
 import shutil
 from pathlib import Path
@@ -11,7 +11,7 @@ from mufakat_server.services.launcher.data_folders import found_in, quoted, read
 
 
 def examine(directory: Path) -> list[Finding]:
-    """All that is wrong with a node's data directory, or with one group's folder."""
+    """Returns the problems of a node's data directory or of a group's folder."""
     with reading_under(directory):
         found = found_in(directory)
         verifications = [verify(each) for each in found.groups]

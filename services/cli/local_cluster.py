@@ -1,4 +1,4 @@
-"""The cluster that runs on this machine, told to the commands for data (`mufakat_cli.asking`)."""
+"""Finds the local cluster for the client commands of the CLI (`mufakat_cli.asking`)."""
 
 from mufakat_cli.asking import Here
 from mufakat_server.common.parsers import join_address
@@ -10,8 +10,10 @@ from mufakat_server.services.launcher.probe import NodeReport
 
 
 def find_here() -> Here | None:
-    """Where the nodes are reached that `mufakat up` started; None where no cluster is up. Only those that say that
-    they are of this cluster: nobody else is to get its token."""
+    """Returns the addresses and credentials of the cluster that `mufakat up` started, or None if it is down.
+
+    Only nodes that report this cluster's id are included, so that no other server receives the token.
+    """
     surroundings = Surroundings.of_this_shell()
     cluster = surroundings.home.cluster()
     if cluster is None or cluster.state == DOWN or cluster.record is None:

@@ -1,8 +1,7 @@
-"""The `mufakat` command: `serve` runs one node, the others run and manage a cluster on this machine.
+"""Defines the `mufakat` commands: `serve` runs one node, and the others manage a cluster on this host.
 
-This file only has the names and the arguments of the commands; what they do is in `services.launcher`. Exit codes: 0
-done, 1 tried and failed, 2 wrong arguments, 3 something is in the way, 4 no cluster is up
-(`services/launcher/errors.py`).
+This module only declares commands and arguments. `services.launcher` implements them, and
+`services.launcher.errors` lists the exit codes.
 """
 
 import os
@@ -31,12 +30,11 @@ from mufakat_server.services.launcher.topology import TOPOLOGIES
 from mufakat_server.services.process_file import INHERITED_VARIABLE
 from mufakat_server.services.version import VERSION
 
-#: How many lines of each node `logs` shows by default.
 LOG_LINES_DEFAULT = 20
 
 
 class Commands(click.Group):
-    """Turns what the commands raise into one sentence on stderr and an exit code."""
+    """Converts exceptions from the commands to a message on stderr and an exit code."""
 
     def invoke(self, context: click.Context) -> Any:
         try:
@@ -45,7 +43,7 @@ class Commands(click.Group):
             click.echo(advice(str(error)), err=True)
             context.exit(error.exit_code)
         except BrokenPipeError:
-            # The reader of our output has gone; we have nothing more to say, and the interpreter must not try to.
+            # The reader has closed the pipe. Redirect stdout, so that the flush at exit does not fail.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             context.exit(1)
         except StorageError as error:
@@ -65,7 +63,7 @@ def main() -> None:
 
 
 def _flags_of_settings(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command one flag for each setting; settings without a flag come from the environment."""
+    """Adds one option per setting to a command. An omitted option is read from the environment."""
     for setting in reversed(SETTINGS):
         flag = f"--{setting.field.replace('_', '-')}"
         command = click.option(flag, setting.field, metavar="VALUE", help=_help_of(setting))(command)
@@ -93,7 +91,7 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
         settings = load_settings(os.environ, flags)
     except SettingsError as error:
         raise UsageError(str(error)) from error
-    # Imported here: the other commands start fast because they do not import what only a node needs.
+    # Imported lazily, so that the other commands start fast.
     from mufakat_server.common.runtime import run
     from mufakat_server.services.app import run_node
 
@@ -125,7 +123,7 @@ def up_command(topology: str | None, mode: str | None, port_offset: int | None) 
 @main.command("down")
 @click.option("--wipe", is_flag=True, help="Delete what the nodes stored, too.")
 def down_command(wipe: bool) -> None:
-    """Stop the whole cluster. It keeps what it stored for the next `up`."""
+    """Stop the whole cluster. Its data is kept for the next `up`."""
     down(Surroundings.of_this_shell(), wipe=wipe)
 
 
@@ -139,21 +137,21 @@ def start_command(node: tuple[str, ...]) -> None:
 @main.command("stop")
 @click.argument("node", nargs=-1, required=True)
 def stop_command(node: tuple[str, ...]) -> None:
-    """Stop nodes in good order (SIGTERM)."""
+    """Stop nodes gracefully (SIGTERM)."""
     stop_nodes(Surroundings.of_this_shell(), node)
 
 
 @main.command("kill")
 @click.argument("node", nargs=-1, required=True)
 def kill_command(node: tuple[str, ...]) -> None:
-    """Kill nodes at once, as a power cut would (SIGKILL)."""
+    """Kill nodes immediately (SIGKILL)."""
     kill_nodes(Surroundings.of_this_shell(), node)
 
 
 @main.command("kill-leader")
 @click.option("--group", default="lock", show_default=True, help="lock, queue or cache.")
 def kill_leader_command(group: str) -> None:
-    """Kill the leader of a group and show who leads next."""
+    """Kill the leader of a group and show the new leader."""
     kill_leader(Surroundings.of_this_shell(), group)
 
 
@@ -161,7 +159,7 @@ def kill_leader_command(group: str) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @watches
 def status_command(as_json: bool, watch: bool) -> None:
-    """Show every node: where it listens, whether it runs, who leads, and why one is not ready."""
+    """Show the address, state and role of every node, and why a node is not ready."""
     surroundings = Surroundings.of_this_shell()
 
     def look() -> str:
@@ -187,7 +185,7 @@ def status_command(as_json: bool, watch: bool) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON object a line, with the node in each.")
 def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool) -> None:
-    """Show what the named nodes, or all nodes, wrote, as one log in the order of time."""
+    """Show the logs of the given nodes, or of all nodes, merged by time."""
     backend = Surroundings.of_this_shell().require_backend()
     nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node)] or list(backend.topology.nodes)
     colours = wants_colours(sys.stdout, os.environ)
@@ -195,7 +193,7 @@ def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool)
     try:
         backend.show_logs(nodes, follow=follow, lines=lines, view=view)
     except BrokenPipeError:
-        # The reader has seen enough. What is left in the buffer must not fail at the end of the process.
+        # The reader has closed the pipe. Redirect stdout, so that the flush at exit does not fail.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

@@ -1,7 +1,4 @@
-"""The commands about a cluster's members: `member list`, `member add`, `member remove`, and `scale`.
-
-As in `services.cli.main`, this file only has the names and the arguments of the commands.
-"""
+"""Declares the commands `member list`, `member add`, `member remove` and `scale`."""
 
 from collections.abc import Callable
 
@@ -13,7 +10,7 @@ from mufakat_server.services.launcher.printing import echo
 
 
 def _whom(command: Callable[..., None]) -> Callable[..., None]:
-    """The options that say which nodes are asked."""
+    """Adds the options `--node` and `--group` to a command."""
     command = click.option("--group", default=None, help="lock, queue or cache; else all there.")(command)
     return click.option(
         "--node", "address", default="", metavar="HOST:PORT", help="Whom to ask; else the cluster that is up here."
@@ -22,9 +19,10 @@ def _whom(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group("member")
 def member_group() -> None:
-    """See and change which servers the cluster has.
+    """List, add and remove the servers of the cluster.
 
-    If tokens are in use, the command sends the cluster's admin token; with --node, the one in MUFAKAT_AUTH_TOKENS.
+    If authentication is on, the cluster's admin token is sent. With --node, the token comes from
+    MUFAKAT_AUTH_TOKENS.
     """
 
 
@@ -40,10 +38,10 @@ def list_command(address: str, group: str | None) -> None:
 @click.argument("where", metavar="[HOST:PORT]", default="")
 @_whom
 def add_command(member: str, where: str, address: str, group: str | None) -> None:
-    """Add the server ID, whose clients reach it at HOST:PORT. Without HOST:PORT, start it here first.
+    """Add the server ID with the client address HOST:PORT. Without HOST:PORT, start the server on this host first.
 
-    Elsewhere, start it with `mufakat serve`, MUFAKAT_JOIN=true and a MUFAKAT_CLUSTER that names everybody,
-    before or after this.
+    On another host, start the server with `mufakat serve`, MUFAKAT_JOIN=true and a MUFAKAT_CLUSTER that lists all
+    members. You can do that before or after this command.
     """
     add_member(Surroundings.of_this_shell(), Whom(address, group), member, where)
 
@@ -52,7 +50,7 @@ def add_command(member: str, where: str, address: str, group: str | None) -> Non
 @click.argument("member", metavar="ID")
 @_whom
 def remove_command(member: str, address: str, group: str | None) -> None:
-    """Remove the server ID. A leader hands over leadership first."""
+    """Remove the server ID. A leader transfers its leadership first."""
     remove_member(Surroundings.of_this_shell(), Whom(address, group), member)
 
 
@@ -60,9 +58,9 @@ def remove_command(member: str, address: str, group: str | None) -> None:
 @click.option("--group", default="lock", show_default=True, help="lock, queue or cache.")
 @click.argument("count", type=int, metavar="N")
 def scale_command(group: str, count: int) -> None:
-    """Add nodes to a group, or remove added ones, until it has N.
+    """Add nodes to a group, or remove added nodes, until the group has N nodes.
 
-    It serves all the while. Where the nodes carry several groups, a new one joins all of these.
+    The group stays available. If the nodes host several groups, a new node joins all of them.
     """
     scale(Surroundings.of_this_shell(), group, count)
 

@@ -1,7 +1,4 @@
-"""The commands about a cluster's settings: `config show`, `config set`, and `certs`, which makes the files for TLS.
-
-As in `services.cli.main`, this file only has the names and the arguments of the commands, and what they print.
-"""
+"""Declares the commands `config show`, `config set` and `certs`."""
 
 import os
 from pathlib import Path
@@ -16,9 +13,9 @@ from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.topology import TOPOLOGIES
 
-#: How long a node's certificate lasts, days: browsers take none that lasts much longer.
+#: Validity of a node certificate. Browsers reject certificates that are valid for much longer.
 DAYS_DEFAULT, DAYS_MAX = 365, 825
-#: Which setting of a node names which file.
+#: The certificate file for each TLS setting.
 SETTINGS = {
     "MUFAKAT_TLS_CERT": "{node}.pem",
     "MUFAKAT_TLS_KEY": "{node}.key",
@@ -29,7 +26,6 @@ SETTINGS = {
 }
 
 
-#: A file with settings, for `take_env_file`.
 ENV_FILE = click.option(
     "--env-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -39,7 +35,7 @@ ENV_FILE = click.option(
 
 
 def take_env_file(path: Path) -> None:
-    """Go on as if what the file says stood in the environment. Raises: UsageError."""
+    """Loads the variables of a file into the environment. Raises UsageError if the file is invalid."""
     try:
         os.environ.update(read_env_file(path))
     except ValueError as error:
@@ -48,7 +44,7 @@ def take_env_file(path: Path) -> None:
 
 @click.group("config")
 def config_group() -> None:
-    """See and change the settings that all nodes of the cluster share."""
+    """Show and change the settings that apply to all nodes of the cluster."""
 
 
 @config_group.command("show")
@@ -61,10 +57,10 @@ def show_command(as_json: bool) -> None:
 @config_group.command("set")
 @click.argument("assignment", nargs=-1, required=True, metavar="VARIABLE=VALUE...")
 def set_command(assignment: tuple[str, ...]) -> None:
-    """Change settings: VARIABLE=VALUE, or VARIABLE alone to take its value from the environment, which keeps secrets
-    out of the process list. An empty value restores the default.
+    """Change settings. A node applies them at its next start.
 
-    A node takes the new settings at its next start.
+    Give VARIABLE=VALUE, or VARIABLE alone to take the value from the environment, which keeps secrets out of the
+    process list. An empty value restores the default.
     """
     set_settings(Surroundings.of_this_shell(), assignment)
 
@@ -79,10 +75,10 @@ def set_command(assignment: tuple[str, ...]) -> None:
 )
 @click.option("--use", "is_used", is_flag=True, help="Nodes of the cluster here take them at their next start.")
 def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_used: bool) -> None:
-    """Make a private authority and a certificate for each node, to speak TLS with.
+    """Create a private certificate authority (CA) and a TLS certificate for each node.
 
-    NODE is a node's id, with the names and addresses at which others reach it: node1=10.0.0.1,db1.example.org.
-    Without any, the nodes are those that `up` starts. Call it again for new certificates of the same authority.
+    NODE is a node id, optionally with the node's host names and addresses: node1=10.0.0.1,db1.example.org. The
+    default is all nodes that `up` can start. Run the command again to issue new certificates from the same CA.
     """
     try:
         from mufakat_server.services.launcher.certificates import make_certificates
@@ -105,7 +101,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
 
 
 def _node(text: str) -> tuple[str, tuple[str, ...]]:
-    """Raises: UsageError."""
+    """Parses an argument of the form `NODE[=HOST,...]`."""
     id, _, hosts = text.partition("=")
     try:
         return parse_node_id(id), tuple(parse_host(each) for each in hosts.split(",") if each)

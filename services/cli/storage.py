@@ -1,7 +1,6 @@
-"""The commands that inspect and move stored data: `backup`, `restore`, `repair`, `recover`, `wal dump`, `wal verify`.
+"""Declares the commands `backup`, `restore`, `repair`, `recover`, `wal dump` and `wal verify`.
 
-As in `services.cli.main`, this file only has the names and the arguments of the commands. Some import what they need
-only when they are called: it needs the services, which take a moment that the other commands have no use for.
+Some commands import their implementation lazily, because it loads the services, which is slow.
 """
 
 import os
@@ -40,13 +39,14 @@ from mufakat_server.services.launcher.topology import TOPOLOGIES
 def backup_command(
     group: str, address: str, data_dir: Path | None, node: str, env_file: Path | None, file: Path
 ) -> None:
-    """Write a group's present state to FILE.
+    """Write a backup of a group's current state to FILE.
 
-    The command replaces FILE only once it has the whole backup and has checked it, and only if FILE is a regular
-    file. If tokens are in use, it takes the admin token from MUFAKAT_AUTH_TOKENS. With --env-file it asks the node
-    that has these settings.
+    An existing FILE must be a regular file, and is replaced only after the backup is complete and verified. If
+    authentication is on, the admin token comes from MUFAKAT_AUTH_TOKENS. With --env-file, the backup is taken from
+    the node that has these settings.
 
-    With --data-dir it writes the state of one disk, which is not that of the group. It does not change the directory.
+    With --data-dir, the backup contains the state of one disk, which may differ from the state of the group. The
+    directory is not changed.
     """
     if data_dir is not None:
         if address or env_file:
@@ -83,10 +83,10 @@ def backup_command(
 def restore_command(
     file: Path | None, topology: str | None, data_dir: Path | None, cluster: str, life: str, *, abandon: bool
 ) -> None:
-    """Begin a group again from the backup FILE.
+    """Restore a group from the backup FILE.
 
-    The cluster must be down and hold nothing of that group. Other groups are left alone. If a restore was
-    interrupted, the same command finishes it.
+    The cluster must be down and must have no data of that group. Other groups are not changed. To finish an
+    interrupted restore, repeat the command.
     """
     from mufakat_server.services.launcher.restoring import abandon_restore, restore_cluster, restore_node
 
@@ -108,10 +108,10 @@ def restore_command(
 @click.command("repair")
 @click.argument("node")
 def repair_command(node: str) -> None:
-    """Heal NODE, whose data is damaged; the other nodes send it theirs.
+    """Replace the damaged data of NODE with data from the other nodes.
 
-    The data that it refuses to use is put aside, not deleted, and the node joins those groups again. A majority of
-    each must be sound without it.
+    The damaged files are moved aside, not deleted, and the node joins the affected groups again. Each of these
+    groups needs a healthy majority without NODE.
     """
     repair_node(Surroundings.of_this_shell(), node)
 
@@ -122,10 +122,10 @@ def repair_command(node: str) -> None:
 @click.option("--id", "node", default="", help="Whose disk it is, where that cannot be told from DIR.")
 @click.option("--yes", is_flag=True, help="Go on without being asked.")
 def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> None:
-    """Make a group of one node from DIR, when a majority of the group's disks is lost for ever.
+    """Create a single-node group from DIR after a majority of the group's disks is permanently lost.
 
-    DIR is a node's data directory or a group's folder, and its node does not run. What only the other disks hold is
-    lost. The old folder is kept beside the new one.
+    DIR is the data directory of a stopped node, or a group's folder in it. Writes that only the other disks contain
+    are lost. The old folder is kept next to the new one.
     """
     from mufakat_server.services.launcher.recovering import recover
 
@@ -140,7 +140,7 @@ def _agrees() -> bool:
 
 @click.group("wal")
 def wal_group() -> None:
-    """Look into data directories; this changes nothing."""
+    """Inspect data directories without changing them."""
 
 
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
@@ -154,7 +154,7 @@ def _note_beside(found: Found) -> None:
 @wal_group.command("dump")
 @click.argument("directory", type=_DIRECTORY)
 def dump_command(directory: Path) -> None:
-    """Print every record in DIRECTORY: a group's data, or a node's with one folder for each group."""
+    """Print every record in DIRECTORY, which is a node's data directory or a group's folder."""
     with reading_under(directory):
         found = found_in(directory)
         for each in found.groups:
@@ -167,9 +167,9 @@ def dump_command(directory: Path) -> None:
 @wal_group.command("verify")
 @click.argument("directory", type=_DIRECTORY)
 def verify_command(directory: Path) -> None:
-    """Check everything in DIRECTORY as a node does on its start; the exit code is 1 if the node would refuse.
+    """Check DIRECTORY as a node does at startup. The exit code is 1 if a node would reject the data.
 
-    To check a folder that a repair or a recovery has put aside, name that folder itself.
+    To check a folder that a repair or a recovery has moved aside, give the path of that folder.
     """
     with reading_under(directory):
         found = found_in(directory)

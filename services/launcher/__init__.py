@@ -1,11 +1,9 @@
-"""Running a whole cluster on one machine: what the `mufakat` command does besides `serve`.
+"""Runs a whole cluster on one host. This package implements the cluster commands of `mufakat`, except `serve`.
 
-The nodes know nothing of this package. It starts, stops and inspects them from outside, through processes or
-containers and through their HTTP routes.
+Nodes do not depend on this package. It manages them from outside, as processes or containers and over HTTP.
 
-    home, settings, topology     what is known about the cluster, from any shell; earlier: what fc3f489 knew of it
-    backend, local, containers   the two ways to run nodes; processes, engine, compose_files: what these use
-    access, probe, calls, roster what its nodes say, and which nodes belong to it by that
-    lifecycle, nodes, members,   what the commands do
-    status, configuring, repair, backups, restoring, recovering, certificates
+    home, settings, topology            the stored description of the cluster
+    backend, local, containers          the two ways to run nodes (helpers: processes, engine, compose_files)
+    access, probe, calls, cluster_view  HTTP requests to the nodes
+    lifecycle, nodes, members, status, configuring, repair, backups, restoring, recovering, certificates: commands
 """

@@ -1,9 +1,8 @@
-"""How the commands reach nodes: with which token, and by TLS where the nodes serve their clients so.
+"""Sends the CLI's HTTP requests to nodes, with the admin token and TLS if they are configured.
 
-The rule of the file: nobody gets a token whose certificate is not trusted. On this machine no name is asked for: a
-certificate seldom has that of the loopback address, and `services.launcher.calls` looks which node answers.
-
-Standard library only, and blocking: the commands send a few small requests, and must start fast.
+With TLS, the token is sent only to a server with a trusted certificate. The host name is not verified for loopback
+addresses, because certificates rarely list them; `services.launcher.calls` checks the node's identity instead. The
+client is the blocking one of the standard library, because the CLI must start fast.
 """
 
 import functools
@@ -18,31 +17,30 @@ from mufakat_server.common.config import SettingsError, load_settings
 from mufakat_server.common.parsers import join_address, parse_address, parse_flag
 from mufakat_server.services.launcher.errors import UsageError
 
-#: Names of this machine.
 LOOPBACK_HOSTS = frozenset({"127.0.0.1", "localhost", "::1"})
-#: What may stand before an address, and whether that asks for TLS.
+#: Maps each accepted URL scheme to True if the scheme uses TLS.
 _SCHEMES = {"https://": True, "http://": False}
 
-#: A change of members may take this long in each group, with a handover of leadership.
+#: A membership change can take this long per group if it includes a leadership transfer.
 CALL_TIMEOUT_SECONDS = 30.0
-#: Largest answer that is read.
+#: Maximum number of bytes that are read from a response.
 ANSWER_BYTES_MAX = 4 << 20
 
-#: In the place of a status: nobody answered; the certificate of whoever answered is not trusted.
+#: Pseudo status codes: the server did not respond; the server's certificate is not trusted.
 SILENT, UNTRUSTED = 0, -1
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """To nodes of one cluster."""
+    """The credentials and TLS options for the nodes of one cluster."""
 
-    #: By which we may ask a node for everything; None where tokens are not in use.
+    #: The admin token, or None if authentication is off.
     token: str | None = None
-    #: Whether nodes serve their clients by TLS.
+    #: True if the client ports use TLS.
     is_encrypted: bool = False
-    #: File with the authorities of their certificates; empty: those that the system trusts.
+    #: Path of the CA file. If empty, the system's trust store is used.
     ca: str = ""
-    #: Whether some of them may not do so yet.
+    #: True if some nodes may not use TLS yet.
     is_tls_optional: bool = False
 
     @property
@@ -50,7 +48,7 @@ class Access:
         return {"Authorization": f"Bearer {self.token}"} if self.token else {}
 
     def connection(self, host: str, port: int, timeout_seconds: float) -> http.client.HTTPConnection:
-        """To be used for one request."""
+        """Returns a connection for one request. If TLS is optional and the handshake fails, uses plain HTTP."""
         plain = http.client.HTTPConnection(host, port, timeout=timeout_seconds)
         if not self.is_encrypted:
             return plain
@@ -62,12 +60,12 @@ class Access:
             except ssl.SSLError:
                 return plain
             except OSError:
-                # The request will say so.
+                # The request will report this error.
                 encrypted.close()
         return encrypted
 
 
-#: To whoever tells everybody.
+#: For public routes: no token and no TLS.
 PUBLIC = Access()
 
 
@@ -79,8 +77,10 @@ def call(
     access: Access = PUBLIC,
     timeout_seconds: float = CALL_TIMEOUT_SECONDS,
 ) -> tuple[int, dict[str, Any]]:
-    """One request, a POST if there is a body: the status, or `SILENT` or `UNTRUSTED`; and the answer, which is empty
-    if it is no JSON object."""
+    """Sends one request: a POST if there is a body, otherwise a GET.
+
+    Returns the status (or `SILENT` or `UNTRUSTED`) and the JSON object of the response (`{}` if there is none).
+    """
     connection = access.connection(*address, timeout_seconds)
     method, content = ("GET", None) if body is None else ("POST", json.dumps(body))
     try:
@@ -90,7 +90,7 @@ def call(
     except ssl.SSLCertVerificationError:
         return UNTRUSTED, {}
     except (OSError, http.client.HTTPException, ValueError):
-        # ValueError: a host name that cannot be looked up.
+        # An invalid host name raises ValueError.
         return SILENT, {}
     finally:
         connection.close()
@@ -102,7 +102,7 @@ def call(
 
 
 def access(settings: Mapping[str, str]) -> Access:
-    """What these variables say: those of a cluster, or the environment if we ask a node of any cluster."""
+    """Reads the admin token and the TLS options from a cluster's settings or from environment variables."""
     text = settings.get("MUFAKAT_AUTH_TOKENS", "")
     try:
         tokens = load_settings({"MUFAKAT_AUTH_TOKENS": text}).auth_tokens
@@ -114,7 +114,7 @@ def access(settings: Mapping[str, str]) -> Access:
 
 
 def address_of(text: str) -> tuple[str, int]:
-    """Host and port from what somebody typed, also `[::1]:8000`."""
+    """Parses a HOST:PORT argument, such as `127.0.0.1:8000` or `[::1]:8000`."""
     try:
         return parse_address(text)
     except ValueError:
@@ -124,20 +124,22 @@ def address_of(text: str) -> tuple[str, int]:
 
 
 def own_address(environ: Mapping[str, str]) -> str:
-    """HOST:PORT at which clients reach the node that has these settings. Raises: UsageError."""
+    """Returns the client address (HOST:PORT) of the node that has these settings."""
     try:
         settings = load_settings(environ)
     except SettingsError as error:
         raise UsageError(f"{error}.") from error
     if not environ.get("MUFAKAT_CLUSTER", "").strip() and settings.listen_host not in ("0.0.0.0", "::"):
-        # A node alone, which nobody has told its own address.
+        # A standalone node has no MUFAKAT_CLUSTER to take its address from.
         return join_address(settings.listen_host, settings.client_port)
     return settings.address_of(settings.node_id)
 
 
 def access_to(text: str, environ: Mapping[str, str]) -> tuple[tuple[str, int], Access]:
-    """The address of a node of any cluster, from what somebody typed, and how it is reached: by TLS where it begins
-    with `https://`, or says nothing and authorities are named."""
+    """Parses a node address from the command line, and returns it with the credentials from `environ`.
+
+    TLS is used if the address starts with `https://`, or if it has no scheme and a certificate or CA is configured.
+    """
     found = access(environ)
     for scheme, is_encrypted in _SCHEMES.items():
         if text.startswith(scheme):
@@ -152,7 +154,7 @@ def _trusting(ca: str, is_name_checked: bool) -> ssl.SSLContext:
     except OSError as error:
         raise UsageError(f"MUFAKAT_TLS_CA: {ca} cannot be read, or has no certificate in PEM form.") from error
     if ca:
-        # As in `common.tls`.
+        # The nodes use the same flags (`common.tls`).
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = is_name_checked
     return context

@@ -1,4 +1,4 @@
-"""The two ways of running a cluster's nodes, as far as they are one: `local` (processes) and `containers`."""
+"""Defines the common interface of the two backends that run nodes: `local` (processes) and `containers`."""
 
 import os
 import time
@@ -13,23 +13,23 @@ from mufakat_server.services.launcher.probe import ask_health, of_cluster
 from mufakat_server.services.launcher.processes import is_port_free
 from mufakat_server.services.launcher.topology import Node
 
-#: How long a node may take to stop by itself before it is killed.
+#: Time that a node has to stop gracefully before it is killed.
 STOP_GRACE_SECONDS = 15.0
 
-#: How often logs are looked at that are followed.
+#: Polling interval of `logs --follow`.
 FOLLOW_SECONDS = 0.25
 
 
 @dataclass(frozen=True, slots=True)
 class NodeProcess:
-    """Whether a node's process runs."""
+    """The state of a node's process."""
 
-    #: Process id on this machine; None if none runs, or if one was only just started.
+    #: Process id on this host. None if no process runs or the process has only just started.
     pid: int | None
-    #: "running"; "stopped" (somebody stopped it); "dead" (it was killed or ended by itself); "elsewhere" (it was not
-    #: started from here, and nothing is known about its process); "unknown" (its data directory cannot be read).
+    #: One of "running", "stopped" (on request), "dead" (killed or crashed), "elsewhere" (not started by this
+    #: launcher) and "unknown" (the data directory cannot be read).
     state: str
-    #: Why it is unknown.
+    #: The reason for the state "unknown".
     problem: str = ""
 
     @property
@@ -38,94 +38,94 @@ class NodeProcess:
 
 
 class Backend(ABC):
-    """The nodes of one cluster. What is said to be done to "every node" is also done to nodes of another topology."""
+    """Manages the nodes of one cluster. `is_running`, `end_all` and `has_data` also cover other topologies."""
 
     #: "local" or "docker".
     mode: str
-    #: The host at which this machine reaches the nodes' client ports.
+    #: The host name or IP address at which the CLI reaches the client ports.
     host: str
 
     def __init__(self, home: Home, cluster: Cluster, environ: Mapping[str, str] = os.environ) -> None:
         self.cluster = cluster
-        #: The nodes that the commands manage: the topology's, and those that were added on this machine.
+        #: The managed nodes: the initial nodes of the topology, and the nodes that were added on this host.
         self.topology = cluster.nodes()
         self._home = home
         self._environ = environ
 
     @abstractmethod
     def prepare(self) -> None:
-        """Everything that must happen before the first node can start; may take minutes."""
+        """Runs the checks and builds that must precede the start of the first node. May take minutes."""
 
     @abstractmethod
     def start_all(self) -> None:
-        """Start the nodes that do not run; returns before they are ready."""
+        """Starts all nodes that are not running. Does not wait until they are ready."""
 
     @abstractmethod
     def is_running(self) -> bool:
-        """Whether any node runs."""
+        """Returns True if any node is running."""
 
     @abstractmethod
     def end_leftovers(self) -> list[str]:
-        """Stop nodes that run although the cluster is down; returns which."""
+        """Stops nodes that are running although the cluster is down, and returns their names."""
 
     @abstractmethod
     def end_all(self) -> None:
-        """Stop every node."""
+        """Stops every node."""
 
     @abstractmethod
     def wipe(self) -> None:
-        """Delete what the nodes of this topology stored. None may run. What is left is an error."""
+        """Deletes the data of this topology's nodes, which must be stopped. Raises an error if any data remains."""
 
     @abstractmethod
     def has_data(self) -> bool:
-        """Whether the nodes of any topology still store anything."""
+        """Returns True if any node still has stored data."""
 
     @abstractmethod
     def processes(self) -> dict[str, NodeProcess]:
-        """The state of each node's process, by node id in the topology's order."""
+        """Returns the process state of each node, by node id and in topology order."""
 
     @abstractmethod
     def process_of(self, node: Node) -> NodeProcess:
-        """The state of the process of one node, which may be outside the topology."""
+        """Returns the process state of one node, which may be outside the topology."""
 
     @abstractmethod
     def start(self, node: Node) -> None:
-        """Start one node that does not run; returns before it is ready."""
+        """Starts a node that is not running. Does not wait until it is ready."""
 
     @abstractmethod
     def stop(self, *nodes: Node) -> set[str]:
-        """Stop nodes in good order, all at the same time; returns those that had to be killed in the end."""
+        """Stops nodes gracefully and concurrently. Returns the ids of the nodes that had to be killed."""
 
     @abstractmethod
     def kill(self, node: Node) -> None:
-        """End one node at once, as a power cut would."""
+        """Kills a node with SIGKILL."""
 
     @abstractmethod
     def dismiss(self, node: Node) -> None:
-        """Stop a node that was added and is no member any more. What it stored is kept."""
+        """Stops an added node that is no longer a member. Its data is kept."""
 
     @abstractmethod
     def address_among_nodes(self, node: Node) -> str:
-        """host:port of a node's clients as the other nodes know it, which is how a group names its members."""
+        """Returns the node's client address (host:port) as it appears in the Raft configuration."""
 
     @abstractmethod
     def is_own(self, node: Node, data_dir: str) -> bool:
-        """Whether the process that answers as `node`, from that data directory, is the one that is managed here."""
+        """Returns True if the process that responds as `node` and reports `data_dir` is managed by this backend."""
 
     @abstractmethod
     def says_cluster(self, node: Node) -> bool:
-        """Whether the node, which runs, is of a release whose nodes say of which cluster they are."""
+        """Returns True if the running node's release reports a cluster id. Release fc3f489 does not."""
 
     @abstractmethod
     def log_tail(self, node: Node, lines: int) -> list[str]:
-        """The last lines that the node wrote."""
+        """Returns the last lines of the node's log."""
 
     @abstractmethod
     def followed(self, node: Node, lines: int) -> Generator[list[str], None, None]:
-        """The last lines that the node wrote, and each time those that it wrote since. Close it when done."""
+        """Yields the last lines of the node's log, then the new lines on each iteration. The caller closes it."""
 
     def show_logs(self, nodes: Sequence[Node], *, follow: bool, lines: int, view: LogView) -> None:
-        """Show the last lines of each node as one log; with `follow`, continue until interrupted."""
+        """Prints the last lines of the nodes' logs, merged by time. With `follow`, continues until interrupted."""
         if not follow:
             view.show(by_time({node.id: self.log_tail(node, lines) for node in nodes}))
             return
@@ -142,7 +142,7 @@ class Backend(ABC):
 
 
 def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
-    """Check that no other program listens on these ports of these nodes."""
+    """Raises Conflict if one of the ports is in use."""
     taken = {port: node for port, node in wanted if not is_port_free(host, port)}
     if taken:
         some = "Port" if len(taken) == 1 else "Ports"
@@ -154,7 +154,7 @@ def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
 
 
 def _who_listens(host: str, ports: Sequence[int]) -> str:
-    """Who listens on these ports, from the first that says it: for example a node of another cluster."""
+    """Describes the first node that responds on one of the ports, or returns "another program"."""
     for port in ports:
         known = ask_health(host, port)
         if not isinstance(known, str):

@@ -1,7 +1,7 @@
-"""The file of a backup: what it may replace, and how it gets its name, whole and checked or not at all.
+"""Writes a backup file atomically: the file gets its final name only when it is complete and verified.
 
-The rule: FILE is a regular file, or nothing is there. Otherwise the backup could replace a device by a file, for
-everybody on this machine. A symbolic link says that somebody else decides about that file.
+The target must be a regular file or must not exist. Otherwise the rename could replace a device, such as /dev/null,
+for all users of the host. A symbolic link is rejected too, because its target is managed elsewhere.
 """
 
 import os
@@ -16,7 +16,7 @@ from mufakat_server.raft.storage.backup import Backup, verify_backup
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, reason
 
-#: Things that are not regular files, in words. Symbolic links are not followed.
+#: File types that a backup must not replace, and their names in error messages.
 _KINDS: tuple[tuple[Callable[[int], bool], str], ...] = (
     (stat.S_ISDIR, "a folder"),
     (stat.S_ISLNK, "a symbolic link"),
@@ -28,7 +28,7 @@ _KINDS: tuple[tuple[Callable[[int], bool], str], ...] = (
 
 
 def check_target(file: Path) -> None:
-    """Check that a backup can be written to `file`, as far as that is possible without writing."""
+    """Checks, without writing, that `file` is a valid target for a backup."""
     try:
         mode = file.lstat().st_mode
     except FileNotFoundError:
@@ -45,7 +45,7 @@ def check_target(file: Path) -> None:
 
 
 def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
-    """Make `file` the backup that consists of `pieces`. Do not ask for the pieces before the file can be written."""
+    """Writes `pieces` to `file` and verifies the backup. Consumes `pieces` only once the output is open."""
     check_target(file)
     draft = file.with_name(f"{file.name}.{os.getpid()}.partial")
     try:
@@ -74,7 +74,7 @@ def _write_draft(draft: Path, pieces: Iterable[bytes]) -> None:
 
 
 def describe_backup(backup: Backup) -> str:
-    """A backup in one line."""
+    """Returns a one-line description of a backup."""
     head, taken = backup.head, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.head.taken_ms / 1000))
     life = f", of life {backup.meta.configuration.life}" if backup.meta.configuration.life else ""
     of_cluster = f" of the cluster {head.cluster}" if head.cluster else ""
@@ -85,5 +85,5 @@ def describe_backup(backup: Backup) -> str:
 
 
 def _said(error: OSError, file: Path) -> str:
-    """What the system said, in words, about the file or its folder."""
+    """Formats an OS error with the path of the file, or with the path of its folder for a permission error."""
     return f"{file.parent if isinstance(error, PermissionError) else file}: {reason(error)}"

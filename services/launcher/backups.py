@@ -1,7 +1,7 @@
-"""Backups of a group: from a node of a cluster that runs, or from the disk of a node that does not.
+"""Takes a backup of a group, from a running node or from the data directory of a stopped node.
 
-A disk is for the case that no node is left to ask. Its backup says what it is: the state of one disk. What is read is
-not changed, not even by a lock file.
+A backup from a data directory is meant for cases in which no node can run. It contains the state of that one disk,
+which may differ from the committed state. The directory is not modified, not even by a lock file.
 """
 
 import http.client
@@ -31,15 +31,15 @@ from mufakat_server.services.version import VERSION
 if TYPE_CHECKING:
     from mufakat_server.services.offline.disks import Disk
 
-#: How long we wait for the next bytes of a backup from a node.
+#: Socket timeout while a backup is downloaded.
 READ_TIMEOUT_SECONDS = 60.0
 PIECE_BYTES = 1 << 20
-#: Of a refusal.
+#: Maximum number of bytes that are read from an error response.
 ANSWER_BYTES_MAX = 4_096
 
-#: The node's name in the backup of a disk if nobody says which node it was.
+#: The node id in the backup of a data directory whose node is unknown.
 OFFLINE_NODE = "offline"
-#: What such a backup does not promise.
+#: Printed after the backup of a data directory.
 CAVEAT = (
     "It is the state of one disk, not of the group: a write that only other nodes acknowledged is missing, and the "
     "last entries may never have been acknowledged."
@@ -47,10 +47,10 @@ CAVEAT = (
 
 
 def take_backup(surroundings: Surroundings, group: str, file: Path, *, address: str = "") -> Backup:
-    """Ask a node for a backup of `group` and write it to `file`, whole and checked or not at all.
+    """Downloads a backup of `group`, verifies it and writes it to `file` atomically.
 
     Args:
-        address: host:port of the node to ask; empty: a ready one of the cluster that is up here.
+        address: host:port of the node. If empty, a ready node of the local cluster is used.
     """
     check_target(file)
     if address:
@@ -66,7 +66,7 @@ def take_backup(surroundings: Surroundings, group: str, file: Path, *, address: 
 
 
 def _counted(pieces: Iterable[bytes], progress: ProgressLine) -> Iterator[bytes]:
-    """The same pieces, while people see how many bytes there were."""
+    """Yields the pieces unchanged and shows the number of bytes received."""
     count = 0
     for piece in pieces:
         count += len(piece)
@@ -75,8 +75,7 @@ def _counted(pieces: Iterable[bytes], progress: ProgressLine) -> Iterator[bytes]
 
 
 def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access]:
-    """The address of a member that is ready, and how it is reached. It waits if a member runs and the group may be
-    electing."""
+    """Returns the address and credentials of a ready member. Waits if an election may be in progress."""
     calls = Calls(backend)
 
     def ready_ones(now: ClusterView) -> list[ClusterMember]:
@@ -92,7 +91,7 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
 
 
 def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[bytes]:
-    """What a node answers, piece by piece."""
+    """Yields the body of the node's response in pieces."""
     named = join_address(*address)
     connection = access.connection(*address, READ_TIMEOUT_SECONDS)
     try:
@@ -105,14 +104,14 @@ def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[b
     except http.client.HTTPException as error:
         raise ClusterError(f"The backup broke off: {error!r}. Nothing was written; try again.") from error
     except (OSError, ValueError) as error:
-        # ValueError: a host name that cannot be looked up.
+        # An invalid host name raises ValueError.
         raise ClusterError(f"No backup was written: {named} cannot be asked: {reason(error)}.") from error
     finally:
         connection.close()
 
 
 def _detail(text: bytes) -> str:
-    """The sentence of a refusal; the text itself if it is not one of our refusals."""
+    """Returns the `detail` field of an error response, or the whole body if there is no such field."""
     try:
         return str(json.loads(text)["detail"])
     except (ValueError, TypeError, KeyError):
@@ -120,13 +119,13 @@ def _detail(text: bytes) -> str:
 
 
 def back_up_disk(root: Path, group: str, file: Path, *, node: str = "") -> Backup:
-    """Write the state of `group` in a data directory to `file`, whole and checked or not at all.
+    """Writes a verified backup of `group` from a data directory to `file`, atomically.
 
     Args:
-        root: a node's data directory or a group's folder; `group` may be empty if it holds only one.
-        node: whose disk it is, if the directory does not say so.
+        root: a node's data directory or a group's folder. If it contains only one group, `group` may be empty.
+        node: the node id to use if the directory does not record one.
     """
-    # Imported here: who asks a node does without the services, which take a moment.
+    # Imported lazily: the services are slow to import, and a download does not need them.
     from mufakat_server.services.offline.disks import load_disk, recorded_node
 
     check_target(file)
@@ -147,8 +146,8 @@ def _check_apart(file: Path, root: Path) -> None:
 
 
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
-    # We do not know which numbers were given after this moment, so it counts as the time of the backup: numbers jump
-    # forward by the time since then (services/offline/restore.py).
+    # The backup is dated at the last write to the disk, because other nodes may have issued tokens and ids since. A
+    # restore advances these counters by the time that has passed since that date (`services.offline.restore`).
     cluster = kept_cluster(disk.directory.absolute().parent)
     head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
     encoder = BackupEncoder(head, disk.meta)

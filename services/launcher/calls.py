@@ -1,7 +1,7 @@
-"""What the commands ask the nodes of their own cluster, and no others.
+"""Sends requests to the nodes of the local cluster, after verifying their identity.
 
-Another cluster may listen on our ports: one that was started from another folder. So the node that answers first says
-its cluster, and we compare that before we ask or change anything.
+A cluster that was started from another folder may listen on the same ports. The node id and cluster id in a node's
+response are therefore checked before the node receives a token or a command.
 """
 
 from collections.abc import Sequence
@@ -15,26 +15,25 @@ from mufakat_server.services.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_status, of_cluster
 from mufakat_server.services.launcher.topology import Node
 
-#: Statuses after which another node may have a better answer.
+#: After these statuses, the request is retried on the next node.
 ELSEWHERE = frozenset({SILENT, UNTRUSTED, 429, 502, 503, 504})
 
 
 class Calls:
-    """Questions to the nodes of one cluster that runs."""
+    """An HTTP client for the nodes of one running cluster."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self.access = access(backend.cluster.settings)
 
     def address(self, node: Node) -> tuple[str, int]:
-        """The address at which the node serves its clients, seen from here."""
+        """Returns the node's client address as seen from this host."""
         return node.host or self._backend.host, node.client_port
 
     def told(self, node: Node) -> NodeReport | str:
-        """What the node says about itself; else why it says nothing. Raises Conflict if a node of another cluster
-        answers there."""
+        """Returns the node's status or an error text. Raises Conflict if a different node responds."""
         if self.access.token:
-            # A listener gets no token of ours before it has said that it is of this cluster.
+            # Do not send the token until the server has reported our cluster id.
             known = ask_health(*self.address(node))
             if isinstance(known, str):
                 return known
@@ -51,7 +50,7 @@ class Calls:
         return answer
 
     def told_by_all(self, nodes: Sequence[Node]) -> dict[str, NodeReport | str]:
-        """What each node says, by its id; for a node of another cluster, a sentence. All are asked at once."""
+        """Queries the nodes concurrently. Returns the status or an error text for each node id."""
 
         def ask(node: Node) -> NodeReport | str:
             try:
@@ -63,7 +62,7 @@ class Calls:
             return dict(zip((node.id for node in nodes), pool.map(ask, nodes), strict=True))
 
     def ask(self, node: Node, path: str, body: Any = None) -> dict[str, Any]:
-        """The answer of a node, which has to be one of ours."""
+        """Verifies the node's identity, sends the request and returns the response body."""
         told = self.told(node)
         if isinstance(told, str):
             raise ClusterError(f"{node.id} {told}. `mufakat status` shows which nodes run.")
@@ -81,7 +80,7 @@ class Calls:
 
 
 def first_answer(addresses: Sequence[tuple[str, int]], path: str, body: Any, *, access: Access) -> dict[str, Any]:
-    """The answer of the first of these nodes that can give one; a refusal ends the command, in the node's words."""
+    """Tries the addresses in order and returns the first successful response. Raises ClusterError on failure."""
     status, answer = SILENT, dict[str, Any]()
     for address in addresses:
         status, answer = call(address, path, body, access=access)

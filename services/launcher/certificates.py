@@ -1,12 +1,10 @@
-"""A private authority and a certificate for each node, to try TLS with or to keep in a network of your own.
+"""Creates a private certificate authority (CA) and node certificates, for TLS in tests or private networks.
 
-    FOLDER/ca.pem, ca.key         the authority; made once, and kept by those who call again
-    FOLDER/node1.pem, node1.key   a node's certificate, by which clients and the other nodes know it
+    FOLDER/ca.pem, ca.key         the CA; created once and reused
+    FOLDER/node1.pem, node1.key   a node's certificate and key, for both clients and peers
 
-The rule of the file: one call more makes new certificates of the same authority, and nodes that run take them over.
-Keys are for their owner's eyes only.
-
-Importing this needs the package `cryptography`, which a node can do without.
+Another call issues new certificates from the same CA, and running nodes reload them. Only the owner can read the
+keys. This module requires the optional package `cryptography`.
 """
 
 import datetime
@@ -25,28 +23,28 @@ from mufakat_server.common.clock import wall_us
 from mufakat_server.services.launcher.errors import ClusterError, UsageError
 from mufakat_server.services.launcher.home import write_file
 
-#: What the files of the authority are called, as those of a node by its id.
+#: Base name of the CA's files. The base name of a node's files is the node id.
 AUTHORITY = "ca"
-#: How long the authority lasts, days.
+#: Validity of the CA certificate.
 AUTHORITY_DAYS = 3_650
-#: How far clocks of this network may be behind the one here.
+#: Certificates are backdated by this much to allow for clock skew.
 CLOCK_MINUTES = 10
-#: By these every node is reached on its own machine.
+#: Every node certificate is also valid for these loopback names.
 HERE = ("localhost", "127.0.0.1", "::1")
 
 
 class Signer(NamedTuple):
-    """Who signs."""
+    """A certificate and its private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
 
 
 def make_certificates(folder: Path, nodes: Mapping[str, Sequence[str]], days: int) -> None:
-    """Make a certificate for each of these nodes, which lasts so many days.
+    """Creates a certificate for each node, valid for `days` days.
 
     Args:
-        nodes: id to the names and addresses at which it is reached, beside its id and `HERE`.
+        nodes: maps each node id to its host names and addresses. The id and the loopback names are always added.
     """
     if any(node.lower() == AUTHORITY for node in nodes):
         raise UsageError(f"The files of the authority are called `{AUTHORITY}`; it is made without being named.")
@@ -108,7 +106,7 @@ def _signed(node: str, names: Sequence[str], authority: Signer, days: int) -> Si
 def _begun(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.CertificateBuilder:
-    """What every certificate says."""
+    """Returns a builder with the fields that CA and node certificates have in common."""
     now = datetime.datetime.fromtimestamp(wall_us() // 1_000_000, datetime.UTC)
     return (
         x509.CertificateBuilder()

@@ -1,8 +1,8 @@
-"""Who belongs to a running cluster: the nodes that are managed here, and other nodes that its groups name.
+"""Queries a running cluster for its nodes and their membership in each group.
 
-The topology says what `up` starts. The groups say who the members are, and that may have changed since. A node beyond
-the topology counts in a quorum, may lead and can be asked; a removed node does not and cannot. The rule of the file:
-a group's members are those that its leader names, else those that the node furthest ahead names.
+The topology lists the nodes that `up` starts, but the membership may have changed since. An added node outside the
+topology counts in quorums and may be the leader; a removed node does neither. The member list of a group is taken
+from its leader or, if there is no leader, from the most up-to-date node.
 """
 
 from dataclasses import dataclass, replace
@@ -19,13 +19,13 @@ from mufakat_server.services.process_file import look_any_release
 
 @dataclass(frozen=True, slots=True)
 class ClusterMember:
-    """One node, with all that we could learn about it."""
+    """One node of the cluster with its process state and reported status."""
 
     node: Node
     process: NodeProcess
-    #: What it says about itself; else why it says nothing.
+    #: The node's `/status`, or a text that explains why it is unavailable.
     told: NodeReport | str
-    #: What the others name it, by group: "voter" or "learner"; "none" if they do not name it, "" if nobody says.
+    #: The node's membership in each group: "voter", "learner", "none" (not a member) or "" (unknown).
     memberships: dict[str, str]
 
     @property
@@ -34,12 +34,14 @@ class ClusterMember:
 
     @property
     def is_removed(self) -> bool:
-        """Whether all of its groups say that it is no longer a member."""
+        """True if the node was removed from all of its groups."""
         return set(self.memberships.values()) == {"none"}
 
     def reasons(self) -> dict[str, str]:
-        """Why it is not ready, by group; under "" if the reason is about no single group. Groups that it was removed
-        from do not count. A node that does not answer is not ready in any group."""
+        """Returns the reasons why the node is not ready, by group. Ignores groups that it was removed from.
+
+        The key "" holds a reason that applies to the whole node, for example that the node does not respond.
+        """
         if isinstance(self.told, str):
             return {"": self.told}
         return {group: why for group, why in self.told.not_ready.items() if self.memberships.get(group) != "none"}
@@ -47,12 +49,12 @@ class ClusterMember:
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """The nodes of a cluster at one moment, those of its topology first."""
+    """The nodes of a cluster at one moment. The nodes of the topology come first."""
 
     seats: tuple[ClusterMember, ...]
 
     def members(self, group: str) -> list[ClusterMember]:
-        """The members of a group; if nobody says who they are, the nodes that carry it."""
+        """Returns the members of a group. If the membership is unknown, returns the nodes that host the group."""
         return [seat for seat in self.seats if seat.memberships.get(group, "none") != "none"]
 
     def voters(self, group: str) -> list[ClusterMember]:
@@ -62,13 +64,13 @@ class ClusterView:
         return next((seat for seat in self.seats if seat.node.id == node_id), None)
 
     def leaders(self, group: str) -> dict[str, GroupReport]:
-        """The members that say they lead `group`, by id: none during an election, and for a moment two after it."""
+        """Returns the members that claim to lead `group`, by id. Around an election there can be zero or two."""
         told = {seat.node.id: seat.answer.groups.get(group) for seat in self.members(group) if seat.answer}
         return {node_id: known for node_id, known in told.items() if known and known.role == "leader"}
 
 
 def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
-    """Ask the nodes that run who they are and who belongs to their groups: all nodes, or those that carry `group`."""
+    """Queries the running nodes for their status and membership. If `group` is set, queries only its nodes."""
     calls = Calls(backend)
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
@@ -90,8 +92,7 @@ def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
 
 
 def _views(told: dict[str, NodeReport | str]) -> dict[str, GroupReport]:
-    """For each group, what the best informed node says: a leader of the latest term, else the node that is furthest
-    ahead."""
+    """Selects the best report for each group: prefers a leader, then a higher term, then a higher commit index."""
     best: dict[str, GroupReport] = {}
     for answer in told.values():
         for group, known in () if isinstance(answer, str) else answer.groups.items():
@@ -105,7 +106,7 @@ def _rank(known: GroupReport) -> tuple[bool, int, int]:
 
 
 def _beyond(views: dict[str, GroupReport], told: dict[str, NodeReport | str], known: set[str]) -> tuple[Node, ...]:
-    """The members that are not managed here."""
+    """Returns the members that this launcher does not manage."""
     addresses: dict[str, str] = {}
     for answer in told.values():
         if not isinstance(answer, str):
@@ -126,7 +127,7 @@ def _beyond(views: dict[str, GroupReport], told: dict[str, NodeReport | str], kn
 
 
 def _located(node: Node, told: NodeReport | str) -> Node:
-    """The node with its data directory, if it runs on this machine and its process is found there."""
+    """Adds the data directory to `node` if the node runs on this host and its process holds that directory."""
     if isinstance(told, str) or node.host not in LOOPBACK_HOSTS or not told.data_dir:
         return node
     try:

@@ -1,8 +1,8 @@
-"""The compose files of a topology: the one in docker/, and one that is written for the nodes that were added.
+"""Selects the compose file of a topology in docker/, and generates a second file for added nodes.
 
-An added node is a service like the others, so compose starts, ends and deletes it with them. The rule of the file:
-what containers have in common is said in docker/ alone. The second file begins with that part of the first one, since
-YAML's anchors end with their file.
+An added node is an ordinary compose service, so compose starts, stops and deletes it with the others. Common
+container settings are defined only in docker/. The generated file starts with a copy of them, because YAML anchors
+do not work across files.
 """
 
 from pathlib import Path
@@ -12,10 +12,10 @@ from mufakat_server.services.launcher.engine import COMPOSE_FOLDER
 from mufakat_server.services.launcher.home import Home, write_file
 from mufakat_server.services.launcher.topology import REDIS_PORT, SEPARATED, Node, Topology
 
-#: Where the services begin; before it stands what they have in common.
+#: Separates the common settings of a compose file from its services.
 SERVICES = "\nservices:\n"
 
-#: The file for added nodes, in the cluster's home.
+#: Name of the generated file in the cluster's home folder.
 ADDED_FILE = "compose-added.yml"
 
 SERVICE = """
@@ -35,30 +35,29 @@ SERVICE = """
       - "${{MUFAKAT_CERTS:-certs}}:/certs:ro"
 """
 
-#: Only for nodes with the cache.
+#: Used only for nodes that host the cache.
 REDIS_PORT_LINE = """\
       - "${{MUFAKAT_PUBLISH:-127.0.0.1}}:${{{published}}}:{port}"
 """
 
 
 def port_variable(node: Node, prefix: str = PORT_VARIABLE_PREFIX) -> str:
-    """The variable by which a compose file is told the published port of a node: with `REDIS_PORT_VARIABLE_PREFIX`
-    that for Redis's clients."""
+    """Returns the name of the compose variable for a node's published port. `prefix` selects HTTP or Redis."""
     return f"{prefix}{node.id.upper().replace('-', '_').replace('.', '_')}"
 
 
 def volume_prefix(topology_name: str) -> str:
-    """What a topology's names of volumes begin with, behind that of the project: node1 is another node in each."""
+    """Returns the part of a volume name that separates topologies, which reuse node ids such as node1."""
     return "" if topology_name == SEPARATED.name else f"{topology_name}-"
 
 
 def address(node: Node, port_offset: int) -> str:
-    """Where the other containers reach a node: the offset moves published ports only."""
+    """Returns a node's address in the container network. The port offset applies only to published ports."""
     return f"{node.id}:{node.client_port - port_offset}"
 
 
 def compose_files(home: Home, topology: Topology, port_offset: int) -> tuple[Path, ...]:
-    """The files that describe all nodes, for `-f`. This writes the second one if nodes were added. Raises OSError."""
+    """Returns the files for `compose -f`, after generating the file for added nodes. Raises OSError."""
     name = "docker-compose.yml" if topology.name == SEPARATED.name else f"docker-compose.{topology.name}.yml"
     founding = COMPOSE_FOLDER / name
     added = [node for node in topology.nodes if node.id in topology.added]

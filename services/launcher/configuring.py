@@ -1,4 +1,4 @@
-"""Showing and changing the settings of the cluster in a home, whether it is up or down."""
+"""Implements `config show` and `config set`. Both work whether the cluster is up or down."""
 
 import json
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ HEADINGS = ("SETTING", "VALUE", "FROM")
 
 
 def show_settings(surroundings: Surroundings, *, as_json: bool) -> str:
-    """Every setting, its value and where the value comes from."""
+    """Returns every setting with its value and source, as a table or as JSON."""
     home = surroundings.home
     cluster = home.cluster()
     secret = HIDDEN if home.kept_secret() else "-"
@@ -37,7 +37,7 @@ def show_settings(surroundings: Surroundings, *, as_json: bool) -> str:
 
 
 def set_settings(surroundings: Surroundings, assignments: Sequence[str]) -> None:
-    """Change settings for all nodes; each node takes them at its next start."""
+    """Changes settings for all nodes. Each node applies them at its next start."""
     home = surroundings.home
     with home.exclusive():
         cluster = home.cluster() or home.begin()
@@ -72,6 +72,6 @@ def set_settings(surroundings: Surroundings, assignments: Sequence[str]) -> None
 
 
 def _are_strangers(before: Cluster, after: Cluster) -> bool:
-    """Whether nodes with these settings of before do not understand those with the new ones."""
+    """Returns True if the change turns peer TLS on or off, so that old and restarted nodes cannot connect."""
     ways = {"MUFAKAT_PEER_TLS_CERT" in each.settings for each in (before, after)}
     return len(ways) > 1 and "MUFAKAT_TLS_OPTIONAL" not in after.settings

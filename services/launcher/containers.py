@@ -1,8 +1,8 @@
-"""Docker mode: one container for each node.
+"""Implements Docker mode, which runs each node in a container.
 
-The compose files say what the containers are, so that `docker compose up` alone gives the same cluster. Compose
-brings the cluster up and down. To look at one node, or to start, stop or kill it, we call its container directly,
-because compose may also start or stop what depends on it. Only the engine records which container runs.
+The compose files define the containers, so a plain `docker compose up` gives the same cluster. Compose starts and
+stops the whole cluster. Commands for one node call `docker` directly, because compose might also start or stop
+dependent services. The state of the containers is always read from the Docker engine.
 """
 
 import json
@@ -36,42 +36,41 @@ from mufakat_server.services.launcher.topology import REDIS_PORT, TOPOLOGIES, No
 from mufakat_server.services.launcher.wiping import holds_anything
 from mufakat_server.services.version import VERSION
 
-#: Compose's name for our containers, networks and volumes; docker/.env has it for people who call compose themselves.
+#: The compose project name. docker/.env sets the same name for users who run compose directly.
 PROJECT_DEFAULT = "mufakat"
 
-#: Settings that name files with certificates and keys, and where containers see the folder with these.
+#: The settings that name certificate and key files, and the mount point of their folder in a container.
 CERTIFICATE_VARIABLES = tuple(
     f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA")
 )
 CERTIFICATES_SEEN_IN = "/certs"
 
-#: Tells the nodes at which port of their containers they serve Redis's clients; 0: at none.
+#: Sets the Redis port inside the containers. 0 disables the port.
 CONTAINER_REDIS_VARIABLE = "MUFAKAT_CONTAINER_REDIS_PORT"
 
-#: What the command shows while compose works.
+#: Progress text for each compose command.
 DOING = {
     "build": "Building the image",
     "up": "Making the containers",
     "down": "Ending the containers",
 }
 
-#: What runs beside the nodes where `COMPOSE_PROFILES` names it. Compose ends it only if it is named then, too.
+#: The compose profile of the monitoring services. `compose down` stops them only if this profile is active.
 MONITORING = "monitoring"
 
-#: Volumes of a project that are no node's of a cluster here. `data` is that of docker-compose.host.yml, whose cluster
-#: is on several machines: a trial on this one must not take its data along.
+#: Project volumes that belong to no node of a local cluster. `data` is used by the multi-host deployment
+#: (docker-compose.host.yml), and wiping a local cluster must not delete it.
 OTHER_VOLUMES = frozenset({"certs", "prometheus", "data"})
 
-#: The label that every container of a project has, and the label that names its service.
 PROJECT_LABEL = "com.docker.compose.project"
 SERVICE_LABEL = "com.docker.compose.service"
 
-#: Exit codes of a process that ended on a request to stop: its own 0, and 128 + SIGTERM.
+#: Exit codes after a requested stop: 0, or 128 + SIGTERM.
 STOPPED_EXIT_CODES = (0, 143)
 
 
 class DockerBackend(Backend):
-    """The nodes of one topology as containers of one compose project."""
+    """Runs the nodes of one topology as the containers of one compose project."""
 
     mode = "docker"
 
@@ -83,7 +82,7 @@ class DockerBackend(Backend):
         self._port_offset = cluster.record.port_offset
         self._engine = engine
         self._project = environ.get("COMPOSE_PROJECT_NAME") or PROJECT_DEFAULT
-        #: The address of this machine on which the engine publishes client ports.
+        #: The host address on which Docker publishes the client ports.
         self.publish = environ.get("MUFAKAT_PUBLISH") or "127.0.0.1"
         self.host = "127.0.0.1" if self.publish == "0.0.0.0" else self.publish
 
@@ -99,7 +98,7 @@ class DockerBackend(Backend):
         )
 
     def compose_environ(self) -> dict[str, str]:
-        """The caller's environment, and the variables that the compose files need."""
+        """Returns the caller's environment plus the variables that the compose files need."""
         ports = {port_variable(node): str(node.client_port) for node in self.topology.nodes}
         redis_ports = {
             port_variable(node, REDIS_PORT_VARIABLE_PREFIX): redis_port(self.cluster, node)
@@ -110,7 +109,7 @@ class DockerBackend(Backend):
             **self.cluster.settings,
             **_mounted(self.cluster.settings),
             **ports,
-            # Compose must publish some port: 0 is any free one, and behind it nobody listens.
+            # Compose always publishes the Redis port. If Redis is disabled, 0 selects any free host port.
             **{variable: str(port) for variable, port in redis_ports.items()},
             CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
             ID_VARIABLE: self.cluster.id,
@@ -121,7 +120,7 @@ class DockerBackend(Backend):
         }
 
     def _containers(self) -> dict[str, dict[str, Any]]:
-        """What the engine says about each node's container, by node id."""
+        """Returns the output of `docker inspect` for each container, by node id."""
         ids = call_docker(
             "ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={PROJECT_LABEL}={self._project}"
         ).split()
@@ -140,8 +139,10 @@ class DockerBackend(Backend):
         return str(container["Id"])
 
     def prepare(self) -> None:
-        """Check that nothing of ours or of others is in the way, then build the image, if no finished one is named.
-        Raises ImageNotBuilt if that fails."""
+        """Checks for conflicting containers, ports and volumes, and builds or pulls the image.
+
+        Raises ImageNotBuilt if the build fails.
+        """
         existing = self._containers()
         if existing:
             raise Conflict(
@@ -161,8 +162,10 @@ class DockerBackend(Backend):
         self._check_volumes()
 
     def _check_volumes(self) -> None:
-        """Check that a new cluster does not begin on what another one has stored: its nodes would refuse that. What
-        says no cluster is of the release fc3f489, which kept no `cluster.json` while a cluster was down."""
+        """Raises Conflict if a new cluster would start on the volumes of another cluster, which its nodes reject.
+
+        Volumes without a cluster id pass: release fc3f489 wrote them, and it deleted `cluster.json` on `down`.
+        """
         if self._home.cluster() is None and (volumes := self._volumes()) and self._say_cluster(volumes):
             raise Conflict(
                 f"Volumes of another cluster are here, and {self._home.root} describes none. Set MUFAKAT_HOME to the "
@@ -170,7 +173,7 @@ class DockerBackend(Backend):
             )
 
     def _say_cluster(self, volumes: Sequence[str]) -> bool:
-        """Whether what is stored in one of them says of which cluster it is."""
+        """Returns True if one of the volumes contains a cluster id file."""
         mounts = [part for each in volumes for part in ("--volume", f"{each}:/stored/{each}:ro")]
         image = self._environ.get(IMAGE_VARIABLE) or IMAGE_DEFAULT
         find = ("find", "/stored", "-maxdepth", "2", "-name", CLUSTER_NAME)
@@ -187,7 +190,7 @@ class DockerBackend(Backend):
         return bool(self._containers())
 
     def end_leftovers(self) -> list[str]:
-        # Containers that we did not start are in the way (`prepare`): we do not know whose they are.
+        # Containers that we did not start have an unknown owner. `prepare` reports them as a conflict.
         return []
 
     def end_all(self) -> None:
@@ -195,22 +198,22 @@ class DockerBackend(Backend):
 
     def wipe(self) -> None:
         self._down("--volumes")
-        # Compose knows nothing of nodes that were added and removed again.
+        # The compose files no longer list the volumes of nodes that were added and later removed.
         if left := [name for name in self._volumes() if self._is_here(name)]:
             call_docker("volume", "rm", *left)
 
     def _is_here(self, volume: str) -> bool:
-        """Whether a node's volume is of this topology."""
+        """Returns True if the volume belongs to this topology."""
         name = volume.removeprefix(f"{self._project}_")
         others = [prefix for other in TOPOLOGIES if other != self.topology.name and (prefix := volume_prefix(other))]
         return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
 
     def has_data(self) -> bool:
-        # The data of local mode has the same cluster id.
+        # Data from local mode counts too, because it has the same cluster id.
         return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
 
     def _volumes(self) -> list[str]:
-        """The volumes of the nodes of any topology."""
+        """Returns the node volumes of all topologies."""
         listed = call_docker("volume", "ls", "--quiet", "--filter", f"label={PROJECT_LABEL}={self._project}").split()
         return [name for name in listed if name.removeprefix(f"{self._project}_") not in OTHER_VOLUMES]
 
@@ -233,13 +236,13 @@ class DockerBackend(Backend):
             call_docker("start", self._container_id(node))
 
     def stop(self, *nodes: Node) -> set[str]:
-        # Its long name is --time, and since Docker 28 --timeout.
+        # Use -t, because Docker 28 renamed --time to --timeout.
         call_docker("stop", "-t", str(int(STOP_GRACE_SECONDS)), *map(self._container_id, nodes))
         containers = self._containers()
         return {node.id for node in nodes if container_process(containers.get(node.id)).state != "stopped"}
 
     def dismiss(self, node: Node) -> None:
-        # An interrupted command may not have come to make it, or has removed it already.
+        # The container may be missing after an interrupted command.
         if node.id in self._containers():
             self.stop(node)
             call_docker("rm", self._container_id(node))
@@ -248,7 +251,7 @@ class DockerBackend(Backend):
         return address(node, self._port_offset)
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # Every container has the same name for its volume.
+        # All containers use the same data path, so the path does not identify a node.
         return True
 
     def says_cluster(self, node: Node) -> bool:
@@ -267,7 +270,7 @@ class DockerBackend(Backend):
 
 
 def _mounted(settings: Mapping[str, str]) -> dict[str, str]:
-    """What the compose files need to show the nodes the certificates that lie on this machine."""
+    """Returns the compose variables that mount the host's certificate folder into the containers."""
     files = {variable: Path(settings[variable]) for variable in CERTIFICATE_VARIABLES if variable in settings}
     if not files:
         return {}
@@ -279,13 +282,12 @@ def _mounted(settings: Mapping[str, str]) -> dict[str, str]:
 
 
 def container_process(container: dict[str, Any] | None) -> NodeProcess:
-    """The state of a node's process, from what `docker inspect` says about its container; None if it has no
-    container."""
+    """Converts the output of `docker inspect` to a process state. A missing container counts as stopped."""
     if container is None:
         return NodeProcess(None, "stopped")
     state = container["State"]
     if state["Running"]:
         return NodeProcess(int(state["Pid"]), "running")
-    # A container that was made but not started has not died.
+    # A container that was created but never started counts as stopped, not as dead.
     was_stopped = state["Status"] == "created" or state["ExitCode"] in STOPPED_EXIT_CODES
     return NodeProcess(None, "stopped" if was_stopped else "dead")

@@ -1,6 +1,6 @@
-"""What offline commands are given: which group's folder a path means, what of it cannot be read, and whose it is.
+"""Resolves the DIR argument of offline commands, and converts read errors to user messages.
 
-DIR is always one of two: a node's data directory, with one folder for each group, or one group's folder.
+DIR is either a node's data directory, which has one folder per group, or the folder of one group.
 """
 
 import contextlib
@@ -15,13 +15,13 @@ from mufakat_server.services.launcher.errors import ClusterError, Conflict, Usag
 
 
 def quoted(paths: Iterable[Path]) -> str:
-    """Paths for a sentence, each quoted for a shell."""
+    """Returns a comma-separated list of shell-quoted paths."""
     return ", ".join(shlex.quote(str(path)) for path in paths)
 
 
 @contextlib.contextmanager
 def reading_under(root: Path) -> Iterator[None]:
-    """Turns an error about the files under `root` into a sentence that names one of them."""
+    """Converts storage and OS errors under `root` to CLI errors that name the file."""
     try:
         yield
     except DataDirectoryInUse as error:
@@ -33,7 +33,7 @@ def reading_under(root: Path) -> Iterator[None]:
 
 
 def found_in(root: Path) -> Found:
-    """The directories with a log that `root` leads to, at least one.
+    """Returns the directories at or in `root` that contain a log. Raises UsageError if there are none.
 
     Raises:
         OSError: a directory cannot be read.
@@ -50,7 +50,7 @@ def found_in(root: Path) -> Found:
 
 
 def group_folders(root: Path, group: str = "") -> dict[str, Path]:
-    """The folders that `root` leads to, by group; only that of `group`, if it is named.
+    """Returns the group folders at or in `root`, by group. If `group` is set, returns only that folder.
 
     Raises:
         OSError: a directory cannot be read.
@@ -68,7 +68,7 @@ def group_folders(root: Path, group: str = "") -> dict[str, Path]:
 
 
 def one_group_folder(root: Path, group: str = "") -> tuple[str, Path]:
-    """As `group_folders`, but there must be exactly one."""
+    """Returns the group and folder that `root` and `group` select. Raises UsageError if several match."""
     folders = group_folders(root, group)
     if len(folders) > 1:
         raise UsageError(f"{root} holds the groups {', '.join(folders)}: say which one with `--group`.")
@@ -76,7 +76,7 @@ def one_group_folder(root: Path, group: str = "") -> tuple[str, Path]:
 
 
 def _group_of(folder: Path, group: str) -> str:
-    """The group of a folder that was named itself: `lock`, or `lock.damaged-20260131T120000`."""
+    """Derives the group from a folder name such as `lock` or `lock.damaged-20260131T120000`."""
     told = folder.absolute().name.partition(".")[0]
     if told not in GROUPS:
         if not group:
@@ -88,7 +88,7 @@ def _group_of(folder: Path, group: str) -> str:
 
 
 def checked_id(node: str) -> str:
-    """The id that `--id` names; empty if it was not given."""
+    """Validates the value of `--id`, which may be empty."""
     try:
         return parse_node_id(node) if node else ""
     except ValueError as error:

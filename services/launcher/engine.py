@@ -1,10 +1,7 @@
-"""The Docker engine's command line: is there one, one call to it, and the image of the nodes.
+"""Wraps the Docker CLI: detects the engine, runs commands and checks the node image.
 
-Two generations of compose are in use, and this works with both: the plugin (`docker compose`) and the older program
-(`docker-compose`, 1.28 or newer).
-
-The image is built from the repository. If MUFAKAT_IMAGE names a finished one, from a registry or loaded from a file,
-nothing is built.
+Both the compose plugin (`docker compose`) and the older `docker-compose` (1.28 or newer) are supported. The image
+is built from the repository, unless MUFAKAT_IMAGE names a prebuilt image.
 """
 
 import contextlib
@@ -22,54 +19,50 @@ from pathlib import Path
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.printing import ProgressLine
 
-#: How long an engine may take to answer.
 DETECT_TIMEOUT_SECONDS = 10.0
 
-#: How long a call that only looks at containers, starts them or ends them may take.
+#: Timeout of short commands, which inspect, start or stop containers.
 CALL_TIMEOUT_SECONDS = 60.0
 
-#: How often the progress of a longer command is shown, and how long it may take to end after an interruption.
+#: For long commands: the interval of progress updates, and the grace period after Ctrl-C.
 PROGRESS_SECONDS = 0.5
 INTERRUPTED_SECONDS_MAX = 20.0
 
-#: How many lines of its output are shown if a command fails.
+#: Number of output lines that are shown when a command fails.
 FAILURE_LINES = 20
 
-#: How many lines of a command that is followed may wait to be shown; beyond that the command waits.
+#: Maximum number of buffered lines in `follow_docker`. When the buffer is full, the command blocks.
 LINES_WAITING_MAX = 10_000
 
-#: The folder of the Dockerfile and the compose files; they come with the repository, not with an installed
-#: package.
+#: Contains the Dockerfile and the compose files. Exists in a clone, but not in an installed package.
 COMPOSE_FOLDER = Path(__file__).resolve().parents[2] / "docker"
 
 IMAGE_VARIABLE = "MUFAKAT_IMAGE"
-#: The one that is built, as the compose files name it.
+#: The name that the compose files give to the image that they build.
 IMAGE_DEFAULT = "mufakat:local"
-#: The commit that the image is built from; a label tells it (docker/Dockerfile).
+#: Passes the git commit to docker/Dockerfile, which stores it in an image label.
 REVISION_VARIABLE = "MUFAKAT_REVISION"
-#: How long git may take to name it.
 GIT_SECONDS_MAX = 5.0
 
 
 class ImageNotBuilt(ClusterError):
-    """The image cannot be built here; local mode may still work."""
+    """The image build failed. Local mode may still work."""
 
 
 @dataclass(frozen=True, slots=True)
 class Engine:
-    """A Docker engine that answers, with its compose command."""
+    """A reachable Docker engine and its compose command."""
 
     version: str
-    #: How compose is called: ("docker", "compose") or ("docker-compose",).
+    #: ("docker", "compose") or ("docker-compose",).
     compose: tuple[str, ...]
 
     def describe(self) -> str:
-        """One phrase for people."""
         return f"a Docker engine answers (version {self.version}, with `{' '.join(self.compose)}`)"
 
 
 def _output(command: Sequence[str], timeout_seconds: float) -> str | None:
-    """What a command printed; None if it failed, hung or is not there."""
+    """Returns a command's standard output, or None if the command failed, timed out or does not exist."""
     try:
         done = _run(command, timeout_seconds)
     except (OSError, subprocess.TimeoutExpired):
@@ -84,7 +77,7 @@ def _run(command: Sequence[str], timeout_seconds: float) -> "subprocess.Complete
 
 
 def detect_engine() -> Engine | str:
-    """Look for an engine, a compose command and our compose files; else a phrase that continues "because ..."."""
+    """Returns the Docker engine, or the reason why Docker mode is unavailable (a clause that follows "because")."""
     if not (COMPOSE_FOLDER / "docker-compose.yml").is_file():
         return "the compose files are not here (they come with the repository, not with the package)"
     if shutil.which("docker") is None:
@@ -94,14 +87,14 @@ def detect_engine() -> Engine | str:
         return "no Docker engine answers"
     if _output(("docker", "compose", "version", "--short"), DETECT_TIMEOUT_SECONDS):
         return Engine(version, ("docker", "compose"))
-    # Not asked for its version: on a busy machine that alone takes it many seconds.
+    # Skip the version check: `docker-compose version` takes many seconds on a busy host.
     if shutil.which("docker-compose"):
         return Engine(version, ("docker-compose",))
     return "a Docker engine answers but there is neither `docker compose` nor `docker-compose`"
 
 
 def call_docker(*arguments: str, with_errors: bool = False) -> str:
-    """Run one short `docker` command and return what it printed; with `with_errors`, both of its outputs."""
+    """Runs a short `docker` command and returns its stdout. With `with_errors`, appends its stderr."""
     try:
         done = _run(("docker", *arguments), CALL_TIMEOUT_SECONDS)
     except OSError as error:
@@ -118,8 +111,7 @@ def call_docker(*arguments: str, with_errors: bool = False) -> str:
 
 
 def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
-    """What a `docker` command prints while it runs, output and errors: each time the lines that came since. Closing
-    this ends the command."""
+    """Runs a `docker` command. Each iteration yields its new stdout and stderr lines; `close` kills it."""
     lines: queue.Queue[str | None] = queue.Queue(LINES_WAITING_MAX)
     try:
         process = subprocess.Popen(
@@ -129,7 +121,7 @@ def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
             stderr=subprocess.STDOUT,
             text=True,
             errors="replace",
-            # Ctrl-C is for us; we end it.
+            # Keep Ctrl-C away from the child. The `finally` block kills it.
             start_new_session=True,
         )
     except OSError as error:
@@ -156,9 +148,10 @@ def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
 def run_logged(
     command: Sequence[str], what: str, *, log_path: Path, environ: Mapping[str, str] = os.environ
 ) -> int:
-    """Run a command that may take minutes and print much; returns its exit code. Its output goes to `log_path`, and a
-    progress line says that `what` goes on. If it fails, this prints the end of its output, and says where the rest
-    is."""
+    """Runs a long command with its output in `log_path`, and returns the exit code.
+
+    `what` is the progress text. If the command fails, the end of its output is printed.
+    """
     progress = ProgressLine()
     try:
         log_path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -186,7 +179,7 @@ def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: Progress
             except subprocess.TimeoutExpired:
                 continue
     except BaseException:
-        # We were interrupted. So was the command, and it may have something to undo.
+        # The command was interrupted too. Give it time to clean up.
         process.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(INTERRUPTED_SECONDS_MAX)
@@ -204,7 +197,7 @@ def _print_end(log_path: Path) -> None:
 
 
 def check_finished(name: str) -> None:
-    """Check that the engine has a finished image, or fetch it."""
+    """Pulls the prebuilt image unless the engine already has it."""
     try:
         call_docker("image", "inspect", "--format", "{{.Id}}", name)
     except ClusterError:
@@ -218,7 +211,7 @@ def check_finished(name: str) -> None:
 
 
 def revision(environ: Mapping[str, str] = os.environ, *, folder: Path = COMPOSE_FOLDER) -> str:
-    """The commit of the repository, `-modified` behind it if files differ from it; "unknown" where git cannot say."""
+    """Returns the git commit, with the suffix `-modified` if the tree is dirty, or "unknown" if git fails."""
     if given := environ.get(REVISION_VARIABLE, ""):
         return given
     command = ("git", "-C", str(folder), "describe", "--always", "--abbrev=40", "--exclude=*", "--dirty=-modified")

@@ -1,14 +1,14 @@
-"""What a cluster command says when it cannot do what was asked.
+"""Defines the errors of the cluster commands, and formats OS errors for users.
 
-The errors are those of the commands for data, which `mufakat_cli.errors` draws, each with its exit code:
+The error classes come from `mufakat_cli.errors`. Each has an exit code:
 
-    ClusterError            exit 1: it was tried and failed
-        UsageError          exit 2: the arguments mean nothing (an unknown node, for example)
-        Conflict            exit 3: something is in the way (a port in use, another cluster, a cluster half up)
+    ClusterError            exit 1: the command failed
+        UsageError          exit 2: invalid arguments, for example an unknown node
+        Conflict            exit 3: a port in use, another cluster, a partly running cluster
         NoCluster           exit 4: no cluster is up
 
-Every message is one or two sentences that say what is wrong and what to do. Any function of this package may raise
-these errors, which end the command. A docstring names an error only if callers have to handle it.
+A message states in one or two sentences what is wrong and what to do. Any function in this package may raise these
+errors, which end the command. Docstrings do not list all of them.
 """
 
 import errno
@@ -20,7 +20,7 @@ from mufakat_cli.errors import Conflict, NoCluster
 
 __all__ = ["ClusterError", "Conflict", "NoCluster", "UsageError", "in_words", "reason", "unreadable"]
 
-#: What to do about the system's errors that commands can get, by number.
+#: Advice for the user, by errno.
 _ADVICE = {
     errno.EACCES: "Run the command as the user whom it belongs to, or name another folder with MUFAKAT_HOME",
     errno.EPERM: "It is protected or belongs to another user (see `ls -ld`, `lsattr`)",
@@ -38,7 +38,7 @@ _ADVICE = {
 
 
 def in_words(error: OSError) -> str:
-    """An error of the system in one or two sentences: the file, the error, and what to do."""
+    """Formats an OS error as one or two sentences with the file, the error and advice."""
     if isinstance(error, TimeoutError) and error.errno is None:
         return f"{error}."
     file = f"{error.filename}: " if error.filename else ""
@@ -48,11 +48,11 @@ def in_words(error: OSError) -> str:
 
 
 def unreadable(error: OSError, path: Path) -> str:
-    """What the system said, in words: the file that it named, or `path`, and why the file cannot be read."""
+    """Returns "FILE cannot be read: REASON". Uses `path` if the error names no file."""
     return f"{error.filename or path} cannot be read: {reason(error)}"
 
 
 def reason(error: Exception) -> str:
-    """Why something on a disk failed, in words, without the file."""
+    """Returns the reason for a disk error, without the file name."""
     cause = error.__cause__ if isinstance(error.__cause__, OSError) else error
     return (cause.strerror or repr(cause)).lower() if isinstance(cause, OSError) else str(error)

@@ -1,19 +1,17 @@
-"""The folder of a cluster, and what it says about the cluster.
+"""Manages the home folder, which stores the description and the data of a local cluster.
 
     MUFAKAT_HOME (default .mufakat)      mode 0700
-        cluster.json                     the cluster: its id, its settings, how it runs or ran last; mode 0600
-        up                               exists while its nodes shall run; so taking the cluster down needs no
-                                         room on a full disk
-        cluster_secret                   the secret by which the nodes know each other, mode 0600
-        lock                             held while a command starts or ends processes
-        separated/node1/                 one folder for each node, by topology: node1 is another node in each
-            node.log                     what the process wrote
-            data/                        its log and snapshots
-                PROCESS                  its process holds it; it names the process (`services.process_file`)
+        cluster.json                     id, settings, mode and topology of the cluster; mode 0600
+        up                               exists while the nodes should run; a separate file, so that `down`
+                                         works on a full disk
+        cluster_secret                   authenticates the nodes to each other; mode 0600
+        lock                             held while a command starts or stops processes
+        separated/node1/                 one folder per topology and node
+            node.log                     output of the process
+            data/                        Raft logs and snapshots
+                PROCESS                  locked by the node's process; contains its pid (`services.process_file`)
 
-The data stays when the cluster is taken down, as on a server that is switched off. The settings stay, too: they
-belong to the cluster, not to the shell of a command. `down --wipe` ends the cluster: the next `up` begins another
-one.
+`down` keeps the data and the settings. `down --wipe` deletes both, and the next `up` creates a new cluster.
 """
 
 import contextlib
@@ -33,26 +31,25 @@ from mufakat_server.services.process_file import look_any_release
 
 try:
     import fcntl
-except ImportError:  # Windows: only containers are run from there, and the engine orders its own commands.
-    fcntl = None  # type: ignore[assignment]  # the type of the name is the module
+except ImportError:  # Windows supports only Docker mode, and the engine serializes its own commands.
+    fcntl = None  # type: ignore[assignment]  # mypy expects a module
 
-#: The folder of a cluster, unless MUFAKAT_HOME names another; below the folder in which the command is called.
+#: The home folder if MUFAKAT_HOME is not set, relative to the working directory.
 HOME_DEFAULT = ".mufakat"
 
 #: Format version of cluster.json.
 FORMAT = 2
 
-#: Whether nodes shall run: no; yes, but perhaps not all were started yet; yes, and all were started.
+#: Cluster states: stopped; `up` has begun but may not have started all nodes; all nodes were started.
 DOWN, STARTING, UP = "down", "starting", "up"
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """How a cluster runs, or ran last."""
+    """The options of the current or last run of a cluster."""
 
     #: "local" or "docker".
     mode: str
-    #: Name of the topology.
     topology: str
     #: Added to every port of the topology.
     port_offset: int = 0
@@ -64,43 +61,43 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """What cluster.json tells."""
+    """The stored description of a cluster."""
 
-    #: Made once. Every node tells it, and no other cluster has it. Empty for a cluster that only the release fc3f489
-    #: has started (`services.version0.pid_files`): it gets its id and its settings when today's starts the first node.
+    #: Random and unique; every node reports it. Empty if only release fc3f489 has run the cluster
+    #: (`services.version0.pid_files`). Such a cluster gets its id and settings when this release starts a node.
     id: str
-    #: Variable to text, the same for every node; what is not here has its default.
+    #: Environment variables for all nodes. Settings that are not listed have their defaults.
     settings: Mapping[str, str] = field(default_factory=dict)
-    #: None if it never ran.
+    #: None if the cluster has never run.
     record: Record | None = None
     state: str = DOWN
-    #: Nodes on this machine that were added to a topology, by the topology's name. The ports of those that were
-    #: started here are without the offset, like the topology's.
+    #: Nodes that were added on this host, by topology name. The port offset is not included in the ports of nodes
+    #: that the launcher started.
     added: Mapping[str, tuple[Node, ...]] = field(default_factory=dict)
-    #: Whether it runs without ports for Redis's clients: another program had one (`services.launcher.redis_ports`).
+    #: True if the Redis ports are disabled because one of them was in use (`services.launcher.redis_ports`).
     is_without_redis: bool = False
 
     def nodes(self) -> Topology:
-        """The topology and the nodes that were added to it. Only for a cluster that has run."""
+        """Returns the topology with the added nodes and the port offset. The cluster must have run before."""
         assert self.record is not None
         return TOPOLOGIES[self.record.topology].with_added(self.added_here()).shifted(self.record.port_offset)
 
     def added_here(self) -> tuple[Node, ...]:
-        """The nodes that were added to the topology in which the cluster runs."""
+        """Returns the nodes that were added to the current topology."""
         return self.added.get(self.record.topology, ()) if self.record else ()
 
     def with_added_here(self, added: tuple[Node, ...]) -> "Cluster":
-        """The same cluster with these nodes added to its topology."""
+        """Returns a copy in which `added` replaces the added nodes of the current topology."""
         assert self.record is not None
         return replace(self, added={**self.added, self.record.topology: added})
 
 
 class _Content(msgspec.Struct):
-    """cluster.json."""
+    """The schema of cluster.json."""
 
     format: int
     id: str
-    #: The home in which it was written.
+    #: The path of the home folder when the file was written.
     home: str
     settings: dict[str, str]
     record: Record | None
@@ -109,15 +106,14 @@ class _Content(msgspec.Struct):
 
 
 def new_cluster() -> Cluster:
-    """A new cluster with a new id."""
     return Cluster(secrets.token_hex(8))
 
 
 def write_file(path: Path, text: str, *, mode: int = 0o644) -> None:
-    """Replace a small file in one step, so that no reader ever sees half of it and no power cut leaves half of it.
+    """Replaces a small file atomically, so that readers and power failures never leave or see a partial file.
 
     Raises:
-        OSError: with the file's name; the old file is still there.
+        OSError: the write failed and the old file is unchanged. The error names `path`.
     """
     draft = path.with_name(f"{path.name}.new")
     try:
@@ -133,7 +129,7 @@ def write_file(path: Path, text: str, *, mode: int = 0o644) -> None:
 
 
 class Home:
-    """One cluster's folder."""
+    """The home folder of one cluster."""
 
     def __init__(self, root: Path) -> None:
         self.root = root.absolute()
@@ -143,30 +139,29 @@ class Home:
 
     @classmethod
     def from_environ(cls, environ: Mapping[str, str]) -> "Home":
-        """The folder that MUFAKAT_HOME names, else `.mufakat` in the current one."""
         return cls(Path(environ.get("MUFAKAT_HOME") or HOME_DEFAULT))
 
     def create(self) -> None:
-        """Make the folder if it is missing; only its owner may look into it."""
+        """Creates the folder if it is missing, with access for the owner only."""
         if self.root.exists() and not self.root.is_dir():
             raise UsageError(f"{self.root} is no folder. Set MUFAKAT_HOME to that in which the cluster shall live.")
         self.root.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def node_folder(self, topology: Topology, node: Node) -> Path:
-        """The folder with everything of one node."""
+        """Returns the folder that contains a node's log file and data directory."""
         return self.root / topology.name / node.id
 
     def data_folders(self) -> list[Path]:
-        """Every node's data directory that exists, in every topology."""
+        """Returns the existing data directories of all nodes in all topologies."""
         return sorted(path for name in TOPOLOGIES for path in self.root.glob(f"{name}/*/data"))
 
     def stored_topology(self) -> str:
-        """The topology that has data, if it is exactly one; else empty."""
+        """Returns the name of the only topology that has data, or "" if none or several have data."""
         stored = {folder.parents[1].name for folder in self.data_folders() if any(folder.glob("*/*"))}
         return stored.pop() if len(stored) == 1 else ""
 
     def cluster(self) -> Cluster | None:
-        """The cluster of this home, up or down; None if none was begun."""
+        """Reads the cluster's description. Returns None if there is no cluster.json."""
         try:
             text = self.cluster_path.read_bytes()
         except (FileNotFoundError, NotADirectoryError):
@@ -181,12 +176,12 @@ class Home:
             ) from error
 
     def begin(self) -> Cluster:
-        """A cluster for a home that describes none: the one whose data is here, else a new one."""
+        """Returns a cluster for a home without cluster.json. Reuses the cluster id of existing data, if unique."""
         ids = {id for folder in self.data_folders() if (id := kept_cluster(folder))}
         return Cluster(ids.pop()) if len(ids) == 1 else new_cluster()
 
     def keep(self, cluster: Cluster) -> None:
-        """Write it down. Raises OSError."""
+        """Saves the cluster's description and state. Raises OSError."""
         self.create()
         content = _Content(
             FORMAT,
@@ -206,13 +201,13 @@ class Home:
             write_file(self._state_path, cluster.state + "\n")
 
     def note_down(self) -> None:
-        """Write down that no node shall run. Needs no room on the disk. Raises OSError."""
+        """Records that the cluster is down. Works on a full disk. Raises OSError."""
         self._state_path.unlink(missing_ok=True)
 
     def _decode(self, text: bytes) -> Cluster:
         fields = msgspec.json.decode(text)
         if isinstance(fields, dict) and "format" not in fields:
-            # As the release fc3f489 wrote it, and only while the cluster was up.
+            # The format of release fc3f489, which kept the file only while the cluster was up.
             cluster = Cluster("", record=msgspec.convert(fields, Record), state=UP)
         else:
             content = msgspec.convert(fields, _Content)
@@ -220,13 +215,13 @@ class Home:
                 raise ValueError("another format")
             added = content.added
             if content.home != str(self.root):
-                # The home was copied or moved: data elsewhere may belong to the original.
+                # The home was copied or moved. External data directories may belong to the original.
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
                 content.id, content.settings, content.record, self._state(), added, content.is_without_redis
             )
         if cluster.record is not None:
-            # Raises if there is no such topology.
+            # Raises KeyError for an unknown topology.
             cluster.nodes()
         return cluster
 
@@ -235,22 +230,22 @@ class Home:
             text = self._state_path.read_text(encoding="utf-8", errors="replace").strip()
         except FileNotFoundError:
             return DOWN
-        # If it cannot be read, some nodes may run, perhaps not all.
+        # If the content is invalid, assume that only some nodes are running.
         return text if text in (STARTING, UP) else STARTING
 
     def forget(self) -> None:
-        """Remove the cluster's id, its settings and its secret."""
+        """Deletes the cluster's id, settings and secret."""
         self.note_down()
         self.cluster_path.unlink(missing_ok=True)
         self._secret_path.unlink(missing_ok=True)
 
     def record(self) -> Record | None:
-        """How the cluster that is up runs; None if none is up."""
+        """Returns the run options of the cluster, or None if it is not up."""
         cluster = self.cluster()
         return cluster.record if cluster is not None and cluster.state != DOWN else None
 
     def require_cluster(self) -> Cluster:
-        """The cluster that is up."""
+        """Returns the cluster. Raises NoCluster if it is not up."""
         cluster = self.cluster()
         if cluster is None or cluster.state == DOWN or cluster.record is None:
             raise NoCluster(self._why_none())
@@ -270,7 +265,7 @@ class Home:
         )
 
     def kept_secret(self) -> str:
-        """The secret by which the nodes know each other; empty if none is kept yet."""
+        """Returns the stored cluster secret, or "" if there is none yet."""
         try:
             return self._secret_path.read_text(encoding="utf-8").strip()
         except (FileNotFoundError, NotADirectoryError):
@@ -281,8 +276,7 @@ class Home:
             ) from error
 
     def cluster_secret(self, environ: Mapping[str, str]) -> str:
-        """The secret by which the nodes know each other: the first time made or taken from MUFAKAT_CLUSTER_SECRET,
-        then kept."""
+        """Returns the cluster secret. The first call takes it from `environ` or generates it, and stores it."""
         kept, given = self.kept_secret(), environ.get("MUFAKAT_CLUSTER_SECRET", "").strip()
         if not given or given == kept:
             return kept or self.keep_secret(secrets.token_urlsafe(32))
@@ -295,7 +289,7 @@ class Home:
         return self.keep_secret(given)
 
     def keep_secret(self, secret: str) -> str:
-        """Write the secret down and return it."""
+        """Validates, stores and returns the secret."""
         if len(secret) < CLUSTER_SECRET_LENGTH_MIN:
             raise UsageError(
                 f"MUFAKAT_CLUSTER_SECRET is {len(secret)} characters long; at least {CLUSTER_SECRET_LENGTH_MIN} are "
@@ -306,7 +300,7 @@ class Home:
 
     @contextlib.contextmanager
     def exclusive(self) -> Iterator[None]:
-        """Lock the folder while nodes are started or ended, so that two commands never work against each other."""
+        """Locks the home folder, so that only one command at a time starts or stops nodes."""
         self.create()
         if fcntl is None:
             yield

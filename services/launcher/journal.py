@@ -1,14 +1,12 @@
-"""The restore that is under way in a home: a journal tells an interrupted restore from a finished one.
+"""Keeps a journal file during a restore, so that an interrupted restore can be detected.
 
-    HOME/restoring.json    group, topology, backup, life and folders of the restore; mode 0600
+HOME/restoring.json (mode 0600) records the group, topology, backup, group identity and folders. The steps are:
 
-    drafts written ──journal written──> published one by one ──journal removed──> done
-                                          │ interrupted: the same restore continues, with the same life
-                                          └ given up: what it published is removed, if no node started on it
+    write temporary folders -> write the journal -> rename the folders one by one -> delete the journal
 
-The rule: the journal is durable before the first folder gets its name, and is removed after the last folder has its
-name. While it is there, some nodes may hold the group and others may be empty, so none of them may start
-(`unfinished_restore`).
+While the journal exists, some nodes may have the restored data and others may be empty, so no node may start
+(`unfinished_restore`). Repeating the restore resumes it with the same group identity. Abandoning the restore
+deletes the renamed folders, provided that no node has started on them.
 """
 
 import json
@@ -28,20 +26,19 @@ JOURNAL_NAME = "restoring.json"
 
 @dataclass(frozen=True, slots=True)
 class Restoring:
-    """A restore into a local cluster."""
+    """The journal's content: a restore into a local cluster."""
 
     group: str
     topology: str
-    #: The backup: its path, and `Backup.checksum`.
+    #: The path and `Backup.checksum` of the backup.
     file: str
     checksum: int
-    #: The life of the group that begins.
+    #: The new group identity.
     life: str
-    #: Node id to the folder of its group, relative to the home.
+    #: The group's folder on each node, by node id and relative to the home folder.
     folders: Mapping[str, str]
 
     def is_of(self, *, group: str, topology: str, checksum: int) -> bool:
-        """Whether it is that restore."""
         return (self.group, self.topology, self.checksum) == (group, topology, checksum)
 
     def __str__(self) -> str:
@@ -53,7 +50,7 @@ class Restoring:
 
 
 def unfinished_restore(home_root: Path) -> str | None:
-    """Why no node of this home may start, in words; None if no restore was interrupted."""
+    """Returns an error message if an interrupted restore prevents nodes from starting, otherwise None."""
     try:
         under_way = read_journal(home_root)
     except ClusterError as error:
@@ -62,7 +59,7 @@ def unfinished_restore(home_root: Path) -> str | None:
 
 
 def restores_into(home_root: Path, topology: str) -> bool:
-    """Whether a restore into this topology, or into an unknown one, was interrupted."""
+    """Returns True if a restore into this topology was interrupted, or if the journal is unreadable."""
     try:
         under_way = read_journal(home_root)
     except ClusterError:
@@ -71,7 +68,7 @@ def restores_into(home_root: Path, topology: str) -> bool:
 
 
 def read_journal(home_root: Path) -> Restoring | None:
-    """The restore that is under way; None if none is."""
+    """Returns the unfinished restore, or None if there is no journal."""
     path = home_root / JOURNAL_NAME
     try:
         restoring = Restoring(**json.loads(path.read_text(encoding="utf-8")))
@@ -87,18 +84,18 @@ def read_journal(home_root: Path) -> Restoring | None:
 
 
 def write_journal(home_root: Path, restoring: Restoring) -> None:
-    """Note durably that this restore is under way. Raises OSError."""
+    """Writes the journal durably. Raises OSError."""
     write_file(home_root / JOURNAL_NAME, json.dumps(asdict(restoring)) + "\n", mode=0o600)
     RealFiles().sync_directory(home_root)
 
 
 def remove_journal(home_root: Path) -> None:
-    """Note durably that no restore is under way any more. Raises OSError."""
+    """Deletes the journal durably. Raises OSError."""
     (home_root / JOURNAL_NAME).unlink(missing_ok=True)
     RealFiles().sync_directory(home_root)
 
 
 def remove_drafts(home_root: Path) -> None:
-    """Remove what interrupted restores have written and not published. The caller must hold the home exclusively."""
+    """Deletes the temporary folders of interrupted restores. The caller must hold the home lock."""
     for draft in home_root.glob(f"*/*/data/*{RESTORING_SUFFIX}"):
         shutil.rmtree(draft, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Bringing a cluster up and taking it down, and finding the one that is up."""
+"""Implements `mufakat up` and `mufakat down`, and selects the backend of a cluster."""
 
 import contextlib
 import os
@@ -25,19 +25,19 @@ from mufakat_server.services.launcher.wiping import wipe_nodes
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What the caller of `up` asked for. None: as the cluster ran last."""
+    """The options of `up`. None selects the value of the last run."""
 
-    #: If it never ran: the first of `TOPOLOGIES`.
+    #: For a new cluster, the default is the first of `TOPOLOGIES`.
     topology: str | None = None
-    #: "local" or "docker"; if it never ran: the one that is possible.
+    #: "local" or "docker". For a new cluster, the default is Docker if it is available.
     mode: str | None = None
     port_offset: int | None = None
 
     def record(self, last: Record | None, mode: str, *, stored: str = "") -> Record:
-        """How the cluster shall run, in that mode.
+        """Combines these options with the options of the last run.
 
         Args:
-            stored: the topology that has data, if it is exactly one.
+            stored: the only topology that has data, or "". Used if there is no last run.
         """
         topology = self.topology or (last.topology if last else stored or next(iter(TOPOLOGIES)))
         offset = self.port_offset if self.port_offset is not None else last.port_offset if last else 0
@@ -46,7 +46,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What the commands use around them; tests bring their own."""
+    """The external dependencies of the commands. Tests replace them."""
 
     home: Home
     environ: Mapping[str, str]
@@ -59,11 +59,11 @@ class Surroundings:
         return cls(Home.from_environ(os.environ), os.environ)
 
     def backend(self, cluster: Cluster) -> Backend:
-        """The backend with which a cluster runs, or ran last."""
+        """Returns the backend for the mode of the cluster's current or last run."""
         record = cluster.record
         assert record is not None
         if not cluster.id and (tokens := self.environ.get(TOKENS_VARIABLE)):
-            # Its nodes have them from the environment, like the commands of their release.
+            # Release fc3f489 stored no settings. Its nodes and its CLI read the tokens from the environment.
             cluster = replace(cluster, settings={TOKENS_VARIABLE: tokens, **cluster.settings})
         if record.mode == "local":
             return LocalBackend(self.home, cluster, environ=self.environ, command=self.serve_command)
@@ -73,11 +73,14 @@ class Surroundings:
         return DockerBackend(self.home, cluster, engine, environ=self.environ)
 
     def require_backend(self) -> Backend:
-        """The cluster that is up."""
+        """Returns the backend of the running cluster. Raises NoCluster if no cluster is up."""
         return self.backend(self.home.require_cluster())
 
     def settled(self, cluster: Cluster) -> Cluster:
-        """The cluster as its nodes shall be started: with its settings. The environment must not differ from them."""
+        """Returns the cluster with the id and settings to start nodes with, and ensures that it has a secret.
+
+        Fails if a restore is unfinished, or if the environment contradicts the stored settings.
+        """
         unfinished = unfinished_restore(self.home.root)
         if unfinished is not None:
             raise ClusterError(unfinished)
@@ -96,11 +99,11 @@ class Surroundings:
 
 
 def choose_mode(surroundings: Surroundings, asked: str | None, last: str | None = None) -> str:
-    """Which mode to use; this also prints it, with the reason.
+    """Selects Docker or local mode, and prints the choice with its reason.
 
     Args:
-        asked: the mode that the caller asked for.
-        last: the mode in which the cluster ran before: its data is there.
+        asked: the value of `--mode`.
+        last: the mode of the last run, in which the cluster's data is stored.
     """
     wanted, why = asked or last, "as asked" if asked else "as before"
     if wanted == "local":
@@ -122,7 +125,7 @@ def choose_mode(surroundings: Surroundings, asked: str | None, last: str | None 
 
 
 def check_processes_possible() -> None:
-    """Check that a node can be a process of this system."""
+    """Raises ClusterError if this operating system cannot run a node as a process."""
     if not process_file.is_possible():
         raise ClusterError(
             "Nodes run as processes on Linux and macOS only. On Windows, use Docker (`cd docker`, then "
@@ -131,7 +134,7 @@ def check_processes_possible() -> None:
 
 
 def up(surroundings: Surroundings, request: Request) -> Backend:
-    """Bring a cluster up and wait until all of it is ready."""
+    """Starts the cluster and waits until all nodes are ready."""
     home = surroundings.home
     with home.exclusive():
         cluster = surroundings.settled(home.cluster() or home.begin())
@@ -159,7 +162,7 @@ def _up_anew(surroundings: Surroundings, cluster: Cluster, request: Request) -> 
 
 
 def _prepared(surroundings: Surroundings, cluster: Cluster, request: Request, mode: str) -> Backend:
-    """The backend of the cluster as it shall run, after a check that nothing is in its way."""
+    """Returns a backend that is ready to start. A new cluster falls back to local mode if the build fails."""
     record = request.record(cluster.record, mode, stored=surroundings.home.stored_topology())
     wanted = replace(cluster, record=record, state=STARTING)
     backend = surroundings.backend(wanted)
@@ -179,9 +182,10 @@ def _prepared(surroundings: Surroundings, cluster: Cluster, request: Request, mo
 
 
 def _start(home: Home, backend: Backend) -> None:
-    """Start the nodes that do not run. Before the first one starts, write down that they are being started, and after
-    the last that they were started. So `down` finds what an interrupted `up` left behind, and the next `up`
-    continues."""
+    """Starts the nodes that are not running.
+
+    The state STARTING is saved first, so that `down` can clean up after an interruption and `up` can resume.
+    """
     home.keep(replace(backend.cluster, state=STARTING))
     echo(f"Starting {len(backend.topology.nodes)} nodes ({backend.topology.name} topology).")
     backend.start_all()
@@ -189,7 +193,7 @@ def _start(home: Home, backend: Backend) -> None:
 
 
 def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
-    """Warn if the cluster will not find what was stored before."""
+    """Warns if the cluster has data in the other mode, which it will not see in this mode."""
     folder = home.root / backend.topology.name
     if backend.mode == "docker" and any(folder.glob("*/data/*/")):
         echo(
@@ -205,7 +209,7 @@ def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
 
 
 def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) -> Backend:
-    """`up` if a cluster is recorded already: the same one is fine, anything else is in the way."""
+    """Handles `up` for a cluster that is already up. Raises Conflict if the requested options differ."""
     record = cluster.record
     assert record is not None
     wanted = request.record(record, request.mode or record.mode)
@@ -244,7 +248,7 @@ def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) ->
 
 
 def down(surroundings: Surroundings, *, wipe: bool) -> None:
-    """Stop every node that runs here; with `wipe`, delete what the cluster stored, even if it is down already."""
+    """Stops all nodes. With `wipe`, also deletes the cluster's data, even if the cluster is already down."""
     home = surroundings.home
     if not home.root.is_dir():
         home.require_cluster()
@@ -270,7 +274,8 @@ def down(surroundings: Surroundings, *, wipe: bool) -> None:
             end_unknown(home, surroundings.environ)
         home.note_down()
         if not cluster.id:
-            # What fc3f489 wrote says "up" as long as it is there. On a full disk it stays, and the next `up` goes on.
+            # A cluster.json from release fc3f489 always means "up", so convert it. If the disk is full, the old
+            # file stays and the next `up` restarts the nodes.
             with contextlib.suppress(OSError):
                 home.keep(replace(cluster, state=DOWN))
         if wipe:
@@ -284,8 +289,10 @@ def down(surroundings: Surroundings, *, wipe: bool) -> None:
 
 
 def _down_unrecorded(surroundings: Surroundings, *, wipe: bool, is_known: bool) -> None:
-    """`down` if nothing says what ran: it finds the running nodes by their data. A cluster that never ran has
-    settings."""
+    """Handles `down` when no run is recorded, by finding running nodes through their data directories.
+
+    `is_known` is True if cluster.json exists: a cluster that has never run can have settings to wipe.
+    """
     home = surroundings.home
     ended = end_unknown(home, surroundings.environ)
     stored = [name for name in TOPOLOGIES if (home.root / name).exists()]
@@ -300,7 +307,7 @@ def _down_unrecorded(surroundings: Surroundings, *, wipe: bool, is_known: bool) 
 
 
 def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
-    """End every node that runs on a data directory of this home; returns which."""
+    """Stops every node that runs on a data directory in this home, and returns their names."""
     cluster = replace(new_cluster(), record=Record("local", next(iter(TOPOLOGIES))))
     ended = LocalBackend(home, cluster, environ=environ).end_leftovers()
     for name in ended:
@@ -309,7 +316,7 @@ def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
 
 
 def _forget(home: Home, cluster: Cluster, backend: Backend) -> None:
-    """Forget a wiped cluster, unless there is data of its other topology."""
+    """Deletes the description of a wiped cluster, unless another topology still has data."""
     if restores_into(home.root, backend.topology.name):
         remove_journal(home.root)
     if backend.has_data():

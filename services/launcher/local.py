@@ -1,9 +1,7 @@
-"""Local mode: one detached process for each node, on this machine.
+"""Implements local mode, which runs each node as a detached process on this host.
 
-There is no supervisor process. A command that needs to know whether a node runs looks at its data directory, which
-the process holds as long as it lives (`services.process_file`). So nothing restarts a node that was killed,
-there is no supervisor that could crash, and commands find a node by its data, whatever happened to the command that
-started it.
+There is no supervisor, so a killed node is not restarted. A node's process holds a lock on its data directory
+(`services.process_file`). Commands use that lock to find the node, even if the command that started it crashed.
 """
 
 import contextlib
@@ -28,15 +26,15 @@ from mufakat_server.services.launcher.wiping import holds_anything, wipe_nodes
 from mufakat_server.services.process_file import ProcessFile, look_any_release, reserve, runs_version0
 from mufakat_server.services.version0 import pid_files
 
-#: The nodes of a local cluster listen here and nowhere else.
+#: The nodes of a local cluster listen only on this address.
 LOCAL_HOST = "127.0.0.1"
 
-#: The command that starts a node's process. What lies in the folder where it is called is not imported.
+#: The command that starts a node. `-P` prevents imports from the working directory.
 SERVE_COMMAND = (sys.executable, "-P", "-m", "mufakat_server.services.cli", "serve")
 
 
 class LocalBackend(Backend):
-    """The nodes of one cluster as processes, with all their files under one home folder."""
+    """Runs the nodes of one cluster as processes, with all their files in the home folder."""
 
     mode = "local"
     host = LOCAL_HOST
@@ -56,11 +54,11 @@ class LocalBackend(Backend):
         return self._home.node_folder(self.topology, node)
 
     def data_dir(self, node: Node) -> Path:
-        """Where the node keeps its log and snapshots."""
+        """Returns the directory with the node's Raft logs and snapshots."""
         return Path(node.data_dir) if node.data_dir else self._folder(node) / "data"
 
     def log_path(self, node: Node) -> Path:
-        """The file that the node logs to; it also gets everything else that the node writes to its output."""
+        """Returns the node's log file, which also receives its stdout and stderr."""
         return self._folder(node) / "node.log"
 
     def prepare(self) -> None:
@@ -69,8 +67,10 @@ class LocalBackend(Backend):
         check_ports(LOCAL_HOST, [(port, node) for node in missing for port in (node.client_port, node.peer_port)])
 
     def node_environ(self, node: Node) -> dict[str, str]:
-        """The environment of a node's process: the caller's, the settings of the cluster, and who the node is. No
-        setting of the caller reaches it (`services.launcher.settings`)."""
+        """Returns the environment of a node's process.
+
+        The cluster's settings replace all MUFAKAT_ variables of the caller (`services.launcher.settings`).
+        """
         companions = self.topology.companions(node)
         of_the_caller = {name: text for name, text in self._environ.items() if not name.startswith(VARIABLE_PREFIX)}
         return {
@@ -91,9 +91,11 @@ class LocalBackend(Backend):
         }
 
     def _joins(self, node: Node) -> bool:
-        """Whether the node must not begin a group: it was added to one, or its disk is empty and another one here is
-        not. Two nodes that have lost their disks would be a majority, and would begin without the data that the third
-        still holds."""
+        """Returns True if the node must join its groups instead of bootstrapping them.
+
+        This applies to an added node, and to a node with an empty disk whose peers have data. Otherwise two nodes
+        that lost their disks could form a majority and start without the data of the third.
+        """
         if node.id in self.topology.added:
             return True
         others = [other for other in self.topology.nodes if other.groups == node.groups and other != node]
@@ -115,7 +117,7 @@ class LocalBackend(Backend):
         folder = self._folder(node)
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            # From here on somebody holds the data directory: we, then the process, even if we are killed in between.
+            # The child inherits this lock, so the directory stays locked even if this command is killed.
             lock = _reserved(self.data_dir(node))
         except DataDirectoryInUse as error:
             raise Conflict(
@@ -142,7 +144,7 @@ class LocalBackend(Backend):
         except OSError as error:
             return NodeProcess(None, "unknown", in_words(error))
         if seen.is_held:
-            # The note may name another process than the one that holds the directory.
+            # The PROCESS file may be stale and name a process other than the lock holder.
             is_its = seen.record is not None and start_mark(seen.record.pid) == seen.record.started
             return NodeProcess(seen.record.pid if seen.record and is_its else None, "running")
         return NodeProcess(None, "dead" if seen.is_left_behind else "stopped")
@@ -154,7 +156,7 @@ class LocalBackend(Backend):
         return f"{LOCAL_HOST}:{node.client_port}"
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # A copy of this home has the same id, and may have been started on the same ports.
+        # A copy of this home has the same cluster id and may run on the same ports.
         is_here = node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
         return is_here or not self.says_cluster(node)
 
@@ -171,11 +173,11 @@ class LocalBackend(Backend):
     def kill(self, node: Node) -> None:
         process = self._holder(node)
         if process is not None:
-            # Its note stays, so that the node is shown as dead, not as stopped.
+            # The PROCESS file is left unchanged, so the node is shown as dead instead of stopped.
             kill_all([process])
 
     def end_all(self) -> None:
-        # All at the same time: if they stopped one after the other, they would elect leaders and lose them again.
+        # Stop the nodes concurrently. Stopping them one by one would cause needless elections.
         found, problems = self._running()
         for name in sorted(end_all(found, grace_seconds=STOP_GRACE_SECONDS)):
             echo(f"{name} did not stop within {STOP_GRACE_SECONDS:.0f} s and was killed.")
@@ -195,8 +197,10 @@ class LocalBackend(Backend):
         return names
 
     def _running(self) -> tuple[dict[str, Process], list[str]]:
-        """Every process that holds a data directory of this home or of an added node, by the node's id, or by its
-        topology and id if the topology is another one; and why some directories cannot be read."""
+        """Returns the processes that hold a data directory, by node name, and the errors from unreadable ones.
+
+        A node of another topology is named like `combined/node1`.
+        """
         found, problems = {}, []
         for folder, name in self._data_dirs().items():
             try:
@@ -211,7 +215,7 @@ class LocalBackend(Backend):
         return found, problems
 
     def _data_dirs(self) -> dict[Path, str]:
-        """Every data directory that exists, and the name of its node."""
+        """Returns the node name for each data directory of this home or of an added node."""
         others = {
             folder: f"{folder.parent.parent.name}/{folder.parent.name}" for folder in self._home.data_folders()
         }
@@ -231,9 +235,9 @@ class LocalBackend(Backend):
         return holder(self.data_dir(node))
 
     def _note_stopped(self, node: Node) -> None:
-        """Note that the node was stopped, so that it is not shown as dead, if it could not note that itself."""
+        """Records a clean stop for a node that could not record it, so that the node is not shown as dead."""
         data_dir = self.data_dir(node)
-        # If this cannot be written, or somebody has started the node meanwhile, its real state is shown.
+        # If the write fails or the node has been restarted, `status` shows the actual state.
         with contextlib.suppress(OSError, DataDirectoryInUse):
             if look_any_release(data_dir).is_left_behind:
                 lock = _reserved(data_dir)
@@ -255,12 +259,12 @@ class LocalBackend(Backend):
 
 
 def _reserved(data_dir: Path) -> ProcessFile:
-    """The lock of a node that does not run, and no note about its last process. Raises as `reserve`."""
+    """Locks a stopped node's data directory and deletes its old pid file. Raises the errors of `reserve`."""
     lock = reserve(data_dir)
     pid_files.forget(data_dir)
     return lock
 
 
 def _addresses(nodes: Iterable[Node]) -> str:
-    """As the settings name nodes: `node1=127.0.0.1:8000,...`."""
+    """Formats nodes as in MUFAKAT_CLUSTER: `node1=127.0.0.1:8000,...`."""
     return ",".join(f"{node.id}={LOCAL_HOST}:{node.client_port}" for node in nodes)

@@ -1,32 +1,31 @@
-"""The end of a log file and the lines that are added to it, also while it rolls over (common/log_file.py).
+"""Reads the end of a log file and follows it across rotations (`common.log_file`), like `tail -F`.
 
-The rule of the file: read an open file to its end before you open the next one. So a roll-over loses nothing; only
-two of them between two looks could.
+The old file is read to its end before the new one is opened. Lines are lost only if the log rotates twice between
+two reads.
 """
 
 import os
 from pathlib import Path
 from typing import BinaryIO
 
-#: How much of a file's end is read to find its last lines; four times as much if they are not in it, and so on.
+#: Initial number of bytes to read from the end of a file. Multiplied by four until enough lines are found.
 TAIL_BYTES = 256 * 1024
 
-#: Most bytes of one line; a longer one is shown in pieces.
+#: A longer line is split into pieces.
 LINE_BYTES_MAX = 1 << 20
 
 
 class LogTail:
-    """Reads one log that another process writes. A log that is not there yet counts as empty."""
+    """Reads a log file that another process writes. A missing file counts as empty."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._file: BinaryIO | None = None
-        #: The beginning of a line whose end has not been written yet.
+        #: The last line, while its newline has not been written yet.
         self._begun = b""
 
     def last_lines(self, count: int) -> list[str]:
-        """The last whole lines, also of the older file if the new one has too few. Call it first; `new_lines`
-        continues after them."""
+        """Returns the last `count` complete lines, using the rotated file if needed. Call before `new_lines`."""
         lines: list[str] = []
         if self._open():
             assert self._file is not None
@@ -36,18 +35,18 @@ class LogTail:
         return lines[-count:] if count else []
 
     def rest(self) -> list[str]:
-        """The last line if it has no end: a writer's last words."""
+        """Returns and consumes the unterminated last line, if there is one."""
         rest, self._begun = self._begun, b""
         return [_text(rest)] if rest else []
 
     def new_lines(self) -> list[str]:
-        """The whole lines that were added since."""
+        """Returns the complete lines that were added since the last call."""
         if not self._open():
             return []
         assert self._file is not None
         lines = self._read_on(self._file)
         if self._was_replaced(self._file):
-            # Read once more, for lines that were written between the first read and the roll-over.
+            # Read again: lines may have been written between the first read and the rotation.
             lines += [*self._read_on(self._file), *self.rest()]
             self.close()
             lines += self.new_lines()
@@ -67,9 +66,9 @@ class LogTail:
         return True
 
     def _read_on(self, file: BinaryIO) -> list[str]:
-        """What was added to an open file."""
+        """Returns the complete lines after the current file position."""
         if os.fstat(file.fileno()).st_size < file.tell():
-            file.seek(0)  # emptied by somebody
+            file.seek(0)  # the file was truncated
             self._begun = b""
         return self._split(file.read())
 
@@ -85,7 +84,7 @@ class LogTail:
         try:
             there = os.stat(self._path)
         except FileNotFoundError:
-            return False  # in the middle of a roll-over, or deleted: the next look tells
+            return False  # being rotated or deleted; check again on the next read
         return not os.path.samestat(there, os.fstat(file.fileno()))
 
 
@@ -98,8 +97,10 @@ def _lines_of_older(path: Path, count: int) -> list[str]:
 
 
 def _end_of(file: BinaryIO, count: int) -> bytes:
-    """The last lines of a file, at least `count` if there are so many, and an unfinished line after them. The file's
-    position is then at the end of that."""
+    """Returns the end of a file with at least `count` complete lines, or the whole file if it has fewer.
+
+    The result includes an unterminated last line. The file position is left at the end of the result.
+    """
     size, read_bytes = file.seek(0, os.SEEK_END), TAIL_BYTES
     while True:
         start = file.seek(max(0, size - read_bytes))

@@ -1,11 +1,10 @@
-"""The logs of several nodes as one, in the order of time, for people or as JSON.
+"""Merges the logs of several nodes by time, and prints them as text or JSON.
 
     2026-11-27 23:11:02.123 node1  warning  peer unreachable  peer=node2
                             node1           Fatal Python error: Aborted
 
-The rule of the file: a line that is not a JSON object (the interpreter's own words) is shown as it is, and stays
-after the line that the same node wrote before it. Some lines have texts of clients, so characters that could control
-a terminal are escaped.
+A line that is not a JSON object, such as interpreter output, is printed unchanged after the node's previous line.
+Terminal control characters in fields are escaped, because fields can contain text from clients.
 """
 
 import json
@@ -17,10 +16,10 @@ from typing import Any, TextIO
 
 from mufakat_cli.showing import visible
 
-#: Earlier than any line.
+#: Sorts before every timestamp.
 _NEVER = datetime.min.replace(tzinfo=UTC)
 
-#: Fields that have a column of their own, or that nobody needs.
+#: Fields that are not printed as name=value, because they have their own column or are hidden.
 _COLUMNS = frozenset({"timestamp", "level", "event", "node", "logger", "exception"})
 
 _LEVEL_WIDTH = len("critical")
@@ -38,13 +37,13 @@ _LEVEL_COLOURS = {
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line of one node."""
+    """One line of a node's log."""
 
     node_id: str
     raw: str
-    #: Its JSON object; None if it is not one.
+    #: The parsed line, or None if it is not a JSON object.
     fields: dict[str, Any] | None
-    #: When it was written; None if it does not say.
+    #: None if the line has no timestamp.
     written: datetime | None
 
     @classmethod
@@ -55,8 +54,7 @@ class Line:
 
 
 def by_time(logs: Mapping[str, Sequence[str]]) -> list[Line]:
-    """The lines of all nodes (id to lines, in the order in which that node wrote them) as one log. A node's own lines
-    never change their order, even if its clock was set back."""
+    """Merges the logs (lines by node id) by time. Each node's lines keep their order, even if its clock jumped."""
     placed = []
     for node_id, raws in logs.items():
         latest = _NEVER
@@ -69,17 +67,17 @@ def by_time(logs: Mapping[str, Sequence[str]]) -> list[Line]:
 
 
 def wants_colours(stream: TextIO, environ: Mapping[str, str]) -> bool:
-    """Whether to use colours: on a terminal that supports them, unless NO_COLOR is set."""
+    """Returns True if `stream` is a terminal that supports colours and NO_COLOR is not set."""
     return stream.isatty() and not environ.get("NO_COLOR") and environ.get("TERM") != "dumb"
 
 
 class LogView:
-    """How lines are shown.
+    """Formats and prints log lines.
 
     Args:
-        node_ids: the nodes that may have lines, for the width of their column.
-        as_json: one JSON object in each line, with the node in it.
-        stream: where the lines go; by default standard output.
+        node_ids: the ids that determine the width of the node column.
+        as_json: print one JSON object per line, including the node id.
+        stream: defaults to standard output.
     """
 
     def __init__(
@@ -91,11 +89,7 @@ class LogView:
         self._stream = stream or sys.stdout
 
     def show(self, lines: Iterable[Line]) -> None:
-        """Print them.
-
-        Raises:
-            BrokenPipeError: nobody reads the output.
-        """
+        """Prints the lines. Raises BrokenPipeError if the reader has closed the pipe."""
         encoding = self._stream.encoding or "utf-8"
         for line in lines:
             text = self.render(line)
@@ -103,7 +97,7 @@ class LogView:
         self._stream.flush()
 
     def render(self, line: Line) -> str:
-        """One line as text; it becomes several lines if it has a traceback."""
+        """Formats one log line. The result has several lines if it includes a traceback."""
         if self._as_json:
             return _as_json(line)
         fields = line.fields
@@ -161,7 +155,7 @@ def _as_json(line: Line) -> str:
 
 
 def _shown(value: Any) -> str:
-    """A value as shown after its name: plain if it is one word, else as JSON."""
+    """Formats a field value: a single word is unchanged, and anything else becomes JSON."""
     if isinstance(value, str) and value and value.isprintable() and " " not in value and '"' not in value:
         return value
     return visible(json.dumps(value, ensure_ascii=False))

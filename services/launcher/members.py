@@ -1,7 +1,7 @@
-"""Ask a running cluster who its members are, and add or remove some.
+"""Implements `member list`, `member add`, `member remove` and `scale`.
 
-A node that is added without an address is started here, beside the others, and the commands manage it from then on
-like them. They also manage a node that was started by hand on this machine and then added.
+A node that is added without an address is started on this host and then managed like the other nodes. The launcher
+also manages a node that was started manually on this host and then added.
 """
 
 import itertools
@@ -23,10 +23,10 @@ from mufakat_server.services.launcher.redis_ports import redis_port
 from mufakat_server.services.launcher.topology import PORT_MAX, Node
 from mufakat_server.services.launcher.waiting import let_end, looks, wait_live, wait_votes
 
-#: How long a node that was started by hand may take to learn its cluster from its leader.
+#: Time that a manually started node may take to learn the cluster id from its leader.
 LEARN_SECONDS_MAX = 5.0
 
-#: Most nodes that `scale` gives a group: each write goes to all of them, and nine survive the loss of four.
+#: Maximum group size for `scale`. Every write goes to all nodes, and nine nodes already tolerate four failures.
 NODES_MAX = 9
 
 HEADINGS = ("GROUP", "MEMBER", "ADDRESS", "ROLE", "LEADER")
@@ -34,26 +34,26 @@ HEADINGS = ("GROUP", "MEMBER", "ADDRESS", "ROLE", "LEADER")
 
 @dataclass(frozen=True, slots=True)
 class Whom:
-    """Which nodes a command speaks to, and about what."""
+    """The `--node` and `--group` options of a membership command."""
 
-    #: host:port of one node of any cluster; empty: the nodes of the cluster that is up here.
+    #: host:port of a node of any cluster. If empty, the local cluster is used.
     address: str = ""
-    #: The group; None: all groups of the nodes asked.
+    #: None selects all groups of the nodes.
     group: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Audience:
-    """Nodes that can answer for each other, in the order in which to ask them."""
+    """The addresses of equivalent nodes, in the order in which a request tries them."""
 
     addresses: tuple[tuple[str, int], ...]
-    #: The group to name in the request; None: all groups of the nodes.
+    #: The `group` parameter of the request. None selects all groups of the nodes.
     group: str | None
     access: Access
 
 
 def list_members(surroundings: Surroundings, whom: Whom) -> str:
-    """A table of the members of the groups."""
+    """Returns a table with the members of each group."""
     rows: list[tuple[str, ...]] = []
     for audience in _audiences(surroundings, whom):
         path = "/admin/members" + (f"?group={audience.group}" if audience.group else "")
@@ -66,7 +66,7 @@ def list_members(surroundings: Surroundings, whom: Whom) -> str:
 
 
 def add_member(surroundings: Surroundings, whom: Whom, member: str, address: str) -> None:
-    """Add a server, as a learner until it has caught up. Without an address, start it here first."""
+    """Adds a server, which is a learner until it has caught up. Without an address, starts it on this host."""
     _check_id(member)
     if address:
         there = ask_health(*address_of(address))
@@ -85,9 +85,9 @@ def add_member(surroundings: Surroundings, whom: Whom, member: str, address: str
 
 
 def remove_member(surroundings: Surroundings, whom: Whom, member: str) -> None:
-    """Remove a server, and stop it if `add_member` started it here."""
+    """Removes a server, and stops it if `add_member` started it."""
     _check_id(member)
-    # Where an interrupted command left it behind, it is no member.
+    # After an interrupted command, the node may still run although it is not a member.
     if not whom.address and _stop_added(surroundings, member):
         return
     _change(surroundings, whom, member, "remove")
@@ -100,8 +100,10 @@ def remove_member(surroundings: Surroundings, whom: Whom, member: str) -> None:
 
 
 def scale(surroundings: Surroundings, group: str, count: int) -> None:
-    """Add nodes, or remove those that were added, one after the other, until a group has `count` members, all of them
-    voters. Interrupted, it can be called again. The group never waits for a new node, which is a learner at first."""
+    """Adds nodes, or removes added nodes, one at a time until the group has `count` voters.
+
+    An interrupted call can be repeated. A new node starts as a learner, so it never delays the group.
+    """
     backend = surroundings.require_backend()
     least = sum(node.id not in backend.topology.added for node in backend.topology.members(group))
     if not least <= count <= NODES_MAX:
@@ -109,11 +111,11 @@ def scale(surroundings: Surroundings, group: str, count: int) -> None:
             f"The group {group} can have {least} to {NODES_MAX} nodes, not {count}. (`mufakat member remove` also "
             "removes one that it began with.)"
         )
-    # Where all nodes carry the same groups, a new one joins all of them.
+    # If all nodes host the same groups, a new node joins all of these groups.
     is_alone = len({node.groups for node in backend.topology.nodes}) > 1
     whom, groups = Whom(group=group if is_alone else None), [group] if is_alone else backend.topology.groups()
     for seat in cluster_view_of(backend, group).seats:
-        # What an interrupted command left behind runs and is no member, or is one of some groups only.
+        # Clean up after an interrupted command: an added node may be a member of no group, or of only some.
         if seat.node.id not in backend.topology.added or _stop_added(surroundings, seat.node.id):
             continue
         if len({seat.memberships.get(each, "none") != "none" for each in groups}) > 1:
@@ -137,7 +139,7 @@ def scale(surroundings: Surroundings, group: str, count: int) -> None:
 
 
 def _free_id(backend: Backend, group: str) -> str:
-    """The next id after the pattern of the group's first node: queue4 beside queue1."""
+    """Returns the first unused id with the prefix of the group's first node, for example queue4."""
     taken = {node.id for node in backend.topology.nodes}
     prefix = backend.topology.members(group)[0].id.rstrip("0123456789")
     return next(name for number in itertools.count(1) if (name := f"{prefix}{number}") not in taken)
@@ -151,12 +153,12 @@ def _check_id(member: str) -> None:
 
 
 def _managed(backend: Backend, member: str) -> Node | None:
-    """The node of that id, if it is managed here."""
+    """Returns the managed node with this id, or None."""
     return next((node for node in backend.topology.nodes if node.id == member), None)
 
 
 def _check_carries(surroundings: Surroundings, whom: Whom, member: str) -> None:
-    """Check that a node that is managed here carries the group."""
+    """Raises UsageError if the node is managed by the launcher but does not host the requested group."""
     known = _managed(surroundings.require_backend(), member)
     if known is not None and whom.group is not None and whom.group not in known.groups:
         groups = ", ".join(known.groups)
@@ -164,8 +166,7 @@ def _check_carries(surroundings: Surroundings, whom: Whom, member: str) -> None:
 
 
 def _stop_added(surroundings: Surroundings, member: str) -> bool:
-    """Stop and forget a node that `add_member` started, unless it is still a member of a group; False if `add_member`
-    did not start it."""
+    """Stops and forgets a node that `add_member` started and that is in no group. Returns True if it did so."""
     home = surroundings.home
     with home.exclusive():
         cluster = home.require_cluster()
@@ -183,7 +184,7 @@ def _stop_added(surroundings: Surroundings, member: str) -> bool:
 
 
 def _start_here(surroundings: Surroundings, whom: Whom, member: str) -> str:
-    """Start a node with this id beside the others, on the next free port; returns its address."""
+    """Starts a node with this id on this host, on the next free port. Returns its address."""
     home = surroundings.home
     if whom.address:
         raise UsageError(f"Where is {member}? `mufakat member add {member} HOST:PORT`.")
@@ -197,7 +198,7 @@ def _start_here(surroundings: Surroundings, whom: Whom, member: str) -> str:
             assert cluster.record is not None
             stored = replace(node, client_port=node.client_port - cluster.record.port_offset)
             cluster = cluster.with_added_here((*cluster.added_here(), stored))
-            # Before it starts: the node is then known, whatever happens to this command.
+            # Save the node before starting it, so that it is known even if this command is interrupted.
             home.keep(cluster)
             backend = surroundings.backend(cluster)
         let_end(backend, [node])
@@ -209,7 +210,7 @@ def _start_here(surroundings: Surroundings, whom: Whom, member: str) -> str:
 
 
 def _new_node(backend: Backend, group: str | None, member: str) -> Node:
-    """A new node beside those that carry the group: the same groups, the next port."""
+    """Returns a new node with the next free port. It hosts the same groups as the other nodes of `group`."""
     nodes = backend.topology.nodes
     kinds = {node.groups for node in nodes if group is None or group in node.groups}
     if len(kinds) != 1:
@@ -229,12 +230,11 @@ def _new_node(backend: Backend, group: str | None, member: str) -> Node:
 
 
 def _ports(backend: Backend, node: Node) -> tuple[int, ...]:
-    """All ports of a node."""
     return tuple(filter(None, (node.client_port, node.peer_port, redis_port(backend.cluster, node))))
 
 
 def _look_after(surroundings: Surroundings, member: str) -> None:
-    """Remember a member on this machine that was started in another way, so that `down` finds it."""
+    """Records a member that was started manually on this host, so that `down` stops it too."""
     with surroundings.home.exclusive():
         cluster = surroundings.home.require_cluster()
         backend = surroundings.backend(cluster)
@@ -250,7 +250,7 @@ def _look_after(surroundings: Surroundings, member: str) -> None:
 
 
 def _change(surroundings: Surroundings, whom: Whom, member: str, action: str, **how: str) -> bool:
-    """Add or remove a member; False if nothing had to be changed."""
+    """Adds or removes a member. Returns False if the membership was already as requested."""
     audiences = list(_audiences(surroundings, whom, member))
     if len(audiences) > 1:
         raise UsageError(f"Which service's nodes is {member} one of? Say it with `--group lock|queue|cache`.")
@@ -263,7 +263,7 @@ def _change(surroundings: Surroundings, whom: Whom, member: str, action: str, **
 
 
 def _audiences(surroundings: Surroundings, whom: Whom, member: str = "") -> Iterator[Audience]:
-    """Whom to ask: the named node, or the running nodes that really belong to the cluster here."""
+    """Yields the nodes to send a request to: the node of `--node`, or the local cluster's responding nodes."""
     if whom.address:
         address, access = access_to(whom.address, surroundings.environ)
         yield Audience((address,), whom.group, access)
@@ -274,7 +274,7 @@ def _audiences(surroundings: Surroundings, whom: Whom, member: str = "") -> Iter
         backend.topology.members(whom.group)
         yield _audience(calls, [seat for seat in now.seats if whom.group in seat.node.groups], whom.group, member)
         return
-    # Nodes with the same groups; if the member is one of them, only these.
+    # Yield one entry per set of hosted groups. For a known member, yield only the entry of its own set.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
     own = [seat.node.groups for seat in now.seats if seat.node.id == member and seat.node.groups in kinds]
     for groups in own or kinds:
@@ -286,6 +286,6 @@ def _audience(calls: Calls, seats: list[ClusterMember], group: str | None, membe
     asked = [seat for seat in seats if seat.answer is not None]
     if not asked and strangers:
         raise ClusterError(strangers[0])
-    # Ask the node that shall be removed last: it may be gone.
+    # Try the node that is being removed last, because it may have exited.
     asked.sort(key=lambda seat: seat.node.id == member)
     return Audience(tuple(calls.address(seat.node) for seat in asked), group, calls.access)

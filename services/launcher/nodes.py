@@ -1,4 +1,4 @@
-"""Commands for single nodes of a cluster that is up: start, stop, kill, kill the leader."""
+"""Implements the commands for individual nodes: `start`, `stop`, `kill` and `kill-leader`."""
 
 import time
 from collections.abc import Sequence
@@ -14,16 +14,18 @@ from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import let_end, look_while_electing, looks, wait_live
 
-#: How long the others may take to elect a leader after the leader was killed.
+#: Timeout for the election after `kill-leader`.
 NEW_LEADER_SECONDS_MAX = 30.0
 
-#: Pause between two looks for the new leader; the reported time is not more exact than this.
+#: Polling interval for the new leader. It limits the precision of the reported time.
 LEADER_POLL_SECONDS = 0.01
 
 
 def start_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
-    """Start nodes that do not run, with the settings of the cluster, and wait until each answers. A node that runs is
-    left alone. If the cluster is down, it is then up with these nodes alone."""
+    """Starts the given nodes, unless they are running, and waits until they respond.
+
+    If the cluster was down, it is marked as up, with only these nodes running.
+    """
     home = surroundings.home
     _known_cluster(home)
     with home.exclusive():
@@ -52,18 +54,18 @@ def start_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
 
 
 def _known_cluster(home: Home) -> Cluster:
-    """The cluster that is or was up."""
+    """Returns the cluster, whether it is up or down. Raises NoCluster if it has never run."""
     cluster = home.cluster()
     return cluster if cluster is not None and cluster.record is not None else home.require_cluster()
 
 
 def stop_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
-    """Stop nodes in good order: each finishes its work and hands over what it leads."""
+    """Stops nodes gracefully. Each node finishes its work and transfers its leadership."""
     _end_nodes(surroundings, node_ids, is_kill=False)
 
 
 def kill_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
-    """Kill nodes at once, as a power cut would (SIGKILL)."""
+    """Kills nodes with SIGKILL."""
     _end_nodes(surroundings, node_ids, is_kill=True)
 
 
@@ -72,7 +74,7 @@ def _end_nodes(surroundings: Surroundings, node_ids: Sequence[str], *, is_kill: 
     with surroundings.home.exclusive():
         nodes = _found(backend, node_ids)
         processes = {node.id: backend.process_of(node) for node in nodes}
-        # Also nodes about which nothing is known: the backend says that, too.
+        # Include nodes with an unknown state, so that the backend reports the problem.
         running = [node for node in nodes if processes[node.id].state not in ("stopped", "dead")]
         late: set[str] = set()
         if is_kill:
@@ -89,7 +91,7 @@ def _end_nodes(surroundings: Surroundings, node_ids: Sequence[str], *, is_kill: 
 
 
 def _found(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
-    """The nodes of these ids, each once; if needed, this asks for members beyond the topology."""
+    """Returns the nodes with these ids, without duplicates. Queries the cluster for ids outside the topology."""
     wanted = dict.fromkeys(node_ids)
     topology = backend.topology
     if set(wanted) - {node.id for node in topology.nodes}:
@@ -108,7 +110,7 @@ def _pid(process: NodeProcess) -> str:
 
 
 def kill_leader(surroundings: Surroundings, group: str) -> None:
-    """Kill the leader of a group, then tell who leads and how long the election took."""
+    """Kills the leader of a group, then prints the new leader and the duration of the election."""
     backend = surroundings.require_backend()
     found, now = look_while_electing(lambda now: now.leaders(group), backend, group)
     if not found:
@@ -127,7 +129,7 @@ def kill_leader(surroundings: Surroundings, group: str) -> None:
 
 
 def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, GroupReport]:
-    """The node that leads the group in a later term, once there is one, and what it says."""
+    """Waits for a leader with a term above `old_term`, and returns its id and status."""
     for _ in looks(NEW_LEADER_SECONDS_MAX, pause_seconds=LEADER_POLL_SECONDS):
         leading = max(cluster_view_of(backend, group).leaders(group).items(), key=_term, default=None)
         if leading and leading[1].term > old_term:

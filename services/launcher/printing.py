@@ -1,7 +1,6 @@
-"""What the commands print: tables and the progress line. (Logs of nodes are shown by `log_view`.)
+"""Prints the output of the commands: messages, tables and progress. `log_view` prints the logs of nodes.
 
-Plain text, no colours. Progress is a bar on a terminal; elsewhere it is one line from time to time. Advice names the
-program as it was called, so that it can be copied.
+The output is plain text without colours. Progress is a bar on a terminal, and an occasional line otherwise.
 """
 
 import os
@@ -14,35 +13,34 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from rich.progress import Progress
 
-#: Away from a terminal a line comes after so long, and then as often.
+#: Interval of progress lines when the output is not a terminal.
 PROGRESS_SECONDS = 5.0
-#: Columns of a bar.
 BAR_WIDTH = 20
 
 
 def program() -> str:
-    """How to call this program again from here, quoted for a shell."""
+    """Returns the shell-quoted command that runs this program from the working directory."""
     called = sys.argv[0]
     if os.path.basename(called) != "mufakat" or os.sep != "/":
-        # Shells of Windows would take a path in quotes for a text.
+        # A Windows shell would treat a quoted path as a string, not as a command.
         return "mufakat"
     return shlex.quote(min(called, os.path.relpath(called), key=len))
 
 
 def advice(text: str) -> str:
-    """The text, in which each `mufakat ...` can be copied."""
+    """Replaces `mufakat` in suggested commands with the program's path, so that users can copy the commands."""
     called = "`mufakat "
-    # Most text has none, and to look where the program is takes longer than to print a line.
+    # Check first: `program()` is slower than printing a line, and most texts suggest no command.
     return text.replace(called, f"`{program()} ") if called in text else text
 
 
 def echo(text: str) -> None:
-    """Print something for people at once."""
+    """Prints a message for the user and flushes the output."""
     print(advice(text), flush=True)
 
 
 def table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Rows under headings, each column as wide as its widest cell; no trailing blanks."""
+    """Formats a table with left-aligned columns and no trailing spaces."""
     widths = [max(len(cell) for cell in column) for column in zip(headings, *rows, strict=True)]
     lines = [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
@@ -52,18 +50,14 @@ def table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 class ProgressLine:
-    """One line that shows the progress of a longer wait."""
+    """Shows the progress of a long operation on one line."""
 
     def __init__(self) -> None:
         self._bar: Progress | None = None
         self._printed_at = time.monotonic()
 
     def update(self, text: str, share: float | None = None) -> None:
-        """Show the progress.
-
-        Args:
-            share: of the work that is done; None: nobody knows it.
-        """
+        """Shows `text`. `share` is the completed fraction of the work, or None if it is unknown."""
         now = time.monotonic()
         if sys.stdout.isatty():
             if self._bar is None:
@@ -75,14 +69,14 @@ class ProgressLine:
             self._printed_at = now
 
     def clear(self) -> None:
-        """Remove the line; the next output starts there."""
+        """Erases the progress bar."""
         if self._bar is not None:
             self._bar.stop()
             self._bar = None
 
 
 def _begun_bar() -> "Progress":
-    # Imported here: it takes a moment, and most commands need none of it.
+    # Imported lazily: `rich` is slow to import, and most commands do not need it.
     from rich.progress import BarColumn, Progress, TextColumn
     from rich.table import Column
 

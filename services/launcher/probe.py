@@ -1,6 +1,6 @@
-"""What a node says about itself. Nothing here raises because a node is away; that is an answer, too.
+"""Fetches `/health` and `/status` from a node. If the node is unreachable, the result is an error text.
 
-A node of another cluster may answer on our ports, so the caller compares the cluster's id.
+A node of another cluster may listen on the same port, so the caller must check the cluster id.
 """
 
 from msgspec import Struct, ValidationError, convert, field
@@ -8,67 +8,66 @@ from msgspec.json import Decoder
 
 from mufakat_server.services.launcher.access import PUBLIC, SILENT, UNTRUSTED, Access, call
 
-#: How long a node may take to answer before it counts as away.
+#: A node that does not respond within this time counts as unreachable.
 PROBE_TIMEOUT_SECONDS = 2.0
 
 
 class GroupReport(Struct, frozen=True):
-    """The state of one group, as one node sees it."""
+    """The state of one group, as one node reports it."""
 
     #: "leader", "follower" or "candidate".
     role: str = field(name="role_name", default="")
     term: int = 0
-    #: The leader's id, as far as the node knows; None while there is none.
+    #: None if the node knows no leader.
     leader: str | None = None
-    #: Entries that it knows to be committed and has not applied.
+    #: Number of committed entries that the node has not applied yet.
     lag: int = 0
     commit_index: int = 0
-    #: Bytes of the log on the node's disk.
+    #: Size of the Raft log on disk.
     log_bytes: int = 0
     ready: bool = False
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
-    #: Of the log: what all members know, and what this node does; 0 where it does not say.
+    #: The group's log version, and the highest log version that this node supports. 0 if not reported.
     version: int = 0
     known: int = 0
 
 
 class Disk(Struct, frozen=True):
-    """Of the node's data directory."""
+    """The file system of the node's data directory."""
 
     free_bytes: int
 
 
 class NodeReport(Struct, frozen=True):
-    """What `/status` says, and which node said it. Nodes of earlier releases leave out what has a default."""
+    """The response of `/status`. Nodes of older releases may omit the fields that have a default."""
 
     id: str
-    #: Id of the cluster; None if the node knows none.
+    #: The cluster id, or None if the node has none.
     cluster: str | None = None
     pid: int | None = None
     data_dir: str = ""
     version: str = ""
-    #: None if the node does not say.
+    #: None if the node does not report it.
     authentication: bool | None = None
     disk: Disk | None = None
-    #: host:port at which it serves Redis's clients; None if it does not.
+    #: host:port of the Redis listener, or None if it is disabled.
     redis: str | None = None
     groups: dict[str, GroupReport] = {}
-    #: Why it is not ready, by group; empty if it is ready.
+    #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}
-    #: What is damaged, by group.
+    #: A description of the damage, for each group whose data is damaged.
     refused: dict[str, str] = {}
-    #: host:port of the members of its groups, by id; None if a member told nobody.
+    #: host:port of each member of the node's groups, by id. None if the address is unknown.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)
 
 
-# Many threads read such answers at one time, and msgspec crashes where several are the first to convert to a type.
+# Initialize the type at import: msgspec crashes if several threads do their first conversion to it at once.
 Decoder(NodeReport)
 
 
 def ask_health(host: str, port: int) -> tuple[str, str | None] | str:
-    """The ids of the node there and of its cluster, which it tells everybody, also without TLS; else why it says
-    nothing, in words."""
+    """Returns the node id and cluster id from `/health`, or an error text. Needs neither a token nor TLS."""
     status, answer = call((host, port), "/health", timeout_seconds=PROBE_TIMEOUT_SECONDS)
     if status == SILENT:
         return "does not answer"
@@ -78,12 +77,12 @@ def ask_health(host: str, port: int) -> tuple[str, str | None] | str:
 
 
 def of_cluster(id: str | None) -> str:
-    """The cluster that a node names, in words."""
+    """Formats a cluster id for a message."""
     return f"the cluster {id}" if id else "a cluster without an id"
 
 
 def ask_status(host: str, port: int, access: Access = PUBLIC) -> NodeReport | str:
-    """What the node there says about itself; else why it says nothing, in words."""
+    """Returns the node's `/status`, or an error text."""
     status, answer = call((host, port), "/status", access=access, timeout_seconds=PROBE_TIMEOUT_SECONDS)
     if status == SILENT:
         return "does not answer"

@@ -1,7 +1,7 @@
-"""Operating-system processes that outlive the command that started them.
+"""Starts, finds and stops detached operating system processes.
 
-The rule of this file: send a signal only to a process that we have just found to be ours. The system uses process ids
-again, so an id *and* a start mark (`common.start_mark`) name a process, never its id alone.
+The system reuses process ids, so a process is identified by its id and its start time (`common.start_mark`). Both
+are checked immediately before a signal is sent.
 """
 
 import contextlib
@@ -18,35 +18,34 @@ from pathlib import Path
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.services.process_file import INHERITED_VARIABLE, PROCESS_NAME, ProcessFile, look_any_release
 
-#: How often we check whether a process has ended.
 POLL_SECONDS = 0.01
 
-#: How long the system may take to remove a killed process.
+#: Time that a process may take to exit after SIGKILL.
 KILL_SECONDS_MAX = 10.0
 
-#: How long a process that was just started may take to note its id.
+#: Time that a new process may take to write its id to the PROCESS file.
 NAME_SECONDS_MAX = 15.0
 
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """Exactly one process."""
+    """Identifies one process, even if its id is reused later."""
 
     pid: int
-    #: When it started, as the system says; it differs for every process that ever has the same id.
+    #: The start time from the operating system. It distinguishes processes that have the same id.
     started: str
-    #: The data directory that it holds.
+    #: The data directory that the process has locked.
     data_dir: Path | None = None
 
     def is_alive(self) -> bool:
-        """Whether it still runs (a zombie does not)."""
+        """Returns True if the process is running. A zombie is not running."""
         return start_mark(self.pid) == self.started
 
     def send(self, signal_number: int) -> bool:
-        """Send it a signal; False if it had ended.
+        """Sends a signal. Returns False if the process has already exited.
 
         Raises:
-            PermissionError: it belongs to another user.
+            PermissionError: the process belongs to another user.
         """
         if not self.is_alive():
             return False
@@ -56,9 +55,9 @@ class Process:
         return False
 
     def wait_end(self, timeout_seconds: float) -> bool:
-        """Wait for it to end and to release its data directory; False if it did not in that time."""
+        """Waits until the process has exited and released its data directory. Returns False on timeout."""
         until = time.monotonic() + timeout_seconds
-        # A process of several threads is a zombie before the last of them has closed its files.
+        # A multithreaded process can appear as a zombie before its last thread has closed the files.
         while self.is_alive() or (self.data_dir is not None and self._holds(self.data_dir)):
             if time.monotonic() > until:
                 return False
@@ -68,22 +67,21 @@ class Process:
 
     def _holds(self, data_dir: Path) -> bool:
         seen = look_any_release(data_dir)
-        # If another process holds it by now, the note says so, or soon will.
+        # If another process has taken the lock, the PROCESS file names that process, or will soon.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
 
 
 def reap(pid: int) -> None:
-    """Take the exit status of a child of ours that has ended; do nothing for other processes."""
+    """Collects the exit status of a child that has exited. Does nothing for other processes."""
     with contextlib.suppress(ChildProcessError):
         os.waitpid(pid, os.WNOHANG)
 
 
 def holder(data_dir: Path) -> Process | None:
-    """The process that runs a node on this data directory; None if none does. A process that was just started gets
-    time to note its id.
+    """Returns the process that has locked the data directory, or None. Waits for a new process to write its id.
 
     Raises:
-        TimeoutError: one holds the directory and cannot be found.
+        TimeoutError: the directory is locked, but the process cannot be identified.
         OSError: the directory cannot be read.
     """
     until = time.monotonic() + NAME_SECONDS_MAX
@@ -92,8 +90,7 @@ def holder(data_dir: Path) -> Process | None:
             process = Process(seen.record.pid, seen.record.started, data_dir)
             if process.is_alive():
                 return process
-            # Either it has ended and will release the lock in a moment, or the note names another process than the
-            # holder.
+            # Either the process has exited and the lock is about to be released, or the PROCESS file is stale.
         if time.monotonic() > until - NAME_SECONDS_MAX / 2 and (found := _opener(data_dir)):
             return found
         if time.monotonic() > until:
@@ -106,9 +103,9 @@ def holder(data_dir: Path) -> Process | None:
 
 
 def _opener(data_dir: Path) -> Process | None:
-    """The process that has had the lock for a while, from what the system says about open files (Linux)."""
+    """Finds the holder of the lock through /proc (Linux only)."""
     path = data_dir / PROCESS_NAME
-    # Look twice: a command that only looks, or passes the lock on, has it for a moment.
+    # Check twice, to skip commands that hold the lock only briefly to test it or pass it on.
     found = _who_has_locked(path)
     time.sleep(POLL_SECONDS)
     found &= _who_has_locked(path)
@@ -122,7 +119,7 @@ def _who_has_locked(path: Path) -> set[int]:
     for descriptor in Path("/proc").glob("[0-9]*/fd/*"):
         with contextlib.suppress(OSError):
             if os.path.samestat(os.stat(descriptor), os.stat(path)):
-                # proc(5): a locked file has `lock: 1: FLOCK ...`, whoever took the lock.
+                # proc(5): fdinfo has a line `lock: 1: FLOCK ...`, even if the process only inherited the lock.
                 told = Path(*descriptor.parts[:3], "fdinfo", descriptor.name).read_text(encoding="ascii")
                 if "FLOCK" in told and "WRITE" in told:
                     found.add(int(descriptor.parts[2]))
@@ -132,11 +129,10 @@ def _who_has_locked(path: Path) -> set[int]:
 def spawn(
     command: Sequence[str], *, environ: Mapping[str, str], folder: Path, log_path: Path, lock: ProcessFile
 ) -> None:
-    """Start a process in a session of its own, so that it outlives this one and its terminal, and pass `lock` on to
-    it. Its output is added to `log_path`; it has no input.
+    """Starts a detached process in a new session. It inherits `lock` and appends its output to `log_path`.
 
     Raises:
-        OSError: it cannot be started.
+        OSError: the process cannot be started.
     """
     with open(log_path, "ab") as log:
         child = subprocess.Popen(
@@ -149,17 +145,18 @@ def spawn(
             start_new_session=True,
             pass_fds=(lock.descriptor,),
         )
-    # Popen warns about children for which nobody waits; nobody shall wait for this one.
+    # Suppress Popen's warning about a child that is never waited for.
     child.returncode = 0
 
 
 def end_all(processes: Mapping[str, Process], *, grace_seconds: float) -> set[str]:
-    """Ask processes to stop, all at the same time, and kill those that have not stopped after `grace_seconds`.
-    Returns the names of the killed ones when all are gone.
+    """Sends SIGTERM to all processes, then SIGKILL to those still running after `grace_seconds`.
+
+    Waits until all have exited, and returns the names of the killed processes.
 
     Raises:
-        TimeoutError: the system cannot end one (it hangs in a device).
-        PermissionError: one belongs to another user.
+        TimeoutError: a process survives SIGKILL, for example because it is blocked on a device.
+        PermissionError: a process belongs to another user.
     """
     for process in processes.values():
         process.send(signal.SIGTERM)
@@ -174,14 +171,14 @@ def end_all(processes: Mapping[str, Process], *, grace_seconds: float) -> set[st
 
 
 def kill_all(processes: Sequence[Process]) -> None:
-    """End processes at once. Returns when they are gone; raises as `end_all`."""
+    """Sends SIGKILL and waits until the processes have exited. Raises the same errors as `end_all`."""
     for process in processes:
         process.send(signal.SIGKILL)
     wait_gone(processes)
 
 
 def wait_gone(processes: Sequence[Process]) -> None:
-    """Wait until killed processes are gone. Raises TimeoutError."""
+    """Waits until killed processes have exited. Raises TimeoutError."""
     until = time.monotonic() + KILL_SECONDS_MAX
     for process in processes:
         if not process.wait_end(max(0.0, until - time.monotonic())):
@@ -189,7 +186,6 @@ def wait_gone(processes: Sequence[Process]) -> None:
 
 
 def is_port_free(host: str, port: int) -> bool:
-    """Whether a program could listen there now."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,9 +1,8 @@
-"""`mufakat recover`: says what a disk holds and what may be lost, asks, and makes a group of one from it.
+"""Implements `mufakat recover`, which turns one surviving disk into a single-node group.
 
-The rule: find out whose disk it is and what it holds, for every group, before you ask, and change nothing before the
-answer. Only a recovery that was interrupted after an earlier answer is finished first.
-
-Importing this takes a moment, as it needs the services.
+The command first reads all groups, shows what may be lost and asks for confirmation. It changes nothing before
+that, except that it completes an interrupted recovery that was already confirmed. This module is slow to import,
+because it loads the services.
 """
 
 import contextlib
@@ -25,7 +24,6 @@ from mufakat_server.services.offline.disks import Disk, load_disk, recorded_node
 from mufakat_server.services.offline.recovery import carry_out, finish_recovery, is_alone, plan_recovery
 from mufakat_server.services.process_file import PROCESS_NAME
 
-#: What may be lost, and what cannot be undone.
 WARNING = (
     "What only the other disks hold will be lost, even where it was acknowledged. The last entries here may never "
     "have been acknowledged, and will count. {node} will be the only member, in a new life: the other disks will be "
@@ -35,24 +33,24 @@ WARNING = (
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """One group's disk, and the node that it belongs to."""
+    """The state of one group on disk, and the id of the node that owns the disk."""
 
     disk: Disk
     node: str
 
 
 def recover(root: Path, group: str, *, node: str, agree: Callable[[], bool]) -> None:
-    """Make a group of one from the content of a data directory or a group's folder.
+    """Recovers the groups in a data directory or a group's folder as single-node groups.
 
     Args:
-        group: of a data directory, only this one; empty: all that it holds.
-        node: whose disk it is, if nothing else says that.
-        agree: whether to go on; called once everything was said.
+        group: the group to recover. If empty, all groups in `root` are recovered.
+        node: the node id to use if the directory does not record one.
+        agree: asks for confirmation. Called after the summary and the warning are printed.
     """
     node, root = checked_id(node), root.absolute()
     with reading_under(root), contextlib.ExitStack() as locks:
         for folder in {root, root.parent}:
-            # No node's process holds it, and none takes it meanwhile.
+            # Ensure that no node is running on the directory, and that none starts during the recovery.
             locks.enter_context(shared(folder / PROCESS_NAME))
         finished = _finish(root, group)
         folders = group_folders(root, group)
@@ -73,7 +71,7 @@ def recover(root: Path, group: str, *, node: str, agree: Callable[[], bool]) -> 
 
 
 def _finish(root: Path, group: str) -> list[str]:
-    """Finish recoveries that were interrupted after the old directory was put aside; returns their groups."""
+    """Completes recoveries that were interrupted after the old directory was renamed. Returns their groups."""
     folders = [root]
     if root.is_dir():
         drafts = [path.name for path in root.iterdir() if RECOVERING_SUFFIX in path.name]
@@ -95,11 +93,7 @@ def _check_name(group: str, folder: Path) -> None:
 
 
 def _look(group: str, folder: Path, given: str) -> Found:
-    """Read one disk.
-
-    Raises:
-        StorageError, OSError: it cannot be read.
-    """
+    """Loads one group from disk. Raises StorageError or OSError if it cannot be read."""
     disk = load_disk(read_directory(folder), group)
     if disk.is_empty:
         raise ClusterError(f"{folder} holds no entry of the group {group}: there is nothing to recover.")
@@ -107,7 +101,7 @@ def _look(group: str, folder: Path, given: str) -> Found:
 
 
 def _whose(folder: Path, configuration: Configuration, given: str) -> str:
-    """The member whose disk it is: from the node's own record, else from `given`, else from the path."""
+    """Returns the id of the node that owns the disk: from the PROCESS file, from `given` or from the path."""
     members = configuration.members
     recorded = recorded_node(folder)
     if recorded and given not in ("", recorded):
@@ -127,7 +121,7 @@ def _whose(folder: Path, configuration: Configuration, given: str) -> str:
 
 
 def _tell(found: Found) -> bool:
-    """Say what a disk holds. False if there is nothing to recover."""
+    """Prints a summary of the disk. Returns False if there is nothing to recover."""
     disk, meta = found.disk, found.disk.meta
     written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(disk.written_us / 1_000_000))
     learners = f", learners {', '.join(meta.configuration.learners)}" if meta.configuration.learners else ""
@@ -155,7 +149,7 @@ def _carry_out(found: list[Found]) -> None:
 
 
 def _tell_next(found: list[Found]) -> None:
-    """Say what the operator has to do now."""
+    """Prints the next steps for the operator."""
     echo(f"Next: start {found[0].node} alone and wait until it is ready. Then, for each other node: move its folder")
     echo("of each group that was recovered away, start it, and take it in:")
     for command in _commands(found) or ["mufakat member add ID HOST:PORT"]:
@@ -164,8 +158,7 @@ def _tell_next(found: list[Found]) -> None:
 
 
 def _commands(found: list[Found]) -> list[str]:
-    """The commands that add the former members again; one command for all groups, if the groups had the same
-    members."""
+    """Returns the commands that add the former members again. Omits `--group` if all groups had the same members."""
     by_group = {each.disk.group: _former(each) for each in found}
     if len(by_group) > 1 and len(set(by_group.values())) == 1:
         return [f"mufakat member add {id} {address}" for id, address in next(iter(by_group.values()))]
@@ -177,6 +170,6 @@ def _commands(found: list[Found]) -> list[str]:
 
 
 def _former(found: Found) -> tuple[tuple[str, str], ...]:
-    """The other members, each with its address."""
+    """Returns the id and address of each other member."""
     members = found.disk.meta.configuration
     return tuple((id, members.address_of(id) or "HOST:PORT") for id in members.members if id != found.node)

@@ -1,9 +1,9 @@
-"""The ports at which the nodes of a cluster serve Redis's clients.
+"""Assigns the Redis ports of a local cluster.
 
-Each node with the cache has one: the first node that of the settings, and every other node as much more as its client
-port is higher. So a node keeps its port, whoever is added or removed. The rule of the file: no such port keeps a
-cluster from starting. If another program has one, the cluster runs without all of them: a client that the others sent
-there would find that program.
+Every node that hosts the cache has a Redis port. The first node uses the configured port, and the others keep the
+spacing of their client ports: 8200, 8201 and 8202 give 6380, 6381 and 6382. Membership changes therefore move no
+port. If one of the ports is in use, the cluster still starts, but with all Redis ports disabled. Otherwise a node
+could redirect a client to the program that owns the port.
 """
 
 from collections.abc import Callable
@@ -16,32 +16,32 @@ from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.processes import is_port_free
 from mufakat_server.services.launcher.topology import PORT_MAX, REDIS_PORT, Node
 
-#: The setting with the first node's port; 0 closes all.
+#: Sets the Redis port of the first node. 0 disables all Redis ports.
 REDIS_VARIABLE = "MUFAKAT_REDIS_PORT"
 
 
 def redis_port(cluster: Cluster, node: Node) -> int:
-    """The port of a node of this cluster, or of one that shall be added to it; 0 if it has none."""
+    """Returns the Redis port of an existing or new node, or 0 if it has none."""
     assert cluster.record is not None
     text = cluster.settings.get(REDIS_VARIABLE)
     first = parse_int(text) if text else REDIS_PORT + cluster.record.port_offset
-    # The port of a node that was started by hand is in its own settings.
+    # A manually started node (one with `data_dir`) takes the port from its own settings.
     if cluster.is_without_redis or not first or "cache" not in node.groups or node.data_dir:
         return 0
     return first + node.client_port - cluster.nodes().members("cache")[0].client_port
 
 
 def redis_site(cluster: Cluster, address_of: Callable[[Node, int], str]) -> str:
-    """The value of `MUFAKAT_REDIS_SITE`, from where clients reach a node's port."""
+    """Returns the value of `MUFAKAT_REDIS_SITE`. `address_of` gives the client address of a node and port."""
     ports = [(node, redis_port(cluster, node)) for node in cluster.nodes().nodes]
     return ",".join(f"{node.id}={address_of(node, port)}" for node, port in ports if port)
 
 
 def with_free_redis_ports(cluster: Cluster, host: str) -> Cluster:
-    """The cluster, of which no node runs, as it can start on this host: without these ports if one is taken.
+    """Returns the cluster with its Redis ports disabled if one is in use. No node may be running.
 
     Raises:
-        UsageError: the settings name a port that cannot be right.
+        UsageError: a configured port is out of range, or collides with a client or peer port.
     """
     cluster = replace(cluster, is_without_redis=False)
     nodes = cluster.nodes().nodes

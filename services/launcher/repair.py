@@ -1,9 +1,9 @@
-"""Healing a node whose data is damaged: its files are put aside, and the group admits it again.
+"""Implements `mufakat repair`, which replaces a node's damaged data with data from the other nodes.
 
-    refused ──removed and added──> expected with a new disk ──put aside──> empty ──started──> learner, voter, ready
+    remove and add the member -> move the damaged files aside -> restart the node -> learner -> voter
 
-The rule: touch only what the node itself refuses to use, move it and never delete it, and only if a majority of the
-group is sound without this node: that majority has all that was ever acknowledged.
+Only data that the node itself rejects is moved, and nothing is deleted. A majority of the group must be healthy
+without this node, because such a majority has every acknowledged write.
 """
 
 from mufakat_server.services.launcher.backend import Backend
@@ -24,8 +24,11 @@ from mufakat_server.services.launcher.waiting import (
 
 
 def repair_node(surroundings: Surroundings, node_id: str) -> None:
-    """Heal one node; returns once it votes again in each group. After an interruption, call it again: the change in
-    the group comes first, so that the node refuses its data until only its own start is left to do."""
+    """Repairs one node, and waits until it is a voter in each group again.
+
+    An interrupted repair can be repeated: the membership change comes first, so the node keeps reporting the damage
+    until only its restart remains.
+    """
     surroundings.home.require_cluster()
     with surroundings.home.exclusive():
         backend = surroundings.backend(surroundings.settled(surroundings.home.require_cluster()))
@@ -55,8 +58,10 @@ def repair_node(surroundings: Surroundings, node_id: str) -> None:
 
 
 def _sound_member(backend: Backend, damaged: Node, group: str) -> ClusterMember:
-    """A member of a majority of the group's voters that is sound without the damaged node. It waits if they run and
-    may be electing."""
+    """Returns a ready voter, after checking that a majority is ready without the damaged node.
+
+    Waits if an election may be in progress.
+    """
 
     def sound_ones(now: ClusterView) -> list[ClusterMember]:
         others = [seat for seat in now.voters(group) if seat.node.id != damaged.id]
@@ -79,7 +84,7 @@ def _sound_member(backend: Backend, damaged: Node, group: str) -> ClusterMember:
 
 
 def _admit_anew(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
-    """Make the group forget the node's former disk and expect a new one."""
+    """Removes the node and adds it again, so that the group accepts a new data directory for it."""
     assert helper.answer is not None
     reached_at = helper.answer.addresses.get(node.id)
     calls.ask(helper.node, "/admin/members", {"remove": {"id": node.id, "group": group}})

@@ -1,6 +1,6 @@
-"""Restoring a group from a backup, into a cluster or a node that does not run.
+"""Implements `mufakat restore` for a stopped local cluster or a single stopped node.
 
-Importing this takes a moment, as it needs the services.
+This module is slow to import, because it loads the services.
 """
 
 import contextlib
@@ -42,11 +42,10 @@ from mufakat_server.services.offline.restore import (
 
 
 def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
-    """Write `file` as the beginning of its group on every node of a local cluster that is down. If the same restore
-    was interrupted, this continues it.
+    """Restores a backup on every node of its group in a stopped local cluster. Resumes an interrupted restore.
 
     Args:
-        topology_name: of the cluster; empty: the one in which it ran last, or the one that has data, else the first.
+        topology_name: defaults to the topology of the last run, then the one with data, then the first one.
     """
     with home.exclusive():
         _check_down(home)
@@ -90,7 +89,7 @@ def _topology(home: Home, name: str) -> Topology:
 
 
 def _group_folders(home: Home, topology: Topology, group: str) -> list[Path]:
-    """The group's folder of every node in that topology, including nodes that were added to it."""
+    """Returns the group's folder on every node of the topology, including added nodes."""
     cluster = home.cluster()
     added = [Path(node.data_dir) for node in cluster.added.get(topology.name, ())] if cluster else []
     folders = [folder for folder in home.data_folders() if folder.parents[1].name == topology.name]
@@ -98,7 +97,7 @@ def _group_folders(home: Home, topology: Topology, group: str) -> list[Path]:
 
 
 def abandon_restore(home: Home) -> None:
-    """Give up the restore that was interrupted: remove what it has written, so that its nodes are empty again."""
+    """Undoes an interrupted restore by deleting the data that it has written."""
     with home.exclusive(), contextlib.ExitStack() as locks:
         _check_down(home)
         under_way = read_journal(home.root)
@@ -120,7 +119,8 @@ def abandon_restore(home: Home) -> None:
                     f"acknowledged writes since. {under_way}"
                 )
             for folder in map(real, published.values()):
-                # Rename it first: half of a folder must not count as a folder. A link must lead to something again.
+                # Rename first, so that a partly deleted folder is never used. Then create an empty folder, because
+                # a symbolic link may point to it.
                 draft = folder.with_name(folder.name + RESTORING_SUFFIX)
                 publish(folder, draft)
                 shutil.rmtree(draft)
@@ -137,7 +137,7 @@ def _check_down(home: Home) -> None:
 
 
 def _restore_under_way(home: Home, file: Path, topology: str) -> tuple[str, Restoring | None]:
-    """The group of `file`, and the interrupted restore that continues with it; None if none was interrupted."""
+    """Returns the backup's group, and the interrupted restore of the same backup (or None)."""
     under_way = read_journal(home.root)
     with _using(file):
         backup = verify_backup(file)
@@ -149,13 +149,13 @@ def _restore_under_way(home: Home, file: Path, topology: str) -> tuple[str, Rest
 
 
 def _load_again(file: Path, under_way: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
-    """The backup; if a restore is under way, with the life of that restore."""
+    """Loads the backup. A resumed restore keeps the group identity from the journal."""
     if under_way is None:
         return _load(file)
     with reading_under(file):
         has_begun = any(map(was_started, published))
     if not has_begun and wall_us() - made_us(under_way.life) > LIFE_AGE_US_MAX:
-        # The numbers depend on the life: since then another restore may have used those that it would begin with.
+        # The counters start at the time in the group identity. A later restore may have used these values.
         raise Conflict(
             f"A restore of the group {under_way.group} was interrupted, and that is more than a day ago: it has to "
             "begin anew. `mufakat restore --abandon` gives it up; then restore."
@@ -164,11 +164,12 @@ def _load_again(file: Path, under_way: Restoring | None, published: Sequence[Pat
 
 
 def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") -> None:
-    """Write `file` into the data directory of one node that does not run. Do this for every node of the group, with
-    the same file, the same members and the same life, before the first of them starts.
+    """Restores a backup into the data directory of one stopped node.
+
+    Restore all nodes of the group, with the same file, members and `life`, before starting any of them.
 
     Args:
-        life: the life that the restore on the first of the nodes has named.
+        life: the group identity that the restore on the first node printed.
     """
     try:
         voters = sorted(parse_cluster(cluster))
@@ -191,9 +192,9 @@ def _load(file: Path, life: str = "", *, has_begun: bool = False) -> RestorableG
 
 @contextlib.contextmanager
 def _using(file: Path) -> Iterator[None]:
-    """Turns an error about the backup into a sentence."""
+    """Converts an error from reading the backup to a CLI error."""
     if not file.is_file():
-        # Reading a pipe, for example, would wait without end.
+        # Reading a pipe, for example, could block forever.
         raise UsageError(f"{file} is no regular file. Name the file of a backup.")
     try:
         with reading_under(file):

@@ -1,10 +1,10 @@
-"""The settings that all nodes of a cluster share, where they come from, and what changes them.
+"""Stores and validates the settings that all nodes of a local cluster have in common.
 
-    first `up`              keeps what the environment says in cluster.json
-    every later command     uses what is kept, and refuses a variable that says something else
-    `mufakat config set`    changes what is kept
+    first `up`              saves the settings from the environment in cluster.json
+    every later command     uses the saved settings, and rejects an environment variable that contradicts them
+    `mufakat config set`    changes the saved settings
 
-So it does not matter from which shell a node is started. Values of secrets are never shown.
+A node therefore gets the same settings from any shell. Secret values are never printed.
 """
 
 import shlex
@@ -27,7 +27,7 @@ from mufakat_server.services.launcher.home import Cluster
 from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE
 from mufakat_server.services.launcher.topology import REDIS_PORT
 
-#: Variables that differ for every node of a cluster, so that no value from outside can be right for all nodes.
+#: Variables that the launcher sets for each node. Users cannot set them for the whole cluster.
 OWN_VARIABLES = frozenset(
     {
         "MUFAKAT_NODE_ID",
@@ -46,18 +46,18 @@ OWN_VARIABLES = frozenset(
         "MUFAKAT_LOG_FILE",
     }
 )
-#: Variables that are the same for all, but kept elsewhere: the id beside the settings, the secret in its own file.
+#: The id and the secret are stored separately from the other settings.
 ID_VARIABLE = "MUFAKAT_CLUSTER_ID"
 SECRET_VARIABLE = "MUFAKAT_CLUSTER_SECRET"
 TOKENS_VARIABLE = "MUFAKAT_AUTH_TOKENS"
 
-#: The settings that can be kept, by variable, in the order of the docs.
+#: The cluster-wide settings, by variable, in the order of the docs.
 SHARED: dict[str, Setting] = {
     setting.variable: setting
     for setting in SETTINGS
     if setting.variable not in OWN_VARIABLES | {ID_VARIABLE, SECRET_VARIABLE}
 }
-# A node alone has no such port, and a cluster has one for each node with the cache: this is the first one's.
+# A standalone node has no Redis port by default, but a local cluster has (`services.launcher.redis_ports`).
 SHARED[REDIS_VARIABLE] = replace(SHARED[REDIS_VARIABLE], default=REDIS_PORT)
 
 #: Shown instead of the value of a secret.
@@ -65,11 +65,12 @@ HIDDEN = "(set; not shown)"
 
 
 def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
-    """The cluster with its settings: the kept ones, or those of `environ` for a cluster that never ran, or that ran
-    without any being kept (`services.version0.pid_files`).
+    """Returns the cluster with its effective settings. Raises Conflict if `environ` contradicts them.
+
+    `environ` can add settings only if the cluster has never run, or has run only under release fc3f489.
 
     Args:
-        path: where they are kept, for the error.
+        path: the file with the saved settings, for the error message.
     """
     given = _given(environ)
     is_open = cluster.record is None or not cluster.id
@@ -89,8 +90,10 @@ def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
 
 
 def assigned(assignments: Sequence[str], environ: Mapping[str, str]) -> dict[str, str]:
-    """What `config set` was given, by variable: `VARIABLE=VALUE`, or `VARIABLE` alone for the value in `environ`. The
-    prefix MUFAKAT_ may be left out."""
+    """Parses the arguments of `config set` into values by variable.
+
+    `VARIABLE=VALUE` gives a value, and `VARIABLE` alone takes it from `environ`. The prefix MUFAKAT_ is optional.
+    """
     found = {}
     for assignment in assignments:
         name, equals, text = assignment.partition("=")
@@ -108,7 +111,7 @@ def assigned(assignments: Sequence[str], environ: Mapping[str, str]) -> dict[str
 
 
 def changed(cluster: Cluster, given: Mapping[str, str]) -> Cluster:
-    """The cluster with these settings, too. An empty value restores the default."""
+    """Returns the cluster with the given settings applied. An empty value restores the default."""
     wanted = {**cluster.settings, **given}
     settings = {variable: wanted[variable] for variable in SHARED if wanted.get(variable)}
     _check(settings)
@@ -117,13 +120,13 @@ def changed(cluster: Cluster, given: Mapping[str, str]) -> Cluster:
 
 
 def full_name(name: str) -> str:
-    """The full name of a variable: `snapshot-entries` is MUFAKAT_SNAPSHOT_ENTRIES."""
+    """Converts a name such as `snapshot-entries` to a variable such as MUFAKAT_SNAPSHOT_ENTRIES."""
     variable = name.strip().upper().replace("-", "_")
     return variable if variable.startswith(VARIABLE_PREFIX) else VARIABLE_PREFIX + variable
 
 
 def cluster_id(text: str) -> str:
-    """An id for a cluster, from what somebody typed."""
+    """Validates a cluster id that the user entered."""
     try:
         return parse_cluster_id(text)
     except ValueError as error:
@@ -131,7 +134,7 @@ def cluster_id(text: str) -> str:
 
 
 def rows(cluster: Cluster) -> list[tuple[str, str, str]]:
-    """Variable, value and where the value comes from, for every setting."""
+    """Returns the variable, value and source of every setting."""
     found = []
     for variable, setting in SHARED.items():
         kept = cluster.settings.get(variable)
@@ -141,7 +144,7 @@ def rows(cluster: Cluster) -> list[tuple[str, str, str]]:
 
 
 def _given(environ: Mapping[str, str]) -> dict[str, str]:
-    """What the environment says about the settings of a cluster."""
+    """Returns the validated cluster-wide settings that are set in `environ`."""
     try:
         check_names(environ)
     except SettingsError as error:

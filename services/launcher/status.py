@@ -1,4 +1,4 @@
-"""The state of a cluster, as `mufakat status` shows it: a table or JSON; and what `up` says at its end."""
+"""Formats the output of `mufakat status` as a table or JSON, and the hints that `up` prints."""
 
 import json
 import shlex
@@ -14,16 +14,19 @@ from mufakat_server.services.launcher.printing import program, table
 from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.version import VERSION
 
-#: Shown in a cell about which nothing is known.
+#: Shown in a cell whose value is unknown.
 UNKNOWN = "-"
 
 HEADINGS = ("NODE", "GROUP", "ADDRESS", "PID", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
 
 
 def state_of(seat: ClusterMember, group: str = "") -> str:
-    """"running" (ready for traffic), "unready" (its process runs), "removed" (its process runs, but it is no member
-    of any group, or not of `group`), "stopped" (on request), "dead", "away" (it does not run here and does not
-    answer), or "unknown" (its data directory cannot be read)."""
+    """Returns the STATE column of a node.
+
+    running: ready for requests. unready: running, but not ready. removed: running, but not a member of any group,
+    or not of `group`. stopped: stopped on request. dead: killed or crashed. away: not managed by this launcher, and
+    not responding. unknown: the data directory cannot be read.
+    """
     if seat.answer is None and seat.process.state == "elsewhere":
         return "away"
     if not seat.process.is_running and seat.answer is None:
@@ -34,8 +37,11 @@ def state_of(seat: ClusterMember, group: str = "") -> str:
 
 
 def status_json(backend: Backend | None, found: ClusterView | None) -> str:
-    """The same as JSON. `role`, `term` and `leader` are those of the node's first group, null if it does not answer;
-    `status` has them for each group."""
+    """Returns the cluster status as JSON.
+
+    A node's `role`, `term` and `leader` refer to its first group, and are null if the node does not respond. The
+    node's `status` object has these fields for every group.
+    """
     record = backend.cluster.record if backend else None
     told = {
         "mode": record.mode if record else None,
@@ -75,13 +81,13 @@ def _of_group(seat: ClusterMember, group: str) -> GroupReport | None:
 
 
 def _told(seat: ClusterMember, group: str, *names: str) -> dict[str, Any]:
-    """What the node says about a group; null if it says nothing."""
+    """Returns the named fields of the node's report for a group. The values are None if there is no report."""
     known = _of_group(seat, group)
     return {name: getattr(known, name, None) for name in names}
 
 
 def status_text(backend: Backend, found: ClusterView) -> str:
-    """A line about the cluster, one row for each group on each node, and why nodes are not ready."""
+    """Returns a headline, a table with one row per node and group, and notes."""
     rows = [_row(backend, seat, group) for seat in found.seats for group in seat.node.groups]
     parts = (_headline(backend, found), table(HEADINGS, rows), *_state_log(backend, found))
     return "\n".join(parts)
@@ -101,7 +107,7 @@ def _headline(backend: Backend, found: ClusterView) -> str:
 
 
 def _state_log(backend: Backend, found: ClusterView) -> list[str]:
-    """Notes that do not fit into a row: why a node is not ready, who removed it, how much room its disk has."""
+    """Returns the notes below the table, such as reasons why nodes are not ready, and the free disk space."""
     remarks = []
     for seat in found.seats:
         reasons = seat.reasons() if seat.process.is_running or seat.answer else {}
@@ -129,7 +135,7 @@ def _state_log(backend: Backend, found: ClusterView) -> list[str]:
 
 
 def program_remarks(backend: Backend, found: ClusterView) -> list[str]:
-    """Which version of the program each node runs, if they differ; and whether this one is another."""
+    """Returns notes if the nodes run different releases, or a different release than this CLI."""
     versions = _versions(found)
     remarks = [told] if (told := differing(versions)) else []
     if backend.mode == "local" and {*versions.values()} - {VERSION}:
@@ -138,12 +144,12 @@ def program_remarks(backend: Backend, found: ClusterView) -> list[str]:
 
 
 def _versions(found: ClusterView) -> dict[str, str]:
-    """The version of the program that each node runs, of those that say it."""
+    """Returns the release version of each node that reports one."""
     return {seat.node.id: seat.answer.version for seat in found.seats if seat.answer and seat.answer.version}
 
 
 def version_remarks(found: ClusterView) -> list[str]:
-    """Of each group in which a node knows more than all members do: who holds the version of its log where it is."""
+    """Returns a note for each group whose log version cannot be raised yet, with the members that block it."""
     remarks = []
     for group in dict.fromkeys(group for seat in found.seats for group in seat.memberships):
         seats = found.members(group)
@@ -160,7 +166,7 @@ def version_remarks(found: ClusterView) -> list[str]:
 
 
 def _authentication(backend: Backend, found: ClusterView) -> str:
-    """Whether the nodes ask for tokens, and whether they will from their next start on, if that differs."""
+    """Returns "on" or "off", and mentions a changed setting that takes effect after a restart."""
     words = {True: "on", False: "off"}
     answers = [seat.answer.authentication for seat in found.seats if seat.answer]
     told = sorted({words[answer] for answer in answers if answer is not None})
@@ -201,7 +207,7 @@ def _row(backend: Backend, seat: ClusterMember, group: str) -> tuple[str, ...]:
 
 
 def next_steps(backend: Backend) -> str:
-    """What to try with a new cluster."""
+    """Returns example commands to try on a new cluster."""
     node = backend.topology.members("lock")[0]
     ways = access(backend.cluster.settings)
     url = f"{'https' if ways.is_encrypted else 'http'}://{backend.host}:{node.client_port}"

@@ -1,7 +1,7 @@
-"""Who the nodes of a cluster are: the topologies as data.
+"""Defines the topologies of a local cluster.
 
-A topology is a name and a table of nodes; a node is an id, the groups that it carries and its client port. All else
-follows from the table. To add a topology, add a row to `TOPOLOGIES`.
+A topology is a named list of nodes. Each node has an id, the groups that it hosts and a client port; all other
+addresses are derived from these. To add a topology, add it to `TOPOLOGIES`.
 """
 
 from collections.abc import Callable
@@ -10,10 +10,9 @@ from dataclasses import dataclass, replace
 from mufakat_server.common.config import PEER_PORT_OFFSET
 from mufakat_server.services.launcher.errors import UsageError
 
-#: Highest port number there is.
 PORT_MAX = 65_535
 
-#: The port for Redis's clients of the first node with the cache, in every topology.
+#: The default Redis port of the first node that hosts the cache, in every topology.
 REDIS_PORT = 6380
 
 
@@ -22,33 +21,31 @@ class Node:
     """One process of a cluster."""
 
     id: str
-    #: The groups that it carries: some of "lock", "queue", "cache".
+    #: The groups that the node hosts: any of "lock", "queue" and "cache".
     groups: tuple[str, ...]
-    #: The port at which clients reach it.
     client_port: int
-    #: Its host; empty: the host of the topology's nodes.
+    #: Empty for a node on the backend's host.
     host: str = ""
-    #: Its data directory on this machine; empty: the one that follows from its id and the topology, or unknown.
+    #: Set only for a node that was started manually on this host. Other nodes use the home folder or are remote.
     data_dir: str = ""
 
     @property
     def peer_port(self) -> int:
-        """The port at which the other nodes reach it."""
         return self.client_port + PEER_PORT_OFFSET
 
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """A named table of nodes."""
+    """A named list of nodes."""
 
     name: str
-    #: All nodes, those that were added later at the end.
+    #: The initial nodes, followed by the added nodes.
     nodes: tuple[Node, ...]
-    #: Ids of the nodes that were added: they are not founders.
+    #: Ids of the nodes that were added later.
     added: frozenset[str] = frozenset()
 
     def node(self, node_id: str) -> Node:
-        """The node of that id."""
+        """Returns the node with this id. Raises UsageError if there is none."""
         for node in self.nodes:
             if node.id == node_id:
                 return node
@@ -58,7 +55,7 @@ class Topology:
         )
 
     def members(self, group: str) -> tuple[Node, ...]:
-        """The nodes that carry `group`, in the table's order."""
+        """Returns the nodes that host `group`, in topology order."""
         found = tuple(node for node in self.nodes if group in node.groups)
         if not found:
             raise UsageError(
@@ -68,11 +65,11 @@ class Topology:
         return found
 
     def groups(self) -> tuple[str, ...]:
-        """Every group of the topology, in the order in which the table first names it."""
+        """Returns all groups, in order of first appearance."""
         return tuple(dict.fromkeys(group for node in self.nodes for group in node.groups))
 
     def companions(self, node: Node) -> tuple[Node, ...]:
-        """The nodes that `node` learns from its settings: the founders of its groups, and itself."""
+        """Returns the nodes in MUFAKAT_CLUSTER of `node`: the initial members of its groups, and the node itself."""
         return tuple(
             other
             for other in self.nodes
@@ -80,20 +77,20 @@ class Topology:
         )
 
     def site(self, address_of: Callable[[Node], str]) -> str:
-        """The value of `MUFAKAT_SITE` for every node: where clients reach each group."""
+        """Returns the value of `MUFAKAT_SITE`, which lists the client addresses of each group."""
         return ";".join(
             f"{group}={','.join(address_of(node) for node in self.members(group))}" for group in self.groups()
         )
 
     def with_added(self, added: "tuple[Node, ...]") -> "Topology":
-        """The same table and further nodes; a node whose id is already in it stays as it is."""
+        """Returns a copy with additional nodes. Ids that already exist are ignored."""
         known = {node.id for node in self.nodes}
         new = tuple(node for node in added if node.id not in known)
         return replace(self, nodes=self.nodes + new, added=self.added | {node.id for node in new})
 
     def shifted(self, port_offset: int) -> "Topology":
-        """The same nodes, every port higher by `port_offset`."""
-        # The port of a node that was started by hand is the one in its own settings.
+        """Returns a copy with `port_offset` added to the ports."""
+        # A manually started node keeps the port from its own settings.
         nodes = tuple(
             node if node.data_dir else replace(node, client_port=node.client_port + port_offset)
             for node in self.nodes
@@ -107,14 +104,14 @@ def _trio(prefix: str, groups: tuple[str, ...], first_port: int) -> tuple[Node, 
     return tuple(Node(f"{prefix}{number}", groups, first_port + number - 1) for number in (1, 2, 3))
 
 
-#: Each service on three nodes of its own.
+#: Three nodes for each service.
 SEPARATED = Topology(
     "separated",
     (*_trio("node", ("lock",), 8000), *_trio("queue", ("queue",), 8100), *_trio("cache", ("cache",), 8200)),
 )
 
-#: Three nodes that carry all three services each.
+#: Three nodes that each host all three services.
 COMBINED = Topology("combined", _trio("node", ("lock", "queue", "cache"), 8001))
 
-#: What `--topology` may name; the first is the default.
+#: The choices of `--topology`. The first is the default.
 TOPOLOGIES: dict[str, Topology] = {topology.name: topology for topology in (SEPARATED, COMBINED)}

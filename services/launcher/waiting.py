@@ -1,4 +1,4 @@
-"""Waiting until nodes are in the wanted state, with a bound, and with a sentence for when they do not get there."""
+"""Polls nodes until they reach a state, and raises a descriptive error on timeout."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence, Sized
@@ -16,28 +16,26 @@ from mufakat_server.services.launcher.topology import Node
 
 Found = TypeVar("Found", bound=Sized)
 
-#: How long a whole cluster may take until every node is ready.
+#: Timeout until all nodes of a cluster are ready.
 READY_SECONDS_MAX = 90.0
 
-#: How long one node may take until it answers at all; reading its log from the disk is part of it.
+#: Timeout until a started node responds. Includes the time to read its log from disk.
 LIVE_SECONDS_MAX = 60.0
 
-#: How long a group may take to bring a node up to date, until it votes; a large state takes long.
+#: Timeout until a learner becomes a voter. Transferring a large state takes long.
 VOTES_SECONDS_MAX = 600.0
 
-#: How long a group whose nodes run may have no leader before a command that needs one gives up.
+#: Timeout for an election, in commands that need a leader.
 ELECTION_SECONDS_MAX = 10.0
 
-#: Pause between two looks.
 POLL_SECONDS = 0.1
 
-#: How many of its last lines are shown if a node ended.
+#: Number of log lines that are shown when a node exits unexpectedly.
 TAIL_LINES = 8
 
 
 def looks(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterator[float]:
-    """For a loop that waits: again and again, after a pause, how many seconds it has waited. At least once, and no
-    more once the time is over."""
+    """Drives a polling loop: yields the elapsed seconds and sleeps, until `seconds_max` has passed."""
     began = time.monotonic()
     while (waited := time.monotonic() - began) <= seconds_max:
         yield waited
@@ -45,8 +43,11 @@ def looks(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterato
 
 
 def let_end(backend: Backend, nodes: Sequence[Node]) -> Sequence[Node]:
-    """Wait until none of these nodes is just ending, as after a `stop` that was interrupted: then it runs still, and
-    answers nobody. Returns those that answer nobody still: they hang, or read a long log."""
+    """Waits for nodes that are shutting down, for example after an interrupted `stop`.
+
+    Such a node is running but does not respond. Returns the nodes that are still in this state after the grace
+    period: they hang, or are reading a long log.
+    """
     silent = nodes
     for _ in looks(STOP_GRACE_SECONDS):
         processes = backend.processes()
@@ -61,7 +62,7 @@ def _answers(backend: Backend, node: Node) -> bool:
 
 
 def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
-    """Check that the nodes' processes run. If one has ended, the error carries what it wrote last."""
+    """Raises ClusterError, with the end of the node's log, if one of the nodes has exited."""
     processes = backend.processes()
     ended = [node for node in nodes if not processes[node.id].is_running]
     if ended:
@@ -78,8 +79,10 @@ def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
 def wait_ready(
     backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float = READY_SECONDS_MAX
 ) -> tuple[float, ClusterView]:
-    """Wait until each of the nodes is ready in all groups whose member it is; returns how many seconds that took, and
-    the state of the nodes then. It does not wait for nodes that were removed from all of their groups."""
+    """Waits until each node is ready in all groups of which it is a member. Ignores removed nodes.
+
+    Returns the elapsed seconds and the final view of the cluster.
+    """
     progress = ProgressLine()
     ids = {node.id for node in nodes}
     waiting: dict[str, str] = {}
@@ -111,8 +114,7 @@ def _words(reasons: dict[str, str]) -> str:
 
 
 def wait_live(backend: Backend, node: Node) -> None:
-    """Wait until one node answers. It does not have to be ready, because for that it may need others that do not
-    run."""
+    """Waits until a node responds. Does not wait for readiness, which may depend on stopped nodes."""
     calls = Calls(backend)
     for _ in looks(LIVE_SECONDS_MAX):
         if not isinstance(calls.told(node), str):
@@ -124,8 +126,7 @@ def wait_live(backend: Backend, node: Node) -> None:
 
 
 def wait_votes(backend: Backend, member: str, groups: Sequence[str]) -> float:
-    """Wait until those of these groups that the member carries name it a voter: it is a learner until it has caught
-    up. Returns how many seconds that took."""
+    """Waits until the member is a voter in each of `groups` that it hosts. Returns the elapsed seconds."""
     progress = ProgressLine()
     waiting = list(groups)
     try:
@@ -151,8 +152,10 @@ def look_while_electing(
     group: str,
     needed: Callable[[ClusterView], int] = lambda _: 1,
 ) -> tuple[Found, ClusterView]:
-    """What `look` finds in the roster of a group, once it finds `needed` nodes, and the roster. It looks again as
-    long as so many nodes run and the group may be electing; after that it may have found fewer."""
+    """Polls a group until `look` finds `needed` nodes. Returns these nodes and the view of the cluster.
+
+    The result has fewer nodes if too few are running, or if an election takes longer than `ELECTION_SECONDS_MAX`.
+    """
     for _ in looks(ELECTION_SECONDS_MAX):
         now = cluster_view_of(backend, group)
         found = look(now)

@@ -1,8 +1,7 @@
-"""Deleting what the nodes of a cluster stored.
+"""Deletes the data of a cluster's nodes, and reports everything that could not be deleted.
 
-Folders may be links: an operator may put `separated`, a node's folder, its data or a group on another disk. What such
-a link leads to is deleted, and the link stays; any other link is only a file. The rule of the file: never say that
-something is gone if it is still there.
+An operator may move the folder of a topology, a node, its data or a group to another disk and leave a symbolic
+link. Such a link is kept, and the content of its target is deleted. Any other link is deleted and not followed.
 """
 
 import os
@@ -12,15 +11,15 @@ from pathlib import Path
 from mufakat_server.common.parsers import GROUPS
 from mufakat_server.services.launcher.errors import ClusterError, in_words
 
-#: How many of the things that could not be deleted the message names.
+#: Maximum number of failures that the error message lists.
 NAMED_MAX = 3
 
-#: Names of the links that are followed in a topology's folder, in a node's folder, in its data; None: all.
+#: The names of the links to follow in a topology's folder, a node's folder and a data directory. None means all.
 _FOLLOWED: tuple[frozenset[str] | None, ...] = (None, frozenset({"data"}), frozenset(GROUPS))
 
 
 def wipe_nodes(topology_folder: Path) -> None:
-    """Delete all data and logs of a topology's nodes."""
+    """Deletes all data and log files of a topology's nodes."""
     problems: list[str] = []
     if _empty(topology_folder, 0, problems) and not topology_folder.is_symlink():
         _remove(topology_folder, os.rmdir, problems)
@@ -30,12 +29,12 @@ def wipe_nodes(topology_folder: Path) -> None:
 
 
 def holds_anything(topology_folder: Path) -> bool:
-    """Whether a topology's nodes still store anything; links that stay do not count."""
+    """Returns True if a topology's nodes still have data. Links to folders do not count."""
     return any(path.is_file() or (path.is_symlink() and not path.is_dir()) for path in topology_folder.glob("*/**/*"))
 
 
 def _empty(folder: Path, depth: int, problems: list[str]) -> bool:
-    """Delete what is in a folder, and note what could not be deleted. False if anything is left, even a link."""
+    """Deletes a folder's content and appends failures to `problems`. Returns False if anything remains."""
     try:
         entries = list(os.scandir(folder))
     except FileNotFoundError:

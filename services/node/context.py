@@ -1,4 +1,4 @@
-"""What an operation can reach: the groups on this node, its settings, its metrics, and its `Environment`."""
+"""Defines `NodeContext`, through which operations reach the node's groups, settings, metrics and environment."""
 
 import os
 from collections.abc import Mapping
@@ -25,40 +25,38 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class NodeContext:
-    """One node as its operations see it."""
+    """The state of one node that its operations use."""
 
     settings: Settings
     metrics: Metrics
-    #: Distinguishes this run of the node from its earlier ones.
+    #: Identifies this run of the node's process.
     boot: str
     #: The replicas on this node, by group.
     nodes: Mapping[str, "RaftNode"]
-    #: Its clocks, its chance, its files.
+    #: Clocks, random number generator and file system.
     environment: Environment = SYSTEM
-    #: With what it speaks TLS.
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
-    #: The groups that this node takes no part in, because their data is damaged.
+    #: The groups that this node does not serve because their data is damaged.
     damaged: dict[str, "DamagedGroup"] = field(default_factory=dict)
-    #: The groups whose requests have to wait, because this node has just started. Empty for most of a node's life.
+    #: The groups whose requests must wait because this node has just started. Usually empty.
     starting: dict[str, "StartGate"] = field(default_factory=dict)
-    #: Room on the file system of the data directory, as found last; None while that is not known.
+    #: The last measured space on the file system of the data directory, or None if it is unknown.
     disk_space: DiskSpace | None = None
-    #: Why this node may have the name of another one; empty where it has not.
+    #: A warning that another node may have the same id. Usually empty.
     namesake: str = ""
-    #: Whether its port for Redis's clients is open.
+    #: True if the Redis listener is open.
     serves_redis: bool = False
-    #: Which cluster this node is of.
     cluster: ClusterId = field(default_factory=ClusterId)
-    #: What a service keeps at this node beside its replicated state, by its class.
+    #: The local (not replicated) state of each service, keyed by its class.
     parts: dict[type, Any] = field(default_factory=dict)
     node_id: str = field(init=False)
-    #: What it measured of itself in the last minutes.
+    #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
-    #: Who asks here, as far as it bounds what others ask.
+    #: Tracks the clients' quotas, so that one client cannot use all of the node's capacity.
     sharing: Sharing = field(init=False)
-    #: Work that outlives the request that began it.
+    #: Tasks that outlive the request that started them.
     background: Background = field(default_factory=Background)
-    #: When the long bodies of requests are decoded.
+    #: Spreads the decoding of large request bodies over iterations of the event loop.
     body_turns: Turns = field(default_factory=lambda: Turns(BODY_BYTES_PER_TURN))
     _waiter_numbers: "count[int]" = field(default_factory=count)
 
@@ -69,16 +67,15 @@ class NodeContext:
 
     @property
     def data_dir(self) -> str:
-        """Where this node's data lies, as an absolute path."""
         return os.path.abspath(self.settings.data_dir)
 
     @property
     def waiter_prefix(self) -> str:
-        """Begins the ids of the requests that wait in this run of the node, and of no others."""
+        """The prefix of all waiter ids that this run of the node creates. No other run uses it."""
         return f"{self.settings.node_id}:{self.boot}:"
 
     async def wait_started(self, group: str) -> None:
-        """Return when this node may start an operation of the group. Hot paths check `starting` first.
+        """Waits until this node may start an operation of the group. Hot paths check `starting` first.
 
         Raises:
             RaftError: see `StartGate.wait`.
@@ -87,5 +84,5 @@ class NodeContext:
             await self.starting[group].wait()
 
     def new_waiter_id(self) -> str:
-        """An id that no other request of this cluster has or had."""
+        """Returns an id that is unique across the cluster and across restarts."""
         return f"{self.waiter_prefix}{next(self._waiter_numbers)}"

@@ -1,9 +1,8 @@
-"""Groups that a node does not take part in, because what it kept of them is damaged.
+"""Describes a group that this node does not serve because its stored data is damaged.
 
-A power loss does not explain such damage, so the node may have lost what it promised to others: entries that it
-acknowledged, a vote that it gave. It must not vote, lead or serve in that group before an operator has put the
-damaged files aside and the group has taken the node in anew (`mufakat repair`). The process stays up: its other
-groups serve, and `/readyz` says which file is damaged and what to do.
+A power failure cannot cause such damage, so the node may have lost acknowledged entries or a vote. It must not
+vote, lead or serve in that group until an operator runs `mufakat repair`. The process keeps serving its other
+groups, and `/readyz` reports the damaged file with advice.
 """
 
 from dataclasses import dataclass
@@ -11,20 +10,17 @@ from pathlib import Path
 
 from mufakat_server.raft.storage import CorruptStorage, UnknownFormat
 
-#: What open_storage raises for damage that no power loss explains, and for what a newer version wrote.
+#: `open_storage` raises these errors for damaged data and for data from a newer release.
 DAMAGE_ERRORS = (CorruptStorage, UnknownFormat)
 
 
 @dataclass(frozen=True, slots=True)
 class DamagedGroup:
-    """One group that this node does not take part in."""
-
     group: str
     #: The group's data directory.
     directory: Path
-    #: What is damaged, and where.
+    #: Describes the damage and names the file.
     problem: str
-    #: What the operator can do about it.
     advice: str
 
     @classmethod

@@ -1,4 +1,4 @@
-"""What a node says of its data directory: what a start found out of order, how much room is left, that it is gone."""
+"""Monitors a node's data directory: problems found at startup, free space, and deletion of the directory."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ logger = get_logger("services.node.data_watch")
 def tell_recovered(
     group: str, directory: Path, recovered: Recovered, metrics: Metrics, *, files: Files
 ) -> None:
-    """Log what a start found out of order and could do without."""
+    """Logs the damage that the storage layer tolerated at startup: a bad snapshot or a torn last write."""
     if recovered.damaged_snapshot:
         aside = directory / (recovered.damaged_snapshot + DAMAGED_SUFFIX)
         is_there = aside.name in files.names(directory)
@@ -32,8 +32,10 @@ def tell_recovered(
 
 
 async def watch_data(context: NodeContext) -> None:
-    """For ever: know the room on the disk, and let no group go on once a directory was deleted. What is acknowledged
-    from then on would be gone at the next start."""
+    """Background task that tracks the free disk space, and fails all groups if a data directory is deleted.
+
+    Writes that were acknowledged after the deletion would be lost at the next start.
+    """
 
     def tell(space: DiskSpace | None) -> None:
         context.disk_space = space

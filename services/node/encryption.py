@@ -1,4 +1,4 @@
-"""TLS of a node: made of its settings at its start, and of new files as they come."""
+"""Builds a node's TLS configuration from its settings, and reports certificates that expire."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.tls import Tls, TlsError, TlsFiles
 
 DAY_SECONDS = 86_400
-#: From so many days before its end on, an operator is told of a certificate.
+#: `/status` warns when a certificate expires in fewer days than this.
 DAYS_LEFT_MIN = 14
 
 logger = get_logger("services.node.encryption")
@@ -17,23 +17,23 @@ logger = get_logger("services.node.encryption")
 
 @dataclass(frozen=True, slots=True)
 class Encryption:
-    """What a node speaks TLS with; None: it does not."""
+    """The TLS configuration of the client and peer listeners. None means that TLS is off."""
 
     clients: Tls | None = None
     peers: Tls | None = None
 
     def in_use(self) -> Iterator[tuple[str, Tls]]:
-        """By who is served, as metrics call them."""
+        """Yields the metric label and the configuration of each listener that uses TLS."""
         for name, tls in (("clients", self.clients), ("peers", self.peers)):
             if tls is not None:
                 yield name, tls
 
     def seconds_left(self, now_s: float) -> dict[str, float]:
-        """Until the certificates end, by who is served."""
+        """Returns the time until the certificate expires, by listener."""
         return {name: tls.expires_s - now_s for name, tls in self.in_use()}
 
     def warnings(self, now_s: float, *, is_optional: bool) -> list[str]:
-        """What an operator should know."""
+        """Returns warnings about optional TLS and about certificates that expire soon."""
         found = []
         if is_optional:
             found.append(
@@ -49,7 +49,7 @@ class Encryption:
 
 
 def encryption(settings: Settings) -> Encryption:
-    """What these settings ask for.
+    """Loads the certificates and keys that the settings name.
 
     Raises:
         SettingsError: a file cannot be used.
@@ -60,8 +60,10 @@ def encryption(settings: Settings) -> Encryption:
 
 
 def watch_certificates(metrics: Metrics, used: Encryption, now_s: float) -> None:
-    """Let the metrics say when certificates end; tell of those that have ended already. A node runs with them: it
-    takes new ones as soon as they are there."""
+    """Exports the expiry times of the certificates as a metric, and logs certificates that have expired.
+
+    The node still starts with an expired certificate, because it reloads the files when they are replaced.
+    """
     metrics.mufakat_certificate_expires_timestamp_seconds.watch(
         lambda: [((name,), tls.expires_s) for name, tls in used.in_use()]
     )

@@ -1,8 +1,7 @@
-"""All that a node takes from outside of itself, beside what comes with its event loop: sockets, timers, and the
-threads of the executor.
+"""Defines the injectable dependencies of a node: clocks, randomness, files and threads.
 
-The rule of the file: what is not the same in each run enters a node here or through its loop. So a simulation runs
-the wiring of `services.app` as it is, on a loop and an `Environment` of its own.
+All nondeterminism enters a node through its `Environment` or its event loop (sockets, timers and the executor). A
+simulation can therefore run `services.app` unchanged, with its own loop and `Environment`.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,31 +21,31 @@ from mufakat_server.raft.storage.files import Files, RealFiles
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """What one node is given; by default that of the process and the machine that it runs on."""
+    """The external dependencies of one node. The defaults use the real system."""
 
-    #: The clock of leases and timeouts, milliseconds.
+    #: The clock for leases and timeouts, in milliseconds.
     clock_ms: clock.Clock = clock.now_ms
-    #: Wall clock, microseconds since 1970: for names, for people, and for the moments that clients name.
+    #: The wall clock, in microseconds since 1970. Used for names, for display and for times that clients give.
     wall_us: Callable[[], int] = clock.wall_us
-    #: How long something takes, seconds: for metrics and the log alone.
+    #: Measures durations in seconds. Used only for metrics and logging.
     stopwatch_s: Callable[[], float] = perf_counter
-    #: All chance of the node. Threads draw from it, too.
+    #: The node's only random number generator. Threads use it too.
     random: Random = SYSTEM_RANDOM
-    #: The file system of its data directory.
+    #: The file system of the data directory.
     files: Files = RealFiles()  # noqa: RUF009 - it has no state
-    #: Threads that may wait for the disk.
+    #: Threads for blocking disk I/O.
     threads: Threads = SYSTEM_THREADS
-    #: How many files and sockets it may have open; asked once, at its start.
+    #: Returns the limit of open file descriptors. Called once at startup.
     open_files_max: Callable[[], int] = descriptors.raise_limit
-    #: Whether the other side of a socket has closed it, as far as the kernel knows.
+    #: Returns True if the kernel knows that the peer has closed a socket.
     is_hung_up: Callable[[Any], bool] = is_hung_up
-    #: How much room the disk of these directories has; raises as `common.disk_space.look`. Called on a thread.
+    #: Returns the disk space of the directories, like `common.disk_space.look`. Called in a thread.
     look_at_disk: Callable[[Sequence[Path]], DiskSpace] = disk_space.look
 
     def wall_ms(self) -> int:
-        """The wall clock in milliseconds, as the replicated state has moments."""
+        """Returns the wall clock in milliseconds, the unit of timestamps in the replicated state."""
         return self.wall_us() // 1_000
 
 
-#: Whoever is given no other one has this.
+#: The default environment.
 SYSTEM = Environment()

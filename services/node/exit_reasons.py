@@ -1,7 +1,6 @@
-"""Why a node's process ended, in words for its last log line, and what to do about it.
+"""Describes the error that ended a node's process, and gives advice, for the last log line.
 
-The rule of the file: the words name the file, and the advice fits the error. That a disk may be broken is said where
-the system says that it is, and nowhere else.
+The description names the affected file. The advice suggests a broken disk only if the errno indicates one.
 """
 
 import errno
@@ -20,7 +19,7 @@ from mufakat_server.raft.storage import (
 from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS
 from mufakat_server.services.replicated.versions import UnknownCommand
 
-#: What to do where a node cannot listen, by what the system says of the address.
+#: Advice by errno for a socket that cannot be bound.
 _ADDRESS_ADVICE = {
     errno.EADDRINUSE: "another program listens there: end it, or give the node another port",
     errno.EADDRNOTAVAIL: (
@@ -29,7 +28,7 @@ _ADDRESS_ADVICE = {
     errno.EACCES: "the user that the node runs as may not use this port: give the node a port above 1023",
 }
 
-#: The device, or what the file system keeps on it, is not sound. Not every system knows all of them.
+#: Errors that indicate a faulty device or a corrupt file system. Some do not exist on every platform.
 _BROKEN_DISK_ERRNOS = frozenset(
     getattr(errno, name)
     for name in ("EIO", "ENXIO", "ENODEV", "EREMOTEIO", "EUCLEAN", "EBADMSG", "EILSEQ")
@@ -39,7 +38,7 @@ _BROKEN_DISK_ERRNOS = frozenset(
 _NOTHING_LOST = "nothing acknowledged is lost"
 _ANOTHER_FOLDER = "name another folder with MUFAKAT_DATA_DIR"
 
-#: What to do about an error of the file system, by what the system calls it.
+#: Advice by errno for file system errors.
 _ADVICE = {
     errno.EACCES: (
         f"the user that the node runs as may not use it: give it to that user (chown, chmod), or {_ANOTHER_FOLDER}; "
@@ -63,11 +62,11 @@ _ADVICE[errno.EEXIST] = _ADVICE[errno.ENOTDIR]
 
 
 class CannotListen(OSError):
-    """An address on which this node was to listen cannot be had; the text names it, `errno` says why."""
+    """The node cannot listen on an address. The message names the address, and `errno` gives the reason."""
 
 
 def describe(error: BaseException) -> str:
-    """An error in words, with its file where it is about one, and with its kind where it says nothing by itself."""
+    """Formats an error for an operator. Includes the file names of an OS error, and the type of an unknown error."""
     text = str(error)
     if isinstance(error, StorageError | SettingsError | UnknownCommand) and text:
         return text
@@ -78,7 +77,7 @@ def describe(error: BaseException) -> str:
 
 
 def advice_for(error: BaseException) -> str:
-    """What to do about an error that ended the process."""
+    """Returns advice for an error that ended the process."""
     if isinstance(error, WrongCluster):
         return error.advice
     if isinstance(error, CorruptStorage):

@@ -1,7 +1,8 @@
-"""Who waits at a node that knows no leader: for a message, a lock or a change that others hear of meanwhile.
+"""Fails waiting requests (for a message, a lock or a change) when the node has had no leader for some time.
 
-A node that is cut off from the others may still be reached by its clients. An election takes less than
-`LEADERLESS_SECONDS`. After that, whoever waits is refused as a new request would be, and can go to another node.
+Clients may still reach a node that is partitioned from its peers, and would miss events there. An election takes
+less than `LEADERLESS_SECONDS`. After that time, waiters get the same error as new requests and can try another
+node.
 """
 
 import asyncio
@@ -9,15 +10,15 @@ import asyncio
 from mufakat_server.raft.core.types import NOBODY
 from mufakat_server.raft.node import RaftNode
 
-#: What listeners hear, with the error to be told, each time that a node has known no leader for so long.
+#: Announced, with the error for the waiters, after every `LEADERLESS_SECONDS` without a leader.
 LEADERLESS_TOPIC = "node.leaderless"
 LEADERLESS_SECONDS = 3.0
-#: How often that is looked at.
+#: Interval between checks for a leader.
 LOOK_SECONDS = 0.5
 
 
 async def let_waiters_go(node: RaftNode) -> None:
-    """Runs as long as the node does."""
+    """Background task that announces `LEADERLESS_TOPIC`."""
     without_s = 0.0
     while True:
         await asyncio.sleep(LOOK_SECONDS)

@@ -1,4 +1,4 @@
-"""Names an entry of the log that took long to apply: a node does nothing else meanwhile."""
+"""Logs entries that are slow to apply, because the node does nothing else while it applies an entry."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -12,8 +12,10 @@ logger = get_logger("services.node.entries")
 
 
 def time_entries(node: RaftNode, stopwatch_s: Callable[[], float], observe: Callable[[float], object]) -> None:
-    """Have `observe` told how many seconds each entry takes, and the log of those that take long. Not while the node
-    replays its log: that would be a line for each large entry, and it serves no client then."""
+    """Passes each entry's apply time in seconds to `observe`, and logs slow entries.
+
+    Nothing is logged during log replay: the node serves no clients then, and every large entry would add a line.
+    """
 
     def on_slow(entry: Entry, seconds: float) -> None:
         if not node.is_loading:
@@ -23,7 +25,6 @@ def time_entries(node: RaftNode, stopwatch_s: Callable[[], float], observe: Call
 
 
 def log_slow_entry(group: str, entry: Entry, seconds: float) -> None:
-    """Write one line about an entry that took so long."""
     logger.warning(
         "an entry took long to apply",
         group=group, index=entry.index, command=command_in(entry), ms=round(seconds * 1000),
@@ -31,8 +32,7 @@ def log_slow_entry(group: str, entry: Entry, seconds: float) -> None:
 
 
 def command_in(entry: Entry) -> str:
-    """The name of the command in an entry. Where several share it, how many there are of each, such as
-    `5 acquire, 3 release`."""
+    """Returns the name of the entry's command, or counts such as `5 acquire, 3 release` for a batch."""
     if entry.kind is not EntryKind.COMMAND:
         return "none: the time went on"
     name, values, *_ = unpack_command(entry.data)

@@ -58,10 +58,10 @@ class StartGate:
         await asyncio.create_task(work())
 
     def _release(self, _: object = None) -> None:
-        """Release some requests in each turn of the event loop.
+        """Releases a limited number of requests in each iteration of the event loop.
 
-        The gate opens only in a turn that finds no request. Otherwise a new request could start before one that was
-        released but has not run yet.
+        The gate opens only in an iteration that finds no request. Otherwise a new request could start before one
+        that was released but has not run yet.
         """
         if not self._waiting:
             self._opened.set()

@@ -1,7 +1,8 @@
-"""The versions of the logs of this node's groups: telling raft what is known, and raising what all members know.
+"""Connects the Raft layer to the log versions of the state machine, and raises the version after an upgrade.
 
-The rule of the file: raising is the leader's, and happens by itself. Who upgrades a cluster has nothing to do but to
-start every node with the new release. `raft.versions` has the reasons, `services.replicated.versions` the numbers.
+The leader raises a group's log version automatically once all members support a higher one. An operator only has to
+restart every node with the new release. See `raft.versions` for the protocol and `services.replicated.versions` for
+the list of versions.
 """
 
 import asyncio
@@ -21,16 +22,16 @@ from mufakat_server.services.replicated.envelope import encode_command, join_com
 from mufakat_server.services.replicated.machine import RAISED_TOPIC, machine_of
 from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVersion
 
-#: How often a leader looks whether all members know more by now.
+#: Interval at which a leader checks whether all members support a higher version.
 LOOK_S = 0.5
-#: The same while the group's version is below this node's. Nodes that have just started wait for the new version.
+#: The interval while the group's version is below this node's. It is short because new nodes wait for the raise.
 LOOK_WHILE_LOWER_S = 0.05
 
 logger = get_logger("services.node.versions")
 
 
 def attach_versions(node: RaftNode, said: Callable[[NodeId], int | None]) -> None:
-    """Before a node starts: tell it what this release knows, what is in force, and what its members say."""
+    """Gives a Raft node its version information before it starts. `said` returns a member's highest version."""
     node.versions.known = machine_of(node).known
     node.versions.begins = machine_of(node).begins
     node.versions.in_force = lambda: machine_of(node).version
@@ -45,21 +46,21 @@ def attach_versions(node: RaftNode, said: Callable[[NodeId], int | None]) -> Non
 
 
 async def begin_version0(node: RaftNode, directory: Path, files: Files) -> None:
-    """The group that this empty replica joins has a log that began with version 0. Raises OSError."""
+    """Prepares an empty replica to join a group whose log began with version 0. Raises OSError."""
     await asyncio.to_thread(keep_beginning, directory, VERSION_0, files=files)
     machine_of(node).begin_version0()
     node.versions.begins = VERSION_0
 
 
 async def keep_raised(node: RaftNode) -> None:
-    """Runs as long as the node does: where it leads, raise the group's version to what all members know."""
+    """Background task that, on the leader, raises the log version to the highest one that all members support."""
     while True:
         maybe_raise(node)
         await asyncio.sleep(LOOK_S if node.versions.in_force() == node.versions.known else LOOK_WHILE_LOWER_S)
 
 
 def maybe_raise(node: RaftNode) -> bool:
-    """One look. Whether there is an entry on its way now that raises the version."""
+    """Proposes an entry that raises the log version, if that is possible now. Returns True if it did."""
     _let_agree(node)
     version = node.versions.to_raise()
     if version is None or (machine_of(node).version == VERSION_0 and version < AFTER_VERSION_0):
@@ -67,18 +68,18 @@ def maybe_raise(node: RaftNode) -> bool:
     try:
         node.versions.raise_to(version, encode_command(RaiseVersion(version)))
     except ProposalRefused:
-        # The next look finds a leader that takes it.
+        # The next check tries again.
         return False
     return True
 
 
 def _let_agree(node: RaftNode) -> None:
-    """As long as a member may be of `fc3f489`, the log gets no configuration that this cannot read."""
+    """Blocks configurations that release `fc3f489` cannot read, as long as the log has version 0."""
     node.core.may_agree = machine_of(node).version > VERSION_0
 
 
 def watch_versions(metrics: Metrics, nodes: Mapping[str, RaftNode]) -> None:
-    """Let a scrape read the versions of the groups that `nodes` then holds."""
+    """Exports the log version of each group. `nodes` is read at scrape time."""
 
     def rows() -> Iterable[Row]:
         return [((group,), machine_of(node).version) for group, node in nodes.items()]

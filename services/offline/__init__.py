@@ -1,1 +1,1 @@
-"""Work on the data directories of nodes that do not run: reading a disk, a restore, a recovery."""
+"""Reads, restores and recovers the data directories of stopped nodes."""

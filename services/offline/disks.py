@@ -1,7 +1,7 @@
-"""One disk of a group, read alone: the state of a node that would start on it and go on alone.
+"""Loads the state of a group from one data directory, without a cluster.
 
-The rule: one disk does not know what was committed, so this carries out every entry on it. The last entries may never
-have been acknowledged to anybody, and entries that only the other disks hold are missing. The callers say so.
+A single disk does not know the commit index, so all its entries are applied. The last entries may never have been
+committed, and entries that only other nodes stored are missing. Callers must warn the user about both.
 """
 
 import json
@@ -24,9 +24,9 @@ from mufakat_server.services.replicated.machine import ReplicatedMachine
 from mufakat_server.services.replicated.versions import UnknownCommand
 from mufakat_server.services.version0.detection import beginning_of
 
-#: More bytes than any such file holds.
+#: Read limit for the PROCESS file, far above its real size.
 _PROCESS_BYTES_MAX = 64 << 10
-#: Errors that a machine may raise for bytes that no version of it wrote.
+#: Errors that a state machine may raise for corrupt data.
 _NOT_OURS = (ValueError, TypeError, KeyError, IndexError, StopIteration, Unreadable)
 
 
@@ -36,12 +36,12 @@ class Disk:
 
     group: str
     directory: Path
-    #: After the last entry.
+    #: The state machine after the last entry was applied.
     machine: ReplicatedMachine
-    #: Where in the log that is; its configuration has no voters if the log does not say the members.
+    #: The log position of that state. The configuration has no voters if the log records no members.
     meta: SnapshotMeta
     hard_state: HardState
-    #: Wall clock at the last write to it, microseconds since 1970.
+    #: Time of the last write to the directory, in microseconds since 1970.
     written_us: int
 
     @property
@@ -50,11 +50,11 @@ class Disk:
 
 
 def load_disk(contents: Recovered, group: str) -> Disk:
-    """Load the snapshot and carry out every entry after it, as a node does. What comes of it is of today's rules.
+    """Loads the snapshot and applies all later entries. A state of log version 0 is migrated.
 
     Raises:
-        CorruptSnapshot, CorruptLog: it holds something that no version up to this one wrote.
-        UnknownFormat: a newer version wrote it.
+        CorruptSnapshot, CorruptLog: the data is invalid.
+        UnknownFormat: a newer release wrote the data.
         OSError: the snapshot cannot be read.
     """
     base = contents.snapshot or SnapshotMeta()
@@ -82,12 +82,11 @@ def load_disk(contents: Recovered, group: str) -> Disk:
 def loaded_machine(
     group: str, chunks: Iterable[bytes], path: str, *, begins: int = FIRST_VERSION
 ) -> ReplicatedMachine:
-    """The machine of a group with the state in `chunks`, which were read from `path`. Its log began with version
-    `begins`.
+    """Returns a state machine restored from the snapshot `chunks`. `begins` is the initial version of its log.
 
     Raises:
-        CorruptSnapshot: it is no state of that group.
-        UnknownFormat: a newer version wrote it.
+        CorruptSnapshot: the chunks are not a valid snapshot of this group. The error names `path`.
+        UnknownFormat: a newer release wrote the snapshot.
     """
     machine = SERVICES[group].replicated(begins)
     try:
@@ -100,14 +99,13 @@ def loaded_machine(
 
 
 def _written_us(directory: Path) -> int:
-    """From the files' times. A copy may have a later time than the true one; that is no worse than no time at all."""
+    """Returns the latest modification time of the files. For a copy, this may be later than the real write."""
     with os.scandir(directory) as found:
         return max((each.stat().st_mtime_ns for each in found if each.is_file()), default=0) // 1_000
 
 
 def recorded_node(directory: Path) -> str:
-    """The node that ran last on a data directory, or on the one that a group's directory is in; empty if that is not
-    recorded."""
+    """Returns the node id from the PROCESS file in `directory` or its parent, or "" if there is none."""
     for folder in (directory, directory.absolute().parent):
         try:
             with open(folder / PROCESS_NAME, "rb") as file:

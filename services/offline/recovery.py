@@ -1,15 +1,15 @@
-"""A group of one made from one disk, for the case that a majority of the disks is lost for ever.
+"""Creates a single-node group from one disk, after a majority of the disks is permanently lost.
 
-    lock ──read, written again─> lock and lock.recovering-TIME
-         ──old one put aside──>  lock.recovered-TIME and lock.recovering-TIME
-         ──new one published──>  lock.recovered-TIME and lock
+    step                      directories afterwards
+    write the new state       lock, lock.recovering-TIME
+    move the old one aside    lock.recovered-TIME, lock.recovering-TIME
+    rename the new one        lock.recovered-TIME, lock
 
-The content of the disk becomes the beginning of a new life (`raft.group_identity`) with one voter, as a backup does. The
-group's other disks are of the former life and are refused from then on. Numbers jump forward as in a restore
-(`services.offline.restore`), counted from the last write to the disk: the other nodes may have given more numbers
-since. The rule: until the old directory is put aside, everything is as before. From then on `finish_recovery` puts
-the new directory in its place, whatever happened in between, and no node opens another one there
-(`raft.storage.side_directories`).
+The group gets a new identity (`raft.group_identity`), so the other old disks are rejected. Counters jump forward as
+in a restore (`services.offline.restore`), because other nodes may have issued values after this disk's last write.
+
+An interruption before the second step changes nothing. After that step, `finish_recovery` completes the recovery,
+and no node creates a directory at that path in the meantime (`raft.storage.side_directories`).
 """
 
 import secrets
@@ -36,10 +36,10 @@ from mufakat_server.services.offline.restore import Leap, write_beginning
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """A group of one, ready to replace the directory that it comes from."""
+    """The state of the new single-node group, ready to be written."""
 
     disk: Disk
-    #: Where its log begins; the configuration names its only voter and its life.
+    #: The start of the new log. The configuration has the only voter and the new group identity.
     meta: SnapshotMeta
     chunks: tuple[bytes, ...]
 
@@ -49,12 +49,12 @@ class Recovery:
 
 
 def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
-    """Make the new life of a disk with `node` as its only voter. Do not use the disk's machine after this.
+    """Builds the new state with `node` as the only voter. Modifies `disk.machine`, so do not use that again.
 
     Raises:
         RestoreRefused: the clock is wrong.
     """
-    # The life has no checksum of a backup, so that no backup can be restored beside it as the same life.
+    # Use a random value instead of a backup's checksum, so that no restore can claim the same identity.
     life = restored_life(secrets.randbits(32))
     leap = Leap.since(disk.written_us, life)
     disk.machine.inner.skip_numbers(leap.skipped, leap.floor)
@@ -65,10 +65,10 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
 
 
 def carry_out(recovery: Recovery) -> Path:
-    """Replace the old life by the new one; returns where the old one is kept. The caller must hold its lock.
+    """Replaces the group's directory, and returns the new path of the old one. The caller must hold its lock.
 
     Raises:
-        DiskFull, OSError: everything is as before, or `finish_recovery` can finish it.
+        DiskFull, OSError: either nothing has changed, or `finish_recovery` can complete the recovery.
     """
     directory = real(recovery.disk.directory)
     for stale in directory.parent.glob(f"{escape(directory.name)}{RECOVERING_SUFFIX}*"):
@@ -88,11 +88,10 @@ def carry_out(recovery: Recovery) -> Path:
 
 
 def finish_recovery(directory: Path) -> bool:
-    """If a recovery of `directory` was interrupted after the old one was put aside, put the new one in its place.
-    True if this was the case.
+    """Completes a recovery that was interrupted after the old directory was moved. Returns True if there was one.
 
     Raises:
-        OSError: it cannot be done; it is safe to call again.
+        OSError: the rename failed. The call can be repeated.
     """
     draft = unfinished_recovery(directory)
     if draft is None:
@@ -102,5 +101,5 @@ def finish_recovery(directory: Path) -> bool:
 
 
 def is_alone(disk: Disk, node: NodeId) -> bool:
-    """Whether `node` is the only member, so that there is nothing to recover."""
+    """Returns True if `node` is the only member, in which case there is nothing to recover."""
     return disk.meta.configuration.members == (node,)

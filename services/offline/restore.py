@@ -1,21 +1,20 @@
-"""Begins a group again from a backup: writes the data directories of nodes that do not run.
+"""Restores a group from a backup by writing the data directories of stopped nodes.
 
-Every node of the new group gets the same snapshot as the beginning of its log, the same members and the same *life*
-(`raft.group_identity`), which no other restore has. The rule: write nothing before the whole backup was checked and loaded by
-today's machine, and never overwrite anything.
+All nodes get the same initial snapshot, the same members and the same new group identity (`life`, see
+`raft.group_identity`). Nothing is written until the whole backup is verified and loaded, and nothing is
+overwritten.
 
-Clients got numbers before: fencing tokens, message ids, receipts; log indexes, and with them versions. A group must
-not give them a second time, neither those of the group of the backup nor those of a group that was restored from it
-before. So they follow the wall clock, at the moment that the life names:
+A restored group must not reuse a counter value: a fencing token, message id, receipt, log index or version. Clients
+may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
+value that follows the wall clock, taken at the creation time of the group identity:
 
-    next number = max(number in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken,
-                      microseconds since NUMBERS_SINCE_US)
+    next value = max(value in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken,
+                     microseconds since NUMBERS_SINCE_US)
 
-No group gives a million numbers of a kind in a second for long: each is at least one step of its single-threaded
-machine. So the numbers of a restored group never overtake the second line, and a later restore begins above all
-earlier numbers, in whatever order backups are taken and restored. No file or service has to remember anything for
-that. The first line is for backups whose numbers are already beyond the second, because a clock was wrong. JavaScript
-reads numbers up to `NUMBERS_MAX` exactly; the clock reaches it in the year 2305.
+A single-threaded state machine cannot sustain a million values per second, so a counter never overtakes the second
+term. A later restore thus starts above all earlier values, in any order of backups and restores, and needs no
+stored state. The first term covers backups whose counters are ahead of the clock because a clock was wrong. The
+second term reaches `NUMBERS_MAX` in the year 2305.
 """
 
 import os
@@ -38,46 +37,44 @@ from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, give_
 from mufakat_server.services.offline.disks import loaded_machine
 from mufakat_server.services.operations.catalogue import SERVICES
 
-#: The moment from which the numbers count, in microseconds since 1970: 2020-01-01.
+#: The epoch of the counters (2020-01-01), in microseconds since 1970.
 NUMBERS_SINCE_US = 1_577_836_800_000_000
-#: Skipped in any case, for clocks that differ a little: numbers for at least ten seconds, and in real groups for
-#: minutes.
+#: A margin for clock skew. It covers at least ten seconds of counter use, and minutes in practice.
 NUMBERS_SKIPPED = 10_000_000
-#: No number is above this one: the largest up to which JSON numbers are exact everywhere.
+#: The upper limit of the counters. JavaScript represents integers exactly up to this value.
 NUMBERS_MAX = 2**53
-#: How far this machine's clock may be behind the moment at which the backup was taken.
+#: Maximum time by which this host's clock may be behind the timestamp of the backup.
 CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
-#: Further nodes get the life before the first one starts. After a day, a node that lacks its data has lost it.
+#: All nodes must be restored within a day. After that, an empty node is assumed to have run and lost its data.
 LIFE_AGE_US_MAX = 86_400_000_000
 
 
 class RestoreRefused(StorageError):
-    """The backup is sound, but what was asked would give numbers twice."""
+    """The backup is valid, but the restore could reuse counter values."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestorableGroup:
-    """A backup that is checked, loaded and ready to be written for any number of nodes."""
+    """A verified and loaded backup that can be written to any number of nodes."""
 
     backup: Backup
     chunks: tuple[bytes, ...]
-    #: The life of the group that begins.
+    #: The new group identity.
     life: str
-    #: Where its log begins.
+    #: The index at which the new log starts.
     index: Index
 
 
 @dataclass(frozen=True, slots=True)
 class Leap:
-    """How numbers jump forward: beyond all that anybody can have got."""
+    """Advances a counter past every value that a client may have received."""
 
     skipped: int
     floor: int
 
     @classmethod
     def since(cls, taken_us: int, life: str) -> "Leap":
-        """From `taken_us`, when nobody had numbers beyond those of the state, to the moment at which `life` was made;
-        microseconds since 1970.
+        """Returns the jump from `taken_us` (the time of the state, microseconds since 1970) to the time in `life`.
 
         Raises:
             RestoreRefused: the clock is wrong.
@@ -94,10 +91,10 @@ class Leap:
         return leap
 
     def index(self, index: Index) -> Index:
-        """The index at which the log of a state of `index` begins.
+        """Returns the index at which the new log starts, for a state that was taken at `index`.
 
         Raises:
-            RestoreRefused: it would be too large for an exact JSON number.
+            RestoreRefused: the result would exceed `NUMBERS_MAX`.
         """
         begins = self(index)
         if begins > NUMBERS_MAX:
@@ -109,17 +106,17 @@ class Leap:
 
 
 def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> RestorableGroup:
-    """Check a backup file and load it as a node would.
+    """Verifies a backup file, loads it into a state machine and advances its counters.
 
     Args:
-        life: of the group that begins, if another of its nodes was restored already; else it is made here.
-        has_begun: another node may have started since, but this node certainly has not: the life may be old.
+        life: the group identity, if another node was already restored. If empty, a new identity is created.
+        has_begun: other restored nodes have started, but this node certainly has not. Allows an old `life`.
 
     Raises:
-        CorruptSnapshot: it is damaged, or holds something that no version up to this one wrote.
-        UnknownFormat: a newer version wrote it.
-        RestoreRefused: the clock is wrong, or no restore made `life`.
-        OSError: it cannot be read.
+        CorruptSnapshot: the backup is damaged or invalid.
+        UnknownFormat: a newer release wrote the backup.
+        RestoreRefused: the clock is wrong, or `life` is too old or belongs to another backup.
+        OSError: the file cannot be read.
     """
     backup = verify_backup(path)
     life = life or restored_life(backup.checksum)
@@ -147,7 +144,7 @@ def _utc(us: int) -> str:
 
 
 def is_empty(directory: Path) -> bool:
-    """Whether a group's data directory is empty: it is not there, or nothing was ever written to it."""
+    """Returns True if a group's directory is missing or contains at most a lock file."""
     return not directory.exists() or not any(name != "LOCK" for name in os.listdir(directory))
 
 
@@ -157,17 +154,17 @@ def write_group(
     voters: Sequence[str],
     before_publishing: Callable[[], None] = lambda: None,
 ) -> SnapshotMeta:
-    """Write the data directories of the group's nodes, all complete or none; returns where their log begins.
+    """Writes the data directories of the group's nodes, and returns the start of their log.
 
-    Only an interruption between two renames leaves some nodes without the group. That does no harm: those nodes are
-    empty, and the group admits them; if those that were written are a minority, they wait for the others.
+    All directories are written under temporary names and then renamed. An interruption between two renames leaves
+    some nodes empty. That is safe: a restored majority admits the empty nodes, and a restored minority waits.
 
     Args:
-        before_publishing: called once all of them are written, before the first gets its name.
+        before_publishing: called after all directories are written and before the first is renamed.
 
     Raises:
         FileExistsError: a directory is not empty.
-        DiskFull, OSError: it cannot be written.
+        DiskFull, OSError: a write failed.
     """
     directories = tuple(map(real, directories))
     for directory in directories:
@@ -194,11 +191,10 @@ def write_group(
 
 
 def write_beginning(directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], *, term: Term = 0) -> None:
-    """Write a data directory durably. Its log begins with this snapshot, in `term` or in the snapshot's term, if that
-    is later.
+    """Durably creates a data directory that starts at this snapshot. The term is at least the snapshot's term.
 
     Raises:
-        DiskFull, OSError: it cannot be written.
+        DiskFull, OSError: a write failed.
     """
     storage, _ = open_storage(directory)
     try:
@@ -209,7 +205,7 @@ def write_beginning(directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes]
 
 
 def life_of(directory: Path) -> str:
-    """The life with which a directory's log begins; empty if it says none or cannot be read."""
+    """Returns the group identity in the directory's snapshot, or "" if there is none or it is unreadable."""
     try:
         found = read_directory(directory)
     except (StorageError, OSError):
@@ -218,12 +214,12 @@ def life_of(directory: Path) -> str:
 
 
 def was_started(directory: Path) -> bool:
-    """Whether a node has started on a directory since a restore wrote it: then it may have promised something.
+    """Returns True if a node has started on a restored directory, and so may have voted or acknowledged entries.
 
     Raises:
         StorageError, OSError: the directory cannot be read.
     """
     found = read_directory(directory)
-    # A start first gives the directory its incarnation. If that file is gone, the log shows the start, too.
+    # A starting node first writes the incarnation file. Check the log too, in case that file was deleted.
     beginning = found.snapshot is not None and found.hard_state == HardState(found.snapshot.term)
     return (directory / INCARNATION_NAME).exists() or bool(found.entries) or not beginning

@@ -1,4 +1,4 @@
-"""The only list of services: which machine replicates a group, and which operations speak for it."""
+"""The registry of services: the state machine and the operations of each group."""
 
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
@@ -34,21 +34,21 @@ from mufakat_server.services.version0.queue import Version0QueueMachine
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """One kind of group."""
+    """One service (lock, queue or cache), which runs on its own Raft group."""
 
     machine: Callable[[], ServiceMachine]
-    #: The same by the rules of version 0 of the log.
+    #: Creates the state machine for log version 0.
     version0_machine: Callable[[], Version0Machine]
     operations: Operations
-    #: Called once when a node of this kind starts, before its first entry is applied: gauges and listeners.
+    #: Registers gauges and listeners. Called once at startup, before the first entry is applied.
     attach: Callable[[NodeContext, RaftNode], None]
-    #: What a node of this kind sees to as long as it runs, beside its clients' requests; None where there is nothing.
+    #: An optional background task that runs as long as the node does.
     chore: Callable[[NodeContext, RaftNode], Coroutine[Any, Any, None]] | None = None
-    #: Nodes of such a group hold read leases, and answers wait for invalidations.
+    #: True if the nodes hold read leases, and responses are withheld until cached copies are invalidated.
     has_leases: bool = False
 
     def replicated(self, begins: int = FIRST_VERSION, known: int = KNOWN) -> ReplicatedMachine:
-        """What a node of this kind replicates; `begins` and `known` as in `ReplicatedMachine`."""
+        """Creates the replicated state machine. See `ReplicatedMachine` for `begins` and `known`."""
         version0 = Version0Rules(self.version0_machine, Version0Table, apply_once)
         return ReplicatedMachine(self.machine, known, version0=version0, begins=begins)
 
@@ -63,7 +63,7 @@ SERVICES: dict[str, Service] = {
     ),
 }
 
-#: Everything that can be asked of a node, whatever it carries.
+#: All operations of the API, including those of groups that a particular node does not host.
 OPERATIONS = Table(
     [
         *status.operations,

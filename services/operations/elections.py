@@ -1,6 +1,6 @@
-"""What this node remembers of the elections of its groups.
+"""Implements `GET /elections`, which returns the recent elections that this node has seen.
 
-The rule of the file: `raft.election_history` knows times by the node's own clock only, and they become times of day here.
+`raft.election_history` uses the node's monotonic clock. This module converts its times to wall clock time.
 """
 
 from msgspec import Struct
@@ -15,7 +15,7 @@ operations = Operations()
 
 
 class ElectionStep(Struct):
-    """`after_ms` counts from the beginning of the election."""
+    """One event of an election. `after_ms` is the time since the election began."""
 
     step: StepName
     after_ms: int
@@ -24,7 +24,7 @@ class ElectionStep(Struct):
 
 
 class ToldElection(Struct):
-    """Times are seconds since 1970 by this node's clock."""
+    """One election. `began_at` is in seconds since 1970, by this node's clock."""
 
     term: int
     leader: str | None
@@ -41,14 +41,16 @@ class GroupElections(Struct):
 
 
 class Elections(Answer, kw_only=True):
-    """By group the last 50 elections, the newest last; `now` and `began_at` are seconds since 1970 by this node's
-    clock. `leader` is null while nobody leads, `previous_leader` where this node knew none. `silence_ms`: how long
-    that leader had not been heard when the election began; null where that is not known, or it was this node, or it
-    handed over. `over`: an entry of the new term is known to be committed here, so the group takes writes again. Each
-    of the `steps` has a `node` and says, `after_ms` after the beginning, what this node did or saw: `leader_lost`;
-    `transfer`, the leader handed over; `pre_vote`, it asked whether it could win; `vote`, it voted for `node`;
-    `leader_heard`, the lost leader leads still; `elected`; `committed`, an entry of the leader's term. Of an election
-    with over 20 steps the first ten and the last ten are told, and `steps_left_out` counts the others."""
+    """The last 50 elections of each group, oldest first. `now` and `began_at` are seconds since 1970 by this node's
+    clock. `leader` is null while there is no leader. `previous_leader` is null if this node knew no leader before.
+    `silence_ms` is the time from the previous leader's last message to the start of the election; it is null if the
+    time is unknown, if this node was the leader, or after a leadership transfer. `over` is true once this node
+    knows that an entry of the new term is committed, so that the group accepts writes again. Each of the `steps`
+    has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`; `transfer`
+    (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);
+    `leader_heard` (the previous leader is still active); `elected`; `committed` (an entry of the leader's term). If
+    an election has over 20 steps, the first ten and the last ten are listed, and `steps_left_out` counts the
+    others."""
 
     node: str
     now: float
@@ -57,9 +59,9 @@ class Elections(Answer, kw_only=True):
 
 @operations.answers("node.elections", get("/elections"), example={"group": "lock"})
 async def elections(call: Call, body: GroupQuery) -> Elections:
-    """Tell the last elections of each group, as this node saw them.
+    """List the recent elections of each group, as this node saw them.
 
-    Elections of before its start are not known to it.
+    Elections from before the node's start are not included.
     """
     context = call.context
     now, now_ms = context.environment.wall_us() / 1_000_000, context.environment.clock_ms()

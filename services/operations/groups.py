@@ -1,4 +1,4 @@
-"""Which groups of a node a request is about."""
+"""Resolves the `group` parameter of a request to groups that this node hosts."""
 
 from typing import Annotated
 
@@ -8,29 +8,29 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.parsers import GROUPS
 from mufakat_server.services.api.call import Call
 
-#: The type of a field that `the_group` checks: this only says so, to whoever reads a schema of it.
+#: The enum appears only in the JSON schema. `the_group` validates the value.
 GroupName = Annotated[str, Meta(extra_json_schema={"enum": [*GROUPS]})]
 
 
 class GroupQuery(Struct, forbid_unknown_fields=True):
-    """None: all groups of the node."""
+    """Selects one group, or by default all groups of the node."""
 
     group: Annotated[GroupName | None, Meta(description="none: all of this node")] = None
 
 
 class OneGroup(Struct, forbid_unknown_fields=True):
-    """None: the group of a node that hosts one only."""
+    """Selects one group. The field is optional if the node hosts only one group."""
 
     group: Annotated[GroupName | None, Meta(description="may be left out where the node hosts one only")] = None
 
 
 def asked_groups(call: Call, group: str | None) -> tuple[str, ...]:
-    """Raises: ApiError 400, this node does not host it."""
+    """Returns `group`, or all hosted groups if it is None. Raises ApiError 400 if the group is not hosted."""
     return call.context.settings.groups if group is None else (the_group(call, group),)
 
 
 def the_group(call: Call, group: str | None) -> str:
-    """Raises: ApiError 400, this node does not host it, or it is not clear which one is meant."""
+    """Returns `group`, or the only hosted group if it is None. Raises ApiError 400 if that is not possible."""
     hosted = call.context.settings.groups
     if group is None and len(hosted) == 1:
         return hosted[0]

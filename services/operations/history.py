@@ -1,7 +1,7 @@
-"""What this node measured of itself in the last quarter of an hour: what a page needs to draw its charts at once.
+"""Implements `GET /history`, which returns this node's metrics of the last 15 minutes for charts.
 
-The rule of the file: it reads the metrics that are counted anyway, so no request costs more for it. What a service
-has to tell besides it says itself, where it is attached to a node.
+The samples come from existing metrics, so they add no cost to requests. Each service registers its own columns in
+its `attach` function.
 """
 
 import asyncio
@@ -22,10 +22,10 @@ from mufakat_server.services.api.table import Table
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.scrape import Answered, answered
 
-#: Besides every 5xx, the status of what a node refused and would have done at another time.
+#: This status and all 5xx statuses count as temporary rejections.
 TOO_MANY_REQUESTS = 429
 
-#: The `counts` of a histogram that has seen nothing.
+#: The `counts` of an empty histogram.
 NOTHING = [0] * (len(SECONDS_BOUNDS) + 1)
 
 operations = Operations()
@@ -38,15 +38,15 @@ class HistoryQuery(Struct, forbid_unknown_fields=True):
 
 
 class ToldHistory(Answer, kw_only=True):
-    """`columns`: by name a list of numbers, one for each interval of `seconds` seconds, the newest last; all lists
-    are of one length. Null: the node stood still or had just begun, or there was nothing to time. The newest interval
-    ended at `ends_at`, in seconds since 1970 by this node's clock. Of each group: `requests_per_s` that this node
-    answered, over HTTP and the stream; `refused_per_s`, those among them with 429 or 5xx; `write_p50_ms` and
-    `write_p99_ms`, from the proposal of a change to its answer; `read_p50_ms` and `read_p99_ms`, of requests that
-    only look. How long somebody waits for a lock or a message is in none of them; a read of the cache that waits for
-    a fill counts whole. Besides: `lock.held`, `lock.waiting`; `queue.depth`, `queue.in_flight` and `queue.dead` of
-    all queues together; `cache.hits_per_s`, `cache.misses_per_s`; `event_loop_lag_p50_ms`,
-    `event_loop_lag_p99_ms`."""
+    """`columns` maps each name to a list with one number per interval of `seconds` seconds, oldest first. All lists
+    have the same length. A value is null if the node was stalled or had just started, or if there was nothing to
+    measure. The newest interval ended at `ends_at`, in seconds since 1970 by this node's clock. Each group has
+    these columns: `requests_per_s` (responses of this node, over HTTP and the stream); `refused_per_s` (responses
+    with 429 or 5xx); `write_p50_ms` and `write_p99_ms` (from the proposal of a change to its result); `read_p50_ms`
+    and `read_p99_ms` (read-only requests). The latencies exclude waiting for a lock or a message, but include the
+    time that a cache read waits for a fill. The other columns are `lock.held`, `lock.waiting`; `queue.depth`,
+    `queue.in_flight` and `queue.dead` (totals of all queues); `cache.hits_per_s`, `cache.misses_per_s`;
+    `event_loop_lag_p50_ms` and `event_loop_lag_p99_ms`."""
 
     node: str
     seconds: int
@@ -56,7 +56,7 @@ class ToldHistory(Answer, kw_only=True):
 
 @operations.answers("node.history", get("/history"), example={"samples": 12})
 async def history(call: Call, body: HistoryQuery) -> ToldHistory:
-    """Tell how busy and how quick this node was in the last 15 minutes."""
+    """Get this node's request rates and latencies for the last 15 minutes."""
     context = call.context
     ended_s_ago = (context.environment.clock_ms() - context.history.ended_ms) / 1000
     return ToldHistory(
@@ -68,7 +68,7 @@ async def history(call: Call, body: HistoryQuery) -> ToldHistory:
 
 
 async def keep_history(context: NodeContext, table: Table) -> None:
-    """Runs as long as the node does: measure it at the end of each interval."""
+    """Background task that takes a sample at the end of each interval."""
     watch_node(context, table)
     clock_ms = context.environment.clock_ms
     while True:
@@ -77,7 +77,7 @@ async def keep_history(context: NodeContext, table: Table) -> None:
 
 
 def watch_node(context: NodeContext, table: Table) -> None:
-    """Measure what every node has: its loop, and the requests of each group."""
+    """Registers the columns that every node has: event loop lag, and the requests of each group."""
     metrics, watch = context.metrics, context.history.watch
     lag = metrics.event_loop_lag_seconds.labels()
     watch(("event_loop_lag_p50_ms", "event_loop_lag_p99_ms"), Durations(lambda: lag.counts))
@@ -89,24 +89,24 @@ def watch_node(context: NodeContext, table: Table) -> None:
 
 
 def writes_of(metrics: Metrics, group: str) -> list[int]:
-    """How long its proposals took, as the `counts` of a histogram."""
+    """Returns the histogram `counts` of the group's proposal latency."""
     return metrics.raft_propose_seconds.labels(group).counts
 
 
 class Requests:
-    """The requests of each group that this node has answered since it started, however they came."""
+    """Aggregates the HTTP and stream request histograms by group."""
 
     def __init__(self, metrics: Metrics, table: Table) -> None:
         self._metrics = metrics
         self._by_http = metrics.http_request_seconds.children()
         self._by_stream = metrics.mufakat_stream_request_seconds.children()
         self._table = table
-        #: By group; and of how many histograms these were made.
+        #: A cache of the histograms by group, and the number of histograms when the cache was built.
         self._counted: dict[str, list[Answered]] = {}
         self._known = 0
 
     def totals(self, group: str) -> tuple[int, int]:
-        """How many there were, and how many of them were refused for now."""
+        """Returns the number of requests and the number of temporary rejections."""
         answered = refused = 0
         for _, status, histogram in self._of(group):
             count = sum(histogram.counts)
@@ -116,21 +116,21 @@ class Requests:
         return answered, refused
 
     def reads(self, group: str) -> list[int]:
-        """How long those took that only look, as the `counts` of one histogram."""
+        """Returns the combined histogram `counts` of the group's read-only requests."""
         found = [histogram.counts for operation, _, histogram in self._of(group) if operation.right == "reader"]
         return [sum(counts) for counts in zip(NOTHING, *found, strict=True)]
 
     def _of(self, group: str) -> Sequence[Answered]:
         known = len(self._by_http) + len(self._by_stream)
         if known != self._known:
-            # Some status was answered for the first time.
+            # A new combination of operation and status has appeared. Rebuild the cache.
             self._known, self._counted = known, {}
             for each in self._all():
                 self._counted.setdefault(each[0].group, []).append(each)
         return self._counted.get(group, ())
 
     def _all(self) -> Iterator[Answered]:
-        """Each operation that has one answer, with each status that was answered."""
+        """Yields the histograms of single-response operations, except for requests that the client aborted."""
         for operation, status, histogram in answered(self._metrics, self._table):
             if operation.kind is Kind.ANSWER and status != CLIENT_CLOSED_REQUEST:
                 yield operation, status, histogram

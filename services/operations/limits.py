@@ -1,7 +1,7 @@
-"""The limits of this node's groups: what they are, how much of them is taken, and changing them.
+"""Implements `/admin/limits`, which shows and changes the limits of this node's groups.
 
-A change is one entry of the group's log (`services.replicated.limits`) and so holds on every node from there on;
-null takes a limit back to its default. Nothing that is there is taken away by it.
+A change is one log entry (`services.replicated.limits`), so all nodes apply it at the same index. Null resets a
+limit to its default. Lowering a limit removes no existing data.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -33,7 +33,7 @@ class LimitsBody(Struct, forbid_unknown_fields=True):
 
 
 class ShownLimit(Struct):
-    """`used` is null where that is not one number."""
+    """One limit. `used` is null if the usage is not a single number."""
 
     value: int
     default: int
@@ -44,21 +44,21 @@ class ShownLimit(Struct):
 
 
 class ShownLimits(Answer, kw_only=True):
-    """By group, of each limit: `value`, `default`, `least`, `most`, `used` (null where that is not one number),
-    `what`."""
+    """The limits of each group. A limit has `value`, `default`, `least`, `most`, `used` (null if the usage is not a
+    single number) and the description `what`."""
 
     groups: dict[str, dict[str, ShownLimit]]
 
 
 class LimitsSet(Answer, kw_only=True):
-    """What holds from now on."""
+    """The limits that apply from now on."""
 
     limits: dict[str, int]
     group: str
 
 
 def watch_limits(metrics: Metrics, nodes: Mapping[str, RaftNode]) -> None:
-    """Let a scrape read the limits of the groups that `nodes` then holds."""
+    """Exports the limits of each group and their usage. `nodes` is read at scrape time."""
 
     def rows(read: Callable[[ReplicatedMachine], Mapping[str, int]]) -> Callable[[], Iterable[Row]]:
         return lambda: [
@@ -73,9 +73,9 @@ def watch_limits(metrics: Metrics, nodes: Mapping[str, RaftNode]) -> None:
     "admin.limits", get("/admin/limits"), refuses=READ, right="admin", example={"group": "queue"}
 )
 async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
-    """Show the limits of this node's groups, or of one.
+    """Show the limits of one group, or of all groups of this node.
 
-    Linearizable: a change that was answered shows.
+    The read is linearizable: it includes every acknowledged change.
     """
     groups = {name: await _described(call, name) for name in asked_groups(call, body.group)}
     return ShownLimits(groups=groups)
@@ -89,7 +89,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
     example={"group": "queue", "limits": {"bytes_max": 536870912, "queues_max": None}},
 )
 async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
-    """Change some limits of one group, all or none."""
+    """Change limits of one group atomically."""
     group = the_group(call, body.group)
     await call.context.wait_started(group)
     declared = machine_of(call.node(group)).limits.declared
@@ -103,7 +103,7 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
 
 
 def _check_limit(declared: Mapping[str, Limit], group: str, name: str, value: int | None) -> None:
-    """Raises ApiError 400 where there is no such limit, or it cannot have this value."""
+    """Raises ApiError 400 if the limit does not exist or the value is out of range."""
     limit = declared.get(name)
     if limit is None:
         raise bad_request(f"The group `{group}` has no limit `{name[:60]}`; it has {', '.join(declared)}.")

@@ -1,7 +1,7 @@
-"""What an operator asks of one node: a backup of a group, the hash of its state, to put damaged data aside.
+"""Implements the maintenance operations of a node: backup, state hash, and moving damaged data aside.
 
-The rule of the file: whatever goes through a whole state does so in slices, from a copy, so that heartbeats and
-clients never wait for it.
+Backups and hashes read a copy of the state and yield to the event loop regularly, so they block neither heartbeats
+nor clients.
 """
 
 import asyncio
@@ -28,10 +28,9 @@ from mufakat_server.services.operations.groups import GroupQuery, OneGroup, the_
 from mufakat_server.services.replicated.machine import VERSION_0_CHUNK, machine_of
 from mufakat_server.services.version import VERSION
 
-#: Copies of states that may be read at one time at this node, by backups and hashes together.
+#: Maximum number of backups and hashes, in total, that run concurrently on one node.
 COPIES_MAX = 4
 BACKUP_CONTENT_TYPE = "application/vnd.mufakat.backup"
-#: Bytes of the hash of a state.
 HASH_BYTES = 16
 
 logger = get_logger("services.node.maintenance")
@@ -39,14 +38,14 @@ operations = Operations()
 
 
 class Copies:
-    """The copies of states that are being read at one node."""
+    """Limits the number of state copies that a node reads concurrently."""
 
     def __init__(self) -> None:
         self.semaphore = asyncio.Semaphore(COPIES_MAX)
 
 
 class StateHash(Answer, kw_only=True):
-    """Equal on all nodes of the group at the same index."""
+    """The `hash` is equal on all nodes of the group that have the same `applied_index`."""
 
     node: str
     group: str
@@ -55,7 +54,7 @@ class StateHash(Answer, kw_only=True):
 
 
 class PutAside(Answer, kw_only=True):
-    """`put_aside` says, by group, where it is now."""
+    """`put_aside` has the new path of the damaged data, by group."""
 
     node: str
     put_aside: dict[str, str]
@@ -72,7 +71,7 @@ class PutAside(Answer, kw_only=True):
 async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
     """Take a backup of a group's state.
 
-    Everything acknowledged before is in it.
+    The backup includes every write that was acknowledged before the request.
     """
     call.check_own_hand()
     group = the_group(call, body.group)
@@ -99,12 +98,12 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
     get("/admin/hash"),
     refuses=("not_ready", "storage_failed"),
     right="admin",
-    # No HEAD: it would copy a whole state, to say nothing of it.
+    # A HEAD request would copy the whole state and then discard the result.
     has_head=False,
     example={"group": "lock"},
 )
 async def state_hash(call: Call, body: OneGroup) -> StateHash:
-    """Hash this node's state of a group, to compare nodes of one release by."""
+    """Hash this node's state of a group, to compare nodes that run the same release."""
     call.check_own_hand()
     group = the_group(call, body.group)
     copies = _copies(call.context)
@@ -120,9 +119,9 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
     "admin.repair", post("/admin/repair"), refuses=("storage_failed",), right="admin", example={"group": "lock"}
 )
 async def repair(call: Call, body: GroupQuery) -> PutAside:
-    """Put aside the data that this node refuses to use.
+    """Move this node's damaged data aside.
 
-    Started again, it holds nothing of the group. `mufakat repair` does the rest.
+    After a restart, the node has no data for that group. `mufakat repair` runs the complete procedure.
     """
     context, group = call.context, body.group
     damaged = [name for name in context.damaged if group in (None, name)]
@@ -141,7 +140,7 @@ async def repair(call: Call, body: GroupQuery) -> PutAside:
 
 
 async def hash_of(chunks: Iterator[bytes]) -> str:
-    """A hash of the bytes of a snapshot, in hexadecimal. Drains `chunks` in slices."""
+    """Returns the hexadecimal hash of a snapshot. Yields to the event loop regularly."""
     digest = blake2b(digest_size=HASH_BYTES)
     async for chunk in in_slices(chunks):
         digest.update(chunk)
@@ -149,7 +148,7 @@ async def hash_of(chunks: Iterator[bytes]) -> str:
 
 
 def _aside(environment: Environment, directory: Path) -> Path:
-    """Put a group's directory aside, or say where it is: whoever heard no answer asks again."""
+    """Moves a group's directory aside and returns the new path. A retry returns the path of the earlier move."""
     names = environment.files.names(directory.parent)
     if directory.name not in names:
         asides = [name for name in names if name.startswith(directory.name + DAMAGED_SUFFIX)]

@@ -1,8 +1,8 @@
-"""Who belongs to the groups of this node, and changing that.
+"""Implements `/admin/members`, which lists and changes the members of this node's groups.
 
-A change may be asked of any node of the group, whoever leads, and without `group` it is made in every group of the
-node that is asked, one after the other. Asking again for what is so already does no harm, so a request whose answer
-was lost is simply sent again. docs/membership.md tells how servers come and go.
+Any node of a group accepts a change, not only the leader. Without `group`, the change is applied to each group of
+the receiving node in turn. Changes are idempotent, so a client can retry after a lost response. See
+docs/membership.md.
 """
 
 from typing import Annotated, Any, ClassVar, Literal
@@ -28,7 +28,7 @@ operations = Operations()
 
 
 class AddMember(Struct, forbid_unknown_fields=True):
-    """A server that is to belong to the group, and where its clients reach it."""
+    """The server to add. `address` is its client address."""
 
     id: str
     address: str
@@ -41,7 +41,7 @@ class RemoveMember(Struct, forbid_unknown_fields=True):
 
 
 class MembersBody(Struct, forbid_unknown_fields=True):
-    """One of the two."""
+    """Exactly one of `add` and `remove` is required."""
 
     ONE_OF: ClassVar = (("add", "remove"),)
 
@@ -51,10 +51,10 @@ class MembersBody(Struct, forbid_unknown_fields=True):
 
 class Member(Struct):
     id: str
-    #: None where nobody knows it.
+    #: None if the address is unknown.
     address: str | None
     role: Literal["voter", "learner"]
-    #: Whether the group knows its data directory.
+    #: True if the group has recorded the incarnation of the member's data directory.
     bound: bool
 
 
@@ -64,21 +64,21 @@ class GroupMembers(Struct):
 
 
 class Members(Answer, kw_only=True):
-    """By group: `leader`, and of each member `id`, `address`, `role` (`voter` or `learner`), `bound`: whether the
-    group knows its data directory."""
+    """The `leader` and the members of each group. A member has `id`, `address`, `role` (`voter` or `learner`) and
+    `bound` (true if the group has recorded the member's data directory)."""
 
     groups: dict[str, GroupMembers]
 
 
 class MembersChanged(Answer, kw_only=True):
-    """`changed` is false where it was so already; `groups` as `GET` shows them, after the change."""
+    """`changed` is false if the membership was already as requested. `groups` is the new membership, as in `GET`."""
 
     changed: bool
     groups: dict[str, GroupMembers]
 
 
 class NotAMember(NotDone, kw_only=True):
-    """It is no member of any of these groups."""
+    """The server is not a member of any of the selected groups."""
 
     reason: Literal["not_a_member"] = "not_a_member"
 
@@ -87,9 +87,9 @@ class NotAMember(NotDone, kw_only=True):
     "admin.members", get("/admin/members"), refuses=("storage_failed",), right="admin", example={"group": "lock"}
 )
 async def list_members(call: Call, body: GroupQuery) -> Members:
-    """Show who belongs to the groups of this node.
+    """List the members of this node's groups.
 
-    As this node knows it; on a node that is behind, an earlier state of things.
+    The list is this node's local view, which may be out of date if the node lags behind.
     """
     return Members(groups=_all_described(call, asked_groups(call, body.group)))
 
@@ -122,7 +122,7 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
         except RaftError as error:
             if not any(changed.values()):
                 raise
-            # Not done here, and done in another group: only to ask again tells what is so.
+            # Another group has already changed, so the outcome is partial. The client must retry.
             raise OutcomeUnknown(f"{group}: {error}") from error
     logger.info("members changed", action=change.action, member=change.member, groups=changed)
     if change.action == REMOVE and not any(changed.values()):

@@ -1,7 +1,7 @@
-"""What a scrape is told: the operation `node.metrics`, and the numbers that are read at that moment.
+"""Implements `GET /metrics`, and registers the metrics that are computed at scrape time.
 
-The rule of the file: a scrape waits for other scrapes at most, and clients do not feel it. So what is counted anyway
-is read, each replica says once how it stands, and one scrape is written after the other.
+A scrape must not slow down clients, and waits only for other scrapes. It reads existing counters and requests each
+replica's status once. Scrapes are encoded one at a time.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -34,24 +34,24 @@ if TYPE_CHECKING:
     from mufakat_server.raft.status import NodeStatus
     from mufakat_server.raft.transport.client import PeerLink
 
-#: What a node is in its group, as `mufakat_membership` numbers it.
+#: The values of the metric `mufakat_membership`.
 _MEMBERSHIP_NUMBERS = {"none": 0, "learner": 1, "voter": 2}
 
-#: Queues that one scrape can name. A query has 32 parameters at most.
+#: Maximum number of `queue` parameters. A query string has at most 32 parameters.
 QUEUES_NAMED_MAX = 30
 
 _OPENMETRICS = "application/openmetrics-text"
-#: Ends a text of that type, and only of that.
+#: The terminator of OpenMetrics text. The Prometheus format has none.
 _END = b"# EOF\n"
 
-#: How long an operation took that was answered with this status, by whichever way it was asked.
+#: The latency histogram of one operation and response status, over HTTP or the stream.
 Answered = tuple[Operation, int, Histogram]
 
 operations = Operations()
 
 
 class MetricsQuery(Struct, forbid_unknown_fields=True):
-    """Without `format` the `Accept` header decides."""
+    """Without `format`, the `Accept` header selects the format."""
 
     format: Literal["json", "text", "openmetrics"] | None = None
     queue: Annotated[
@@ -60,7 +60,7 @@ class MetricsQuery(Struct, forbid_unknown_fields=True):
 
 
 class Counted(Answer, kw_only=True):
-    """As JSON: what this node served its clients with since its start."""
+    """The JSON format: counters of the work that this node has done for clients since its start."""
 
     metrics: dict[str, int]
 
@@ -69,9 +69,9 @@ class Counted(Answer, kw_only=True):
     "node.metrics", get("/metrics"), example={"format": "json"}, media_types=("text/plain", _OPENMETRICS)
 )
 async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
-    """Give the metrics: Prometheus text; OpenMetrics or JSON by `Accept` or by `format`.
+    """Get the metrics as Prometheus text, or as OpenMetrics or JSON if `Accept` or `format` requests it.
 
-    A scrape that names queues gets series of these alone, and of all others together.
+    If the request names queues, only these queues get their own series, and all others are aggregated.
     """
     for name in body.queue:
         check_name(name, "queue", call.context.settings.name_bytes_max, is_new=False)
@@ -82,14 +82,14 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
         accept = _OPENMETRICS if wanted == "openmetrics" else ""
     encode, content_type = _encoder(accept)
     counted = call.context.metrics
-    # Each leaves the loop to others after a slice. A hundred at once would do so after a hundred slices, which is too
-    # late for heartbeats.
+    # A scrape yields to the event loop after each time slice. A hundred concurrent scrapes would run a hundred
+    # slices per iteration and delay heartbeats.
     async with counted.scraping:
         return Text(content_type, await _encoded(counted.scrape(tuple(dict.fromkeys(body.queue))), encode))
 
 
 def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
-    """Let a scrape read how the replicas stand that `nodes` then holds: each says so once."""
+    """Exports the Raft metrics of each replica. `nodes` is read at scrape time."""
     columns = _columns(metrics)
 
     def read(_: Collection[str]) -> Iterable[Found]:
@@ -102,7 +102,7 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
                 yield metrics.mufakat_read_lease_valid, (group,), status.read_lease_ms > 0
             for peer, entries in status.replication_lags:
                 yield metrics.mufakat_replication_lag_entries, (group, peer), entries
-            # They share one event loop, so each notices the same ones.
+            # All replicas run on one event loop and count the same stalls, so do not add them up.
             stalls = max(stalls, status.stalls)
         yield metrics.mufakat_stalls_total, (), stalls
 
@@ -110,7 +110,7 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
 
 
 def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Callable[["NodeStatus"], float]], ...]:
-    """What each replica has one number of."""
+    """Returns the metrics that have one value per replica, each with the function that reads the value."""
     return (
         (metrics.raft_term, lambda each: each.core.term),
         (metrics.raft_role, lambda each: ROLE_NUMBERS[each.core.role]),
@@ -132,7 +132,7 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
 
 
 def watch_host(context: NodeContext) -> None:
-    """Let a scrape read what this node knows of its disk and of the groups that it refuses."""
+    """Exports the damaged groups, the free disk space and the build version."""
 
     def refused() -> Iterable[Row]:
         return [((group,), group in context.damaged) for group in context.settings.groups]
@@ -146,7 +146,7 @@ def watch_host(context: NodeContext) -> None:
 
 
 def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
-    """Let a scrape read how full the tables of kept answers are."""
+    """Exports the size of each group's idempotency table, which holds the stored responses."""
 
     def watch(family: GaugeFamily | CounterFamily, value: Callable[[IdempotencyTable], float]) -> None:
         def read() -> Iterable[Row]:
@@ -160,7 +160,7 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None
 
 
 def link_observers(metrics: Metrics) -> Observers:
-    """Count in `metrics` what the links do."""
+    """Returns callbacks that record the RPC latency, round trips and dropped messages of peer links."""
     rpc = {op: metrics.rpc_latency_seconds.labels(op).observe for op in RPC_OPERATIONS}
     round_trips, dropped = metrics.mufakat_peer_round_trip_seconds, metrics.mufakat_peer_messages_dropped_total
 
@@ -175,20 +175,20 @@ def link_observers(metrics: Metrics) -> Observers:
 
 
 def watch_links(metrics: Metrics, links: Mapping[NodeId, "PeerLink"]) -> None:
-    """Let a scrape read which peers there are, and which are connected."""
+    """Exports the connection state of each peer."""
 
     def connected() -> Iterable[Row]:
         return [((peer,), link.connected) for peer, link in links.items()]
 
     metrics.mufakat_peer_connected.watch(connected)
-    # So a peer is seen before its first message is dropped.
+    # Export a zero, so that the series exists before the first message is dropped.
     metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in links])
 
 
 def answered(metrics: Metrics, table: Table) -> Iterator[Answered]:
-    """Each operation with each status that it was answered with."""
+    """Yields the latency histogram of each operation and response status."""
     for (route, method, status), histogram in metrics.http_request_seconds.children():
-        # HEAD carries out what GET does.
+        # HEAD runs the same operation as GET.
         operation = table.by_path.get((GET if method == "HEAD" else method, route))
         if operation is not None:
             yield operation, int(status), histogram
@@ -197,9 +197,10 @@ def answered(metrics: Metrics, table: Table) -> Iterator[Answered]:
 
 
 def watch_requests(metrics: Metrics, table: Table) -> None:
-    """Let a scrape read how many requests there were, and what became of them. The histograms are filled anyway, so a
-    request costs nothing more. Only an answer that says "not done" is counted besides (`Metrics.declined`), as it has
-    the status of one that says "done"."""
+    """Exports request counts by operation and outcome. They are derived from the latency histograms.
+
+    Only `"ok": false` responses need their own counter (`Metrics.declined`), because they also have status 200.
+    """
 
     def read(_: Collection[str]) -> Iterable[Found]:
         family = metrics.mufakat_requests_total
@@ -213,7 +214,7 @@ def watch_requests(metrics: Metrics, table: Table) -> None:
 
 
 def outcome_of(status: int) -> str:
-    """What became of a request that was answered so."""
+    """Returns the `outcome` label for a response status."""
     if status < 400:
         return "done"
     if status == CLIENT_CLOSED_REQUEST:
@@ -222,7 +223,7 @@ def outcome_of(status: int) -> str:
 
 
 class _Alone:
-    """One metric, as an encoder reads it."""
+    """A registry with a single metric, for the encoders of `prometheus_client`."""
 
     def __init__(self, metric: Metric) -> None:
         self._metric = metric
@@ -232,14 +233,14 @@ class _Alone:
 
 
 async def _encoded(scrape: Scrape, encode: Callable[[Any], bytes]) -> bytes:
-    """A scrape as text. Thousands of series take tens of milliseconds, so heartbeats pass between the metrics."""
+    """Encodes a scrape. Thousands of series take tens of milliseconds, so it yields between metrics."""
     parts = [encode(_Alone(metric)) async for metric in in_slices(scrape.collect())]
     ends = parts[-1].endswith(_END)
     return b"".join(part.removesuffix(_END) for part in parts) + (_END if ends else b"")
 
 
 def _encoder(accept: str) -> tuple[Callable[[Any], bytes], str]:
-    """How the registry is written for an `Accept` header. The library compares versions, also those that are none."""
+    """Returns the encoder and content type for an `Accept` header. A malformed version selects the default."""
     try:
         return choose_encoder(accept)
     except (TypeError, ValueError):
@@ -247,7 +248,7 @@ def _encoder(accept: str) -> tuple[Callable[[Any], bytes], str]:
 
 
 def _prefers_json(accept: str) -> bool:
-    """Whether an `Accept` header names JSON, and no text format of Prometheus with a higher weight."""
+    """Returns True if the `Accept` header lists JSON, and no Prometheus text format has a higher weight."""
     weights: dict[str, float] = {}
     for part in accept.split(","):
         media_type, *parameters = (piece.strip() for piece in part.split(";"))

@@ -1,7 +1,6 @@
-"""What every node answers about itself: health, readiness and status.
+"""Implements `/health`, `/livez`, `/readyz` and `/status`.
 
-The rule of the file: nothing here waits for the cluster. These operations tell the truth about this node at this
-moment, also while there is no leader and no quorum.
+These operations report only local state and never wait for the cluster, so they work without a leader or quorum.
 """
 
 import os
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 
 RoleName = Literal["follower", "candidate", "leader"]
 
-#: Role as `/health` and `raft_role` number it: asking for pre-votes counts as campaigning.
+#: The role numbers of `/health` and `raft_role`. A pre-candidate counts as a candidate.
 ROLE_NUMBERS = {Role.FOLLOWER: 0, Role.CANDIDATE: 1, Role.PRE_CANDIDATE: 1, Role.LEADER: 2}
 _ROLE_NAMES: tuple[RoleName, ...] = ("follower", "candidate", "leader")
 
@@ -35,11 +34,11 @@ operations = Operations()
 
 
 class NoQuery(Struct):
-    """Nothing is asked: whatever a load balancer or a browser adds is not looked at."""
+    """There are no parameters. Any that a load balancer or a browser adds are ignored."""
 
 
 class GroupHealth(Struct, kw_only=True):
-    """Of one group: `role` is 0 follower, 1 candidate, 2 leader."""
+    """The health of one group. `role` is 0 for a follower, 1 for a candidate and 2 for a leader."""
 
     ok: bool = True
     status: Literal["ok"] = "ok"
@@ -54,30 +53,30 @@ class GroupHealth(Struct, kw_only=True):
 
 
 class Health(GroupHealth, kw_only=True):
-    """200 while the process works: `id`, `role` (0 follower, 1 candidate, 2 leader), `term`, `leader`,
-    `commit_index`, `applied_index`, and the same per group under `groups`; `cluster`: the cluster's id, null where
-    the node knows none."""
+    """Status 200 while the process works. The fields are `id`, `role` (0 follower, 1 candidate, 2 leader), `term`,
+    `leader`, `commit_index` and `applied_index`; `groups` has the same fields for each group. `cluster` is the
+    cluster id, or null if the node has none."""
 
     cluster: str | None
     groups: dict[str, GroupHealth]
 
 
 class Alive(Answer, kw_only=True):
-    """200 while the event loop turns."""
+    """Status 200 while the event loop runs."""
 
     id: str
 
 
 class ReadyNode(Answer, kw_only=True):
-    """200 where in every group this node votes, knows a leader and lacks at most 1,000 of the entries that it knows
-    the leader to have committed, and no snapshot is on its way; else 503 with `reasons`. After its start, a node
-    is ready only once it has applied everything that the group had committed by then."""
+    """Status 200 if, in every group, this node is a voter, knows a leader, is at most 1,000 entries behind the
+    leader's last known commit index, and is not receiving a snapshot. Otherwise 503 with `reasons`. After its
+    start, a node is ready only once it has applied everything that the group had committed by then."""
 
     id: str
 
 
 class GroupStatus(GroupHealth, kw_only=True):
-    """All that is known of one group: what `/health` says, and what else the replica and its core tell."""
+    """The status of one group: the fields of `/health`, plus details of the replica and its Raft state."""
 
     vote: str | None
     first_index: int
@@ -98,15 +97,15 @@ class GroupStatus(GroupHealth, kw_only=True):
     uptime_s: float
     log_bytes: int
     snapshot_index: int
-    #: None until it has one.
+    #: The group identity, or None if the group has none yet.
     life: str | None
     log_memory_bytes: int
     proposals_bytes: int
     membership: Literal["voter", "learner", "none"]
-    #: Of the log: what all members know, and what this node knows.
+    #: The group's log version, and the highest log version that this node supports.
     version: int
     known: int
-    #: Entries that this node knows to be committed and has not applied.
+    #: Number of committed entries that this node has not applied yet.
     lag: int
     disk_full: bool
     read_lease_ms: int | None
@@ -114,21 +113,22 @@ class GroupStatus(GroupHealth, kw_only=True):
 
 
 class Disk(Struct):
-    """Of the data directory's file system, as found a few seconds ago."""
+    """The space on the data directory's file system, measured a few seconds ago."""
 
     free_bytes: int
     total_bytes: int
 
 
 class Status(Answer, kw_only=True):
-    """Members, roles, terms, indexes, sizes, uptime, version, `warnings`; `authentication`: whether tokens are asked
-    for; `disk`: `free_bytes` and `total_bytes` of the data directory's file system, as found a few seconds ago, null
-    while that is not known; `cluster` as in `/health`; of the node's process `pid` and `data_dir`. Of each group its
-    `life`, null until it has one ([membership](membership.md)); `membership`: `voter`, `learner` or `none`; `lag`:
-    entries that this node knows to be committed and has not applied; `disk_full`; `version`: that of its log, which
-    all its members know, and `known`: the one that this node does ([design](design.md#versions)). `certificates`: in
-    how many seconds those end that it shows to `clients` and `peers`, where they use [TLS](tls.md). `redis`: the
-    `host:port` at which it serves Redis's clients, null if it does not."""
+    """Members, roles, terms, indexes, sizes, uptime, version and `warnings`. `authentication` is true if tokens are
+    required. `disk` has the `free_bytes` and `total_bytes` of the data directory's file system, measured a few
+    seconds ago, or is null if they are unknown. `cluster` is as in `/health`. `pid` and `data_dir` describe the
+    node's process. Each group has `life` (the [group identity](membership.md), null until there is one),
+    `membership` (`voter`, `learner` or `none`), `lag` (committed entries that this node has not applied),
+    `disk_full`, `version` (the [log version](design.md#versions), which all members support) and `known` (the
+    highest log version that this node supports). `certificates` has the seconds until the [TLS](tls.md)
+    certificates for `clients` and `peers` expire. `redis` is the `host:port` of the Redis listener, or null if it
+    is disabled."""
 
     id: str
     node: str
@@ -150,9 +150,9 @@ class Status(Answer, kw_only=True):
 
 @operations.answers("node.health", get("/health"), right="public")
 async def health(call: Call, body: NoQuery) -> Health:
-    """Tell how this node is, and its role in each group.
+    """Get this node's health and its role in each group.
 
-    The flat fields are the first group's.
+    The top-level fields describe the first group.
     """
     context = call.context
     groups = {group: _group_health(context, node.status()) for group, node in _nodes(context)}
@@ -162,13 +162,13 @@ async def health(call: Call, body: NoQuery) -> Health:
 
 @operations.answers("node.livez", get("/livez"), right="public")
 async def livez(call: Call, body: NoQuery) -> Alive:
-    """Tell that this node's event loop turns."""
+    """Check that this node's event loop is running."""
     return Alive(id=call.context.node_id)
 
 
 @operations.answers("node.readyz", get("/readyz"), refuses=("not_ready",), right="public")
 async def readyz(call: Call, body: NoQuery) -> ReadyNode:
-    """Tell whether this node can serve all its groups."""
+    """Check whether this node can serve all its groups."""
     reasons = _reasons_not_ready(call.context)
     if reasons:
         listed = "; ".join(f"{group}: {reason}" for group, reason in reasons.items())
@@ -178,7 +178,7 @@ async def readyz(call: Call, body: NoQuery) -> ReadyNode:
 
 @operations.answers("node.status", get("/status"))
 async def status(call: Call, body: NoQuery) -> Status:
-    """Tell all that this node knows of itself and its groups."""
+    """Get the detailed status of this node and its groups."""
     context = call.context
     statuses = {group: node.status() for group, node in _nodes(context)}
     return Status(
@@ -202,7 +202,7 @@ async def status(call: Call, body: NoQuery) -> Status:
 
 
 def warnings(context: NodeContext) -> list[str]:
-    """What an operator should know about how this node is set up."""
+    """Returns warnings about risky configuration of this node."""
     settings = context.settings
     found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
     if not settings.auth_tokens:
@@ -213,7 +213,7 @@ def warnings(context: NodeContext) -> list[str]:
 
 
 def is_alone(context: NodeContext) -> bool:
-    """Whether no other node is known to it: neither by its settings, nor as a member of a group."""
+    """Returns True if neither the settings nor the membership of any group include another node."""
     if context.settings.peers or context.settings.join:
         return False
     groups = [node.status().core for node in context.nodes.values()]
@@ -221,7 +221,7 @@ def is_alone(context: NodeContext) -> bool:
 
 
 def _nodes(context: NodeContext) -> list[tuple[str, "RaftNode"]]:
-    """The replicas that have started, in the order of the settings."""
+    """Returns the started replicas, in the order of the settings."""
     return [(group, context.nodes[group]) for group in context.settings.groups if group in context.nodes]
 
 
@@ -229,7 +229,7 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
     reasons = {group: "has not started yet" for group in context.settings.groups}
     for group, node in _nodes(context):
         reason = node.status().not_ready_reason
-        # What the group says to a node with another one's name is for that other one, such as to remove it.
+        # If this node has another node's id, the group's advice (such as removal) would hit that other node.
         reasons[group] = reason and (context.namesake or reason)
     reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}
@@ -250,7 +250,7 @@ def _group_health(context: NodeContext, found: "NodeStatus") -> GroupHealth:
 
 
 def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> GroupStatus:
-    """The fields of `/health` and what else the replica, its core and its machine tell, under their own names."""
+    """Combines the fields of `/health` with the status of the replica, its Raft core and its state machine."""
     machine = machine_of(context.nodes[group])
     further = {**asdict(found), "version": machine.version, "known": machine.known}
     core = further.pop("core")
