@@ -1,4 +1,4 @@
-"""The queue service: commands (what can be said), machine (what it does), routes (how HTTP says it)."""
+"""The queue service: message queues that are replicated with Raft."""
 
-#: The group that carries this service.
+#: Name of the Raft group that runs this service.
 GROUP = "queue"

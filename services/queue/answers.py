@@ -1,4 +1,4 @@
-"""What the queues answer. Payloads are any JSON, passed through as text."""
+"""Response structs of the queue operations. A payload is any JSON value and is passed through as text."""
 
 from typing import Any, Literal
 
@@ -11,8 +11,8 @@ State = Literal["ready", "in_flight", "delayed", "dead"]
 
 
 class Enqueued(Answer, kw_only=True):
-    """A decimal text. `duplicate`: nothing was put in, and this is the message that has the `dedup_id` already.
-    `warning`: `not_before` is in the past."""
+    """`msg_id` is a decimal number as a string. If `duplicate` is true, nothing was enqueued and `msg_id` is the
+    message that already has the `dedup_id`. `warning` is set if `not_before` is in the past."""
 
     msg_id: str
     duplicate: bool | UnsetType = UNSET
@@ -20,8 +20,8 @@ class Enqueued(Answer, kw_only=True):
 
 
 class EnqueuedMany(Answer, kw_only=True):
-    """In the order of the request. `duplicates` are those of them that were there, because of their `dedup_id`.
-    `warning`: a `not_before` is in the past."""
+    """`msg_ids` is in request order. `duplicates` lists the existing messages that matched a `dedup_id`. `warning`
+    is set if a `not_before` is in the past."""
 
     msg_ids: list[str]
     duplicates: list[str] | UnsetType = UNSET
@@ -31,18 +31,18 @@ class EnqueuedMany(Answer, kw_only=True):
 class Message(Struct):
     msg_id: str
     payload: Raw
-    #: Names this delivery.
+    #: Identifies this delivery.
     receipt: str
-    #: How often it has been delivered, this time included.
+    #: Number of deliveries of the message, including this delivery.
     delivery: int
     queue: str
     headers: Raw | UnsetType = UNSET
-    #: Earlier deliveries ended without an answer: run it alone.
+    #: Earlier deliveries ended without a response. The message may crash its consumer, so process it alone.
     suspect: bool | UnsetType = UNSET
 
 
 class Delivered(Answer, kw_only=True):
-    """One message; `receipt` names this delivery, which is the `delivery`-th of the message."""
+    """One message. `receipt` identifies this delivery, and `delivery` is the delivery count, starting at 1."""
 
     msg_id: str
     payload: Raw
@@ -54,19 +54,20 @@ class Delivered(Answer, kw_only=True):
 
 
 class DeliveredMany(Answer, kw_only=True):
-    """With `max` over 1: each as one message."""
+    """The delivered messages, if `max` is greater than 1."""
 
     messages: list[Message]
 
 
 class Empty(NotDone, kw_only=True):
-    """Nothing there."""
+    """No message is ready."""
 
     reason: Literal["empty"] = "empty"
 
 
 class NothingDelivered(Empty, kw_only=True):
-    """Nothing there: `msg_id` and `payload` are null, or with `max` over 1 `messages` is empty."""
+    """No message is ready. `msg_id` and `payload` are null; if `max` is greater than 1, `messages` is empty
+    instead."""
 
     msg_id: str | UnsetType | None = UNSET
     payload: Raw | UnsetType | None = UNSET
@@ -74,7 +75,7 @@ class NothingDelivered(Empty, kw_only=True):
 
 
 class Popped(Answer, kw_only=True):
-    """The payload, and whose it was."""
+    """`item` is the payload of the message."""
 
     item: Raw
     msg_id: str
@@ -83,7 +84,7 @@ class Popped(Answer, kw_only=True):
 
 
 class Acknowledged(Answer, kw_only=True):
-    """It is gone for good. `msg_ids`, `duplicates`, `warning`: of what `then` put in."""
+    """The message was removed. `msg_ids`, `duplicates` and `warning` refer to the messages enqueued by `then`."""
 
     msg_ids: list[str] | UnsetType = UNSET
     duplicates: list[str] | UnsetType = UNSET
@@ -91,7 +92,8 @@ class Acknowledged(Answer, kw_only=True):
 
 
 class NotCurrent(NotDone, kw_only=True):
-    """A receipt of an earlier delivery: `stale_receipt`; unknown or done: `not_in_flight`."""
+    """`stale_receipt`: the receipt belongs to an earlier delivery. `not_in_flight`: the message is unknown or done.
+    """
 
     reason: Literal["stale_receipt", "not_in_flight"]
 
@@ -103,20 +105,20 @@ class Result(Struct):
 
 
 class AcknowledgedMany(Answer, kw_only=True):
-    """In the order of the request."""
+    """`results` is in request order."""
 
     results: list[Result]
 
 
 class NotAllCurrent(NotDone, kw_only=True):
-    """Some of the messages could not be acknowledged, the first of them for this `reason`; `results` has each."""
+    """Some messages were not acknowledged. `reason` is that of the first failure; `results` lists every message."""
 
     reason: Literal["stale_receipt", "not_in_flight"]
     results: list[Result]
 
 
 class GivenBack(Answer, kw_only=True):
-    """Where it is now; `expired`: nowhere, since it is past its time to live, or `cancelled`."""
+    """`state` is the new state of the message. An `expired` or `cancelled` message was removed."""
 
     state: Literal["ready", "in_flight", "delayed", "dead", "expired", "cancelled"]
 
@@ -126,13 +128,13 @@ class Extended(Answer, kw_only=True):
 
 
 class NotExtended(NotDone, kw_only=True):
-    """As of an ack; `message_cancelled`: nobody is to work on it any more."""
+    """The reasons are those of an ack, and `message_cancelled`: the consumer should stop working on the message."""
 
     reason: Literal["stale_receipt", "not_in_flight", "message_cancelled"]
 
 
 class Rejected(Answer, kw_only=True):
-    """It is a dead letter, or gone if it was cancelled."""
+    """The message is now a dead letter. A cancelled message is removed instead."""
 
 
 class Outcome(Struct):
@@ -141,45 +143,45 @@ class Outcome(Struct):
 
 
 class Cancelled(Answer, kw_only=True):
-    """In the order of the request. `in_flight`: a consumer has it, and is told with its next `extend`; `not_found`:
-    it is done, or a dead letter, or never was."""
+    """`results` is in request order. `in_flight`: a consumer has the message, and its next `extend` fails.
+    `not_found`: the message is done, is a dead letter, or never existed."""
 
     results: list[Outcome]
 
 
 class Configured(Answer, kw_only=True):
-    """It holds from now on."""
+    """The settings are in effect."""
 
 
 class Moved(Answer, kw_only=True):
-    """So many dead letters are back in the queue, and so many are left."""
+    """`moved` is the number of dead letters that were requeued, and `dead` is the number that remain."""
 
     moved: int
     dead: int
 
 
 class Purged(Answer, kw_only=True):
-    """So many messages were dropped."""
+    """`purged` is the number of removed messages."""
 
     purged: int
 
 
 class Deleted(Answer, kw_only=True):
-    """`deleted` is false where there was no such queue."""
+    """`deleted` is false if the queue did not exist."""
 
     deleted: bool
     purged: int
 
 
 class InFlight(NotDone, kw_only=True):
-    """Messages are with consumers, and `force` was not given."""
+    """The queue has messages in flight, and `force` was not set."""
 
     reason: Literal["in_flight"]
     in_flight: int
 
 
 class Settings(Struct):
-    """In the words and units of `/queue/config`."""
+    """The settings of a queue, with the names and units of `/queue/config`."""
 
     visibility: float
     max_deliveries: int
@@ -199,16 +201,16 @@ class Settings(Struct):
 
 
 class QueueState(Struct, kw_only=True):
-    """Counts by state, bytes, counters since the queue came into being, settings."""
+    """Message counts by state, sizes in bytes, counters since the queue was created, and settings."""
 
     queue: str
     ready: int
-    #: Those among them that wait for another one of their group.
+    #: Ready messages that wait for an earlier message of their message group.
     held_up: int
     in_flight: int
     delayed: int
     dead: int
-    #: Of the ready ones.
+    #: Age of the oldest ready message.
     oldest_age_s: float | None
     bytes: int
     dead_bytes: int
@@ -220,14 +222,14 @@ class QueueState(Struct, kw_only=True):
     dead_lettered_total: int
     dead_dropped_total: int
     purged_total: int
-    #: Gone to another queue.
+    #: Messages moved to another queue.
     moved_total: int
     settings: Settings
 
 
 class Stats(QueueState, kw_only=True):
-    """A queue that nobody ever used is empty. `oldest_age_s`: how long ago the oldest ready message was put in, null
-    where none is ready."""
+    """An unknown queue is reported as empty. `oldest_age_s` is the time since the oldest ready message was
+    enqueued, or null if no message is ready."""
 
     ok: bool = True
     exists: bool
@@ -242,7 +244,7 @@ class Totals(Struct):
 
 
 class Listed(Answer, kw_only=True):
-    """`next` is the `after` of the next page, null at the end. `totals`, if asked for, are of all pages."""
+    """Pass `next` as `after` to get the next page; it is null on the last page. `totals` covers all pages."""
 
     queues: list[QueueState]
     next: str | None
@@ -250,12 +252,12 @@ class Listed(Answer, kw_only=True):
 
 
 class Failed(Struct):
-    """How the last delivery ended that was not acknowledged."""
+    """The last failed delivery of a message."""
 
     ago_s: float
     consumer: str | None
     node: str | None
-    #: As the consumer gave it.
+    #: The reason that the consumer gave.
     reason: str | None
 
 
@@ -267,20 +269,21 @@ class PeekedMessage(Struct):
     age_s: float
     due_in_s: float | None
     expires_in_s: float | None
-    #: Who has it, and the node through which it was delivered.
+    #: The consumer that has the message, and the node that delivered it.
     consumer: str | None
     node: str | None
     group: str | UnsetType = UNSET
     dedup_id: str | UnsetType = UNSET
     headers: Raw | UnsetType = UNSET
-    #: The queue in which it was a dead letter.
+    #: The queue in which the message became a dead letter.
     source: str | UnsetType = UNSET
     failed: Failed | UnsetType = UNSET
 
 
 class Peeked(Answer, kw_only=True):
-    """Ready ones in the order of delivery, the others by id. `next` is the `after` of the next page, null at the end;
-    a search may have one though it found nothing yet. `state` is null where there is no message `msg_id`."""
+    """Ready messages are listed in delivery order, all others by id. Pass `next` as `after` to get the next page;
+    it is null on the last page. A search may return an empty page with a `next`. `state` is null if `msg_id` is
+    unknown."""
 
     queue: str
     state: State | None
@@ -289,7 +292,7 @@ class Peeked(Answer, kw_only=True):
 
 
 def with_raw_payloads(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The same with what is JSON text as such."""
+    """Returns copies of the messages with payload and headers wrapped in `Raw`, so they are not encoded again."""
     told = [{**message, "payload": Raw(message["payload"])} for message in messages]
     for message in told:
         if "headers" in message:
@@ -300,7 +303,7 @@ def with_raw_payloads(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
 def deliveries_of(
     messages: list[dict[str, Any]], *, many: bool, **more: Any
 ) -> Delivered | DeliveredMany | NothingDelivered:
-    """The answer to a deq that was given these."""
+    """Returns the response to a `deq` that received these messages."""
     if many:
         if not messages:
             return NothingDelivered(messages=[], **more)

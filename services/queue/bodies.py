@@ -1,8 +1,10 @@
-"""The requests of the queue service as structs, and the commands that they become.
+"""Request structs of the queue operations, and their conversion to commands.
 
-The rule: both vocabularies are read by the same structs. Fields of the other vocabulary that mean nothing here
-(`payload` in a pop, `queue` in an ack: a message id is unique in the group) are allowed and not looked at. Times
-in requests are seconds; they become whole milliseconds, rounded up, so that a short time never becomes none.
+The API has two styles, `enq`/`deq` and `push`/`pop`. Some fields are accepted for compatibility and ignored:
+`payload` in a pop, and `queue` in an ack (message ids are unique across queues).
+
+Requests give times in seconds. Commands use whole milliseconds, rounded up so that a short time never becomes 0.
+The conversion functions raise `ApiError` 400 for an invalid field and 413 for a value that is too large.
 """
 
 from collections.abc import Callable, Container
@@ -45,7 +47,7 @@ from mufakat_server.services.queue.replicated.queries import STATES, Place, plac
 
 QUEUE_DEFAULT = "default"
 
-#: No id that this service gave is longer, and a number of so many digits fits into 64 bits.
+#: Maximum length of a message id. A number with this many digits fits into 64 bits.
 MSG_ID_DIGITS_MAX = 18
 
 Delay = Annotated[float, Meta(ge=0, le=DELAY_MS_MAX / 1000)]
@@ -73,7 +75,7 @@ Consumer = Annotated[Name | None, Meta(description="by which a peek names who ha
 
 
 class EnqBody(Struct, forbid_unknown_fields=True):
-    """The payload that a consumer sees is `{"key", "value"}`."""
+    """The consumer receives the payload `{"key", "value"}`."""
 
     value: Raw
     key: Name | None = None
@@ -89,7 +91,7 @@ class EnqBody(Struct, forbid_unknown_fields=True):
 
 
 class PushBody(Struct, forbid_unknown_fields=True):
-    """The payload is delivered as it is."""
+    """The payload is delivered unchanged."""
 
     queue: NewName
     payload: Raw
@@ -104,7 +106,7 @@ class PushBody(Struct, forbid_unknown_fields=True):
 
 
 class EnqItem(Struct, forbid_unknown_fields=True):
-    """One message of a batch, in either vocabulary: `value` with an optional `key`, or `payload`."""
+    """One message of a batch. It has either `value` with an optional `key`, or `payload`."""
 
     ONE_OF: ClassVar = (("value", "payload"),)
 
@@ -122,14 +124,14 @@ class EnqItem(Struct, forbid_unknown_fields=True):
     headers: Headers = None
 
 
-#: A message that is to be put in.
+#: A request to enqueue one message.
 NewMessage = EnqBody | PushBody | EnqItem
 
 
 class Bounds(Struct):
-    """What new messages are checked by."""
+    """The limits and the state that are needed to validate new messages."""
 
-    #: Those that are there.
+    #: Names of the existing queues.
     queues: Container[str]
     name_bytes_max: int
     value_bytes_max: int
@@ -179,7 +181,8 @@ Ids = Annotated[
 
 
 class AckBody(Struct, forbid_unknown_fields=True):
-    """One message, or `messages`: ids, or objects with `msg_id` and perhaps `receipt`."""
+    """Give either `msg_id` or `messages`. Each item of `messages` is an id, or an object with `msg_id` and an
+    optional `receipt`."""
 
     ONE_OF: ClassVar = (("msg_id", "messages"),)
     NOT_BOTH: ClassVar = (("receipt", "messages"), ("then", "messages"))
@@ -231,7 +234,7 @@ class CancelBody(Struct, forbid_unknown_fields=True):
 
 
 class PurgeBody(Struct, forbid_unknown_fields=True):
-    """All that is not with consumers, or what is in one state."""
+    """Without `state`, all messages that are not in flight are removed."""
 
     queue: Name
     state: Annotated[State | None, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = None
@@ -268,13 +271,15 @@ class PeekQuery(Struct, forbid_unknown_fields=True):
 
 
 def milliseconds(seconds: float | None) -> int:
-    """Rounded up; 0 for None."""
+    """Converts seconds to milliseconds, rounded up. None becomes 0."""
     return ceil(seconds * 1000) if seconds else 0
 
 
 def times_of(asked: NewMessage, wall_us: Callable[[], int], place: str = "") -> tuple[int, int]:
-    """The delay and `ttl` in milliseconds. Raises ApiError 400 where the message would end before its delay does, or
-    its moment is none."""
+    """Returns the delay and the TTL in milliseconds.
+
+    Raises ApiError 400 if the message would expire during its delay, or if `not_before` is invalid.
+    """
     delay_ms, ttl_ms = milliseconds(asked.delay), milliseconds(asked.ttl)
     if asked.not_before is not None:
         delay_ms = _delay_until(asked.not_before, asked.delay, wall_us() // 1000, place)
@@ -288,7 +293,7 @@ def times_of(asked: NewMessage, wall_us: Callable[[], int], place: str = "") -> 
 
 
 def more_of(asked: NewMessage, name_bytes_max: int, place: str = "") -> More:
-    """Its group, `dedup_id` and headers. Raises ApiError 400 naming the field, 413."""
+    """Validates and returns the message group, `dedup_id` and headers of a message."""
     if asked.dedup is not None and asked.dedup_id is None:
         raise bad_request(f"The field `{place}dedup` needs a `dedup_id` beside it.")
     group, dedup_id = asked.group, asked.dedup_id
@@ -301,7 +306,7 @@ def more_of(asked: NewMessage, name_bytes_max: int, place: str = "") -> More:
 
 
 def _headers_of(headers: dict[str, Raw] | None, place: str) -> bytes:
-    """As JSON; empty where there are none. Raises ApiError 413."""
+    """Returns the headers as JSON, or empty bytes if there are no headers."""
     if not headers:
         return b""
     return plain_payload(Raw(msgspec.json.encode(headers)), f"{place}headers", HEADERS_BYTES_MAX)
@@ -322,7 +327,7 @@ def _delay_until(moment: Moment, delay: float, now_ms: int, place: str) -> int:
 
 
 def check_queue(name: str, queues: Container[str], name_bytes_max: int, field: str = "queue") -> None:
-    """Raises ApiError 400 naming the field where it is none of `queues`, and none may begin under that name."""
+    """Validates a queue name. Stricter rules apply to a new name, which is not in `queues`."""
     is_new = name not in queues
     check_name(name, field, name_bytes_max, is_new=is_new)
     if is_new:
@@ -330,14 +335,12 @@ def check_queue(name: str, queues: Container[str], name_bytes_max: int, field: s
 
 
 def enqueue_of(body: EnqBody, bounds: Bounds) -> Enqueue:
-    """Raises ApiError 400 naming the field, 413."""
     check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
     payload = keyed_payload(body.key, body.value, bounds.name_bytes_max, bounds.value_bytes_max)
     return _enqueue_of(body, payload, bounds)
 
 
 def push_of(body: PushBody, bounds: Bounds) -> Enqueue:
-    """Raises ApiError 400 naming the field, 413."""
     check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
     return _enqueue_of(body, plain_payload(body.payload, "payload", bounds.value_bytes_max), bounds)
 
@@ -351,7 +354,6 @@ def _enqueue_of(body: EnqBody | PushBody, payload: bytes, bounds: Bounds) -> Enq
 
 
 def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
-    """Raises ApiError 400 naming the field, 413."""
     check_queue(body.queue, bounds.queues, bounds.name_bytes_max)
     return EnqueueBatch(*_batch_of(body.messages, "messages", body.queue, bounds))
 
@@ -359,7 +361,7 @@ def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
 def _batch_of(
     items: list[EnqItem], field: str, queue_default: str, bounds: Bounds
 ) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
-    """The fields of an `EnqueueBatch`. Raises ApiError 400 naming the field, 413."""
+    """Returns the fields `messages` and `more` of an `EnqueueBatch`."""
     messages: list[NewFields] = []
     more: list[More] = []
     for number, item in enumerate(items):
@@ -380,7 +382,6 @@ def _batch_of(
 
 
 def ack_then_of(body: AckBody, bounds: Bounds) -> AckThen:
-    """With what is to be put in by the same step. Raises ApiError 400 naming the field, 413."""
     done = ack_of(body)
     if isinstance(done, AckBatch) or body.then is None:
         raise bad_request("The field `then` goes with one `msg_id`.")
@@ -388,7 +389,6 @@ def ack_then_of(body: AckBody, bounds: Bounds) -> AckThen:
 
 
 def ack_of(body: AckBody) -> Ack | AckBatch:
-    """Raises ApiError 400 unless exactly one of `msg_id` and `messages` is there."""
     if (body.msg_id is None) == (body.messages is None):
         raise bad_request("The body must hold `msg_id` or `messages`, and only one of them.")
     if body.msg_id is not None:
@@ -413,14 +413,14 @@ def cancel_of(body: CancelBody) -> Cancel:
 
 
 def message_id_of(text: str) -> int:
-    """The machine's number for a message id; 0, which no message has, for a text that this service never gave."""
+    """Parses a message id. Returns 0, which no message has, if the text is not a valid id."""
     if text.isascii() and text.isdigit() and len(text) <= MSG_ID_DIGITS_MAX and text[0] != "0":
         return int(text)
     return 0
 
 
 def keyed_payload(key: str | None, value: Raw, name_bytes_max: int, value_bytes_max: int) -> bytes:
-    """The JSON object `{"key", "value"}`, put together from its parts."""
+    """Builds the JSON object `{"key", "value"}` without decoding the value."""
     checked = plain_payload(value, "value", value_bytes_max)
     if key is None:
         return b'{"key":null,"value":%b}' % checked
@@ -428,7 +428,7 @@ def keyed_payload(key: str | None, value: Raw, name_bytes_max: int, value_bytes_
 
 
 def plain_payload(value: Raw, field: str, value_bytes_max: int) -> bytes:
-    """The JSON text of `value`. Raises ApiError 413 where it is too long."""
+    """Returns the JSON text of `value`. Raises ApiError 413 if it is too long."""
     payload = bytes(value)
     if len(payload) > value_bytes_max:
         raise ApiError(
@@ -440,7 +440,7 @@ def plain_payload(value: Raw, field: str, value_bytes_max: int) -> bytes:
 
 
 def purge_of(body: PurgeBody, *, name_bytes_max: int) -> Purge:
-    """Without a state, what is with consumers stays there, as in RabbitMQ. Raises ApiError 400 naming the field."""
+    """Builds a `Purge`. Without a `state`, messages in flight are kept, as in RabbitMQ."""
     check_name(body.queue, "queue", name_bytes_max, is_new=False)
     if body.state is None:
         return Purge(body.queue, (READY, DELAYED, DEAD))
@@ -448,7 +448,7 @@ def purge_of(body: PurgeBody, *, name_bytes_max: int) -> Purge:
 
 
 def place_after(body: PeekQuery) -> Place | None:
-    """Where a page begins; None at the beginning. Raises ApiError 400 for what is no `next` of that state."""
+    """Returns the cursor in `after`, or None for the first page. Raises ApiError 400 if the cursor is invalid."""
     place = place_of(body.after, body.state)
     if place is None and body.after:
         raise bad_request("The parameter `after` must be the `next` of a page of the same `state`.")

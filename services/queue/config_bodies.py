@@ -1,4 +1,4 @@
-"""The request that changes settings of a queue as a struct, and the command that it becomes."""
+"""The request struct of `/queue/config`, and its conversion to a command."""
 
 from collections.abc import Container
 from typing import Annotated
@@ -19,7 +19,7 @@ from mufakat_server.services.queue.replicated.limits import (
 
 
 class ConfigBody(Struct, forbid_unknown_fields=True):
-    """What is left out stays as it is; `message_ttl` and `dead_ttl` 0 take the time to live away."""
+    """Omitted settings do not change. A `message_ttl` or `dead_ttl` of 0 removes the time to live."""
 
     queue: Name = QUEUE_DEFAULT
     visibility: Visibility | None = None
@@ -50,7 +50,7 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
 
 
 def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) -> Configure:
-    """`queues`: those that are there. Raises ApiError 400 naming the field."""
+    """Builds a `Configure`. `queues` has the existing queue names. Raises ApiError 400 for an invalid field."""
     check_queue(body.queue, queues, name_bytes_max)
     if body.dead_letter_queue:
         check_queue(body.dead_letter_queue, queues, name_bytes_max, "dead_letter_queue")

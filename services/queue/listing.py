@@ -1,6 +1,6 @@
-"""Pages of the list of queues, and how much all queues have together.
+"""Builds the pages and the totals of `/queue/list`.
 
-The rule: every page looks at all queues, a slice at a time; see `services.api.ranking`.
+Every page scans all queues. The scan yields to the event loop after each slice; see `services.api.ranking`.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ from mufakat_server.services.queue.replicated.messages import ENDLESS_MS
 from mufakat_server.services.queue.replicated.state import Queue, labels_bytes
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Queues that are looked at in one go.
+#: Number of queues in one slice of the scan.
 TOGETHER = 200
 
 
@@ -35,7 +35,7 @@ class ListQuery(Struct, forbid_unknown_fields=True):
     totals: Annotated[bool, Meta(description="also how much all of them have together")] = False
 
 
-#: By what a list is sorted: the number of a queue's place in it.
+#: The sort key for each value of `sort`. The lowest key comes first.
 _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
     "name": lambda store, queue: 0,
     "ready": lambda store, queue: -queue.ready,
@@ -47,7 +47,7 @@ _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
 
 
 async def page_of(call: Call, asked: ListQuery) -> Listed:
-    """Raises: ApiError 400 for an `after` that is none."""
+    """Returns one page of queues. Raises ApiError 400 if `after` is invalid."""
     is_by_name = asked.sort == "name"
     after = (0, asked.after) if is_by_name else place_of(asked.after, is_most_first=asked.sort != "oldest")
     store: QueueStore = (await call.linearizable()).store
@@ -64,7 +64,7 @@ async def page_of(call: Call, asked: ListQuery) -> Listed:
 
 
 def _with_room(store: QueueStore, places: list[Place]) -> list[Place]:
-    """As many of them as one answer has room for: labels may be long."""
+    """Shortens the page so that the response is not too large. Queues can have long labels."""
     size = 0
     for number, (_, name) in enumerate(places):
         if size >= DELIVERY_BYTES_MAX:
@@ -75,7 +75,7 @@ def _with_room(store: QueueStore, places: list[Place]) -> list[Place]:
 
 
 def _places(store: QueueStore, asked: ListQuery, totals: Totals) -> Iterator[list[Place]]:
-    """Where each queue stands that is asked for, in slices. They are added up on the way."""
+    """Yields the sort key and name of each matching queue, in slices. Also adds the queues to `totals`."""
     number_of = _NUMBERS[asked.sort]
     queues = list(store.queues.values())
     for begin in range(0, len(queues), TOGETHER):
@@ -90,7 +90,7 @@ def _places(store: QueueStore, asked: ListQuery, totals: Totals) -> Iterator[lis
 
 
 def _oldest_ms(store: QueueStore, queue: Queue) -> int:
-    """Those without a ready message come last."""
+    """Returns the sort key for `oldest`. Queues without a ready message come last."""
     oldest_ms = queries.oldest_ready_ms(store, queue)
     return ENDLESS_MS if oldest_ms is None else oldest_ms
 

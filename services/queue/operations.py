@@ -1,6 +1,6 @@
-"""Everything that can be asked of the queues, in the order of the docs.
+"""API operations of the queue service, in the order of the API reference.
 
-The rule: an operation says one command or asks one question, and words the answer. How a consumer waits is in
+An operation proposes a command or runs a query, and converts the result to a response. Long polling is in
 `services.queue.local.consuming`.
 """
 
@@ -60,7 +60,7 @@ from mufakat_server.services.queue.local.waiting import WaitingRoom
 from mufakat_server.services.queue.replicated import commands, queries
 from mufakat_server.services.replicated.machine import machine_of
 
-#: What puts in, takes out and ends has fields that earlier nodes do not know.
+#: Errors of writes that have newer fields. Such a field is rejected until all nodes support it.
 _WRITE = (*WRITE, *LATER)
 _ONE = {"msg_id": "17", "receipt": "4"}
 
@@ -71,7 +71,7 @@ queue = Operations(GROUP)
 
 
 def attach(context: NodeContext, node: RaftNode) -> None:
-    """Let the metrics of `context` read the queues that `node` replicates, at each scrape."""
+    """Creates the local queue state of a node and registers the queue metrics."""
     room = context.parts[WaitingRoom] = WaitingRoom(node)
     node.count_waiting = lambda: room.waiting
     unheard = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
@@ -89,12 +89,12 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     context.history.watch(columns, lambda seconds: queries.totals(store_of(node)))
 
 
-# Putting in
+# Enqueuing
 
 
 @queue.answers("queue.enq", post("/queue/enq"), refuses=_WRITE, example={"key": "user:42", "value": "hello"})
 async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
-    """Put a message in, whose payload is `{"key", "value"}`."""
+    """Enqueue a message with the payload `{"key", "value"}`."""
     command = bodies.enqueue_of(body, _bounds(call))
     return await _put(call, command, (body,), Enqueued)
 
@@ -106,7 +106,7 @@ async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
     example={"queue": "default", "payload": {"n": 1}},
 )
 async def push(call: Call, body: bodies.PushBody) -> Enqueued | NotKept:
-    """Put a message in, whose payload is delivered as it is."""
+    """Enqueue a message whose payload is delivered unchanged."""
     command = bodies.push_of(body, _bounds(call))
     return await _put(call, command, (body,), Enqueued)
 
@@ -115,9 +115,9 @@ async def push(call: Call, body: bodies.PushBody) -> Enqueued | NotKept:
     "queue.enq_batch", post("/queue/enq_batch"), refuses=_WRITE, example={"messages": [{"payload": 1}, {"value": 2}]}
 )
 async def enq_batch(call: Call, body: bodies.EnqBatchBody) -> EnqueuedMany | NotKept:
-    """Put many messages in, all or none.
+    """Enqueue several messages atomically.
 
-    They are one log entry.
+    The batch is one log entry.
     """
     command = bodies.enqueue_batch_of(body, _bounds(call))
     return await _put(call, command, body.messages, EnqueuedMany)
@@ -150,7 +150,7 @@ def _bounds(call: Call) -> bodies.Bounds:
     return bodies.Bounds(queues, settings.name_bytes_max, settings.value_bytes_max, call.context.environment.wall_us)
 
 
-# Taking out
+# Dequeuing
 
 
 @queue.answers(
@@ -160,9 +160,9 @@ def _bounds(call: Call) -> bodies.Bounds:
     example={"queue": "default", "wait": 5},
 )
 async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | NothingDelivered | NotKept:
-    """Take one message, or up to `max`, for `visibility` seconds.
+    """Receive one message, or up to `max`, for `visibility` seconds.
 
-    What is not acknowledged by then comes back.
+    A message that is not acknowledged in that time is redelivered.
     """
     _check_consumer(call, body)
     visibility_ms = bodies.milliseconds(body.visibility)
@@ -182,11 +182,11 @@ async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | N
 
 @queue.events("queue.consume", BY_STREAM, of={"message": Message}, refuses=WRITE, example={"queue": "jobs"})
 async def consume_on(call: Call, body: bodies.ConsumeBody) -> AsyncIterator[list[Event]]:
-    """Be told messages as they come.
+    """Subscribe to a queue and receive messages as they arrive.
 
-    They come as far as the credit goes. Each is this client's for `visibility` seconds, to acknowledge, give back
-    or extend like any other, through any node. When its connection breaks, it has a second to extend what it has
-    through another one; the rest goes back.
+    The client's credit limits the number of messages. The client has `visibility` seconds to acknowledge, requeue
+    or extend each message, through any node. If the connection breaks, the client has one second to extend its
+    deliveries through another connection. The other messages are requeued.
     """
     _check_consumer(call, body)
     visibility_ms = bodies.milliseconds(body.visibility)
@@ -198,9 +198,10 @@ async def consume_on(call: Call, body: bodies.ConsumeBody) -> AsyncIterator[list
 
 @queue.answers("queue.pop", post("/queue/pop"), refuses=WRITE, example={"queue": "default"})
 async def pop(call: Call, body: bodies.PopBody) -> Popped | Empty | NotKept:
-    """Take one message and acknowledge it in the same step.
+    """Receive one message and acknowledge it in the same step.
 
-    A client that vanishes at that moment has lost the item, unless it sent an `Idempotency-Key` and asks again.
+    If the client disconnects at that moment, the item is lost, unless the client retries with the same
+    `Idempotency-Key`.
     """
     _check_queue(call, body.queue)
     result = await consume(call, commands.Pop(body.queue, waits=body.wait > 0), body.wait)
@@ -225,9 +226,9 @@ def _check_consumer(call: Call, body: bodies.DeqBody | bodies.ConsumeBody) -> No
 async def ack(
     call: Call, body: bodies.AckBody
 ) -> Acknowledged | AcknowledgedMany | NotCurrent | NotAllCurrent | NotKept:
-    """Say that a message is done, or several.
+    """Acknowledge one or several messages.
 
-    With `then`, what is to be done next is put in by the same step.
+    The messages in `then` are enqueued atomically with the acknowledgement.
     """
     if body.then is not None:
         command = bodies.ack_then_of(body, _bounds(call))
@@ -244,27 +245,27 @@ async def ack(
 
 @queue.answers("queue.ack_batch", post("/queue/ack_batch"), refuses=WRITE, example={"messages": ["17", _ONE]})
 async def ack_batch(call: Call, body: bodies.AckBatchBody) -> AcknowledgedMany | NotAllCurrent | NotKept:
-    """Say that many messages are done.
+    """Acknowledge several messages.
 
-    Each on its own merits, all as one log entry.
+    The batch is one log entry, but each message succeeds or fails separately.
     """
     return to_answer(await _say_of(call, bodies.ack_batch_of(body.messages)), AcknowledgedMany, NotAllCurrent)
 
 
 @queue.answers("queue.nack", post("/queue/nack"), refuses=WRITE, example=_ONE)
 async def nack(call: Call, body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
-    """Give a message back, at once or after a `delay`.
+    """Requeue a message, immediately or after a `delay`.
 
-    It goes to the front of its priority.
+    The message goes to the front of the messages with its priority.
     """
     return to_answer(await _say_of(call, bodies.nack_of(body, _reason_of(call, body))), GivenBack, NotCurrent)
 
 
 @queue.answers("queue.extend", post("/queue/extend"), refuses=WRITE, example=_ONE | {"visibility": 60})
 async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
-    """Let a delivery end `visibility` seconds from now.
+    """Extend a delivery until `visibility` seconds from now.
 
-    It is refused where the message was cancelled.
+    The request fails if the message was cancelled.
     """
     command = commands.Extend(bodies.message_id_of(body.msg_id), body.receipt, bodies.milliseconds(body.visibility))
     result = await _say_of(call, command)
@@ -275,19 +276,19 @@ async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended 
 
 @queue.answers("queue.reject", post("/queue/reject"), refuses=WRITE, example=_ONE)
 async def reject(call: Call, body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
-    """Send a message to the dead letters at once."""
+    """Make a message a dead letter immediately."""
     command = commands.Reject(bodies.message_id_of(body.msg_id), body.receipt, _reason_of(call, body))
     return to_answer(await _say_of(call, command), Rejected, NotCurrent)
 
 
 def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
-    """What people are to read later; nothing as long as not every node of the group knows of reasons."""
+    """Returns the `reason` of the request, or "" until all nodes of the Raft group support that field."""
     is_known = machine_of(call.node()).version >= commands.Nack.FIELDS_SINCE["reason"]
     return body.reason if body.reason is not None and is_known else ""
 
 
 async def _say_of(call: Call, command: Any) -> dict[str, Any]:
-    """The answer to a command about deliveries that the caller may have."""
+    """Replicates a command that ends or extends deliveries, and updates the deliveries of the caller's connection."""
     result = await call.replicate(command)
     heard_of(call, command)
     return result
@@ -295,19 +296,19 @@ async def _say_of(call: Call, command: Any) -> dict[str, Any]:
 
 @queue.answers("queue.cancel", post("/queue/cancel"), refuses=_WRITE, example={"msg_ids": ["17"]})
 async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
-    """Take messages away that wait or are delayed.
+    """Cancel messages that are ready or delayed.
 
-    One that a consumer has is not delivered again.
+    A message in flight stays with its consumer, but is not redelivered.
     """
     answer = done_of(await call.replicate(bodies.cancel_of(body)), Cancelled)
     if isinstance(answer, Cancelled):
         for outcome, asked in zip(answer.results, body.msg_ids, strict=True):
-            # The machine has no name for an id that it never gave.
+            # An invalid id became 0 in the command. Return the id as the client sent it.
             outcome.msg_id = asked
     return answer
 
 
-# Running a queue
+# Administration
 
 
 @queue.answers(
@@ -317,9 +318,9 @@ async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
     example={"queue": "jobs", "max_deliveries": 5},
 )
 async def config(call: Call, body: ConfigBody) -> Configured | NotKept:
-    """Change settings of one queue.
+    """Change the settings of a queue.
 
-    What is left out stays as it is.
+    Omitted settings do not change.
     """
     command = configure_of(body, store_of(call.node()).queues, call.context.settings.name_bytes_max)
     return done_of(await call.replicate(command), Configured)
@@ -327,10 +328,10 @@ async def config(call: Call, body: ConfigBody) -> Configured | NotKept:
 
 @queue.answers("queue.redrive", post("/queue/redrive"), refuses=WRITE, right="admin", example={"queue": "jobs"})
 async def redrive(call: Call, body: bodies.RedriveBody) -> Moved | NotKept:
-    """Put all dead letters back into their queue, or those that are named.
+    """Requeue all dead letters of a queue, or only those in `msg_ids`.
 
-    It takes as many log entries as need be. To send it again moves only what is left, or with an `Idempotency-Key`
-    tells of all that the request moved, the tries before included.
+    A large redrive takes several log entries. A retry moves only the remaining dead letters. With an
+    `Idempotency-Key`, the count in the response includes the earlier attempts.
     """
     _check_queue(call, body.queue)
     ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
@@ -345,9 +346,9 @@ async def redrive(call: Call, body: bodies.RedriveBody) -> Moved | NotKept:
     "queue.purge", post("/queue/purge"), refuses=WRITE, right="admin", example={"queue": "jobs", "state": "dead"}
 )
 async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
-    """Drop what is ready, delayed or dead, or what is in one state.
+    """Remove all ready, delayed and dead messages, or the messages in one state.
 
-    Who asked is put on record. Sent again as a redrive is.
+    The client's address is logged. Retries work as for a redrive.
     """
     command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
     result = await swept(call, command, "purged")
@@ -357,9 +358,9 @@ async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
 
 @queue.answers("queue.delete", post("/queue/delete"), refuses=WRITE, right="admin", example={"queue": "jobs"})
 async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | NotKept:
-    """Drop a queue with all that it holds.
+    """Delete a queue with its messages, settings and counters.
 
-    Its settings and counters go, too. Who asked is put on record. Sent again as a redrive is.
+    The client's address is logged. Retries work as for a redrive.
     """
     _check_queue(call, body.queue)
     result = await swept(call, commands.Delete(body.queue, body.force), "purged")
@@ -367,14 +368,14 @@ async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | No
     return to_answer(result, Deleted, InFlight)
 
 
-# Questions
+# Queries
 
 
 @queue.answers("queue.stats", get("/queue/stats"), refuses=READ, example={"queue": "jobs"})
 async def stats(call: Call, body: bodies.StatsQuery) -> Stats:
-    """Show how a queue stands.
+    """Show the statistics of a queue.
 
-    Counts by state, bytes, counters, settings.
+    The response has message counts by state, sizes in bytes, counters and settings.
     """
     _check_queue(call, body.queue)
     machine = await call.linearizable()
@@ -383,15 +384,15 @@ async def stats(call: Call, body: bodies.StatsQuery) -> Stats:
 
 @queue.answers("queue.list", get("/queue/list"), refuses=READ, example={"prefix": "jobs"})
 async def list_queues(call: Call, body: listing.ListQuery) -> Listed:
-    """List the queues by name, or first those that have the most of something."""
+    """List the queues, sorted by name, by a message count or by the oldest message."""
     return await listing.page_of(call, body)
 
 
 @queue.answers("queue.peek", get("/queue/peek"), refuses=READ, example={"queue": "jobs", "state": "dead"})
 async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
-    """Look at messages without taking them.
+    """Show messages without delivering them.
 
-    Page by page, for a text, or at one.
+    You can page through a state, search the payloads for a text, or look up one message by its id.
     """
     _check_queue(call, body.queue)
     after = bodies.place_after(body)
@@ -409,5 +410,5 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
 
 
 def _check_queue(call: Call, name: str) -> None:
-    """Whatever is done with it, a queue that is there can be named."""
+    """Validates the name without the stricter rules for new names, so that every existing queue stays usable."""
     check_name(name, "queue", call.context.settings.name_bytes_max, is_new=False)

@@ -1,13 +1,13 @@
-"""The queues by the rules of version 0 of the log, which `fc3f489` carried out; see `services.replicated.versions`.
+"""The queue state machine of log version 0 (release `fc3f489`); see `services.replicated.versions`.
 
-What was different then:
+Version 0 differs from the current rules:
 
-- A message counts by its payload alone, and dead letters count like all others: where they fill a queue, it takes
-  nothing more in. So none of them is ever dropped, and none ends by time.
-- The queue's `message_ttl` is written into each message as it comes in. A later change concerns later messages only.
-- A queue stays for ever.
+- Only the payload of a message counts towards the byte limits.
+- Dead letters count like other messages and can fill a queue. They are never dropped and never expire.
+- The `message_ttl` of the queue is copied into each message at enqueue time. A change affects only later messages.
+- Idle queues are never deleted.
 
-`hand_over` is where a group leaves these rules. The rule of the file: whatever they would have kept stays.
+`hand_over` upgrades the state to the current rules. It keeps everything that version 0 would have kept.
 """
 
 from collections.abc import Iterable, Iterator
@@ -30,28 +30,27 @@ from mufakat_server.services.queue.replicated.messages import DEAD, ENDLESS_MS, 
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Payload bytes of all queues.
+#: Limit for the payload bytes of all queues.
 BYTES_MAX = 4 << 30
-#: More than any number of messages.
+#: Greater than any number of messages.
 NEVER = 1 << 62
-#: Fields of `QueueSettings` and of `QueueCounters` in a snapshot.
+#: Number of `QueueSettings` and `QueueCounters` fields in a version 0 snapshot.
 SETTINGS, COUNTERS = 6, 6
-#: The later settings, so that they change nothing.
+#: Default settings, with values that disable the dead letter limits of later versions.
 PLAIN = QueueSettings(max_dead=MESSAGES_PER_QUEUE_MAX, max_dead_bytes=BYTES_PER_QUEUE_MAX, dead_ttl_ms=0)
 
 
 class Version0Queue(Queue):
-    """A queue whose messages end as they say themselves."""
+    """A queue in which only a message's own TTL applies, and dead letters count towards the limits."""
 
     __slots__ = ()
 
     @property
     def shown_bytes(self) -> int:
-        """Of the payloads alone."""
+        """The size of the payloads only."""
         return self.bytes - MESSAGE_OVERHEAD_BYTES * len(self)
 
     def lacks(self, count: int, size: int) -> str | None:
-        """Dead letters included."""
         if len(self) + count > self.settings.max_messages:
             return "max_messages"
         return "max_bytes" if self.shown_bytes + size > self.settings.max_bytes else None
@@ -61,7 +60,7 @@ class Version0Queue(Queue):
 
 
 class Version0Store(QueueStore):
-    """Messages in queues that stay."""
+    """A store that creates version 0 queues."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -75,11 +74,11 @@ class Version0Store(QueueStore):
 
 
 class Version0Room(Room):
-    """Bounds of payload bytes, dead letters included."""
+    """The capacity checks of version 0, which count only payload bytes and include dead letters."""
 
     def _all_full(self, count: int, size: int) -> Answer | None:
         store, room = self._store, BYTES_MAX - size
-        # The messages are counted only where it matters.
+        # Counting the messages is slow, so do it only near the limit.
         if store.bytes <= room or store.bytes - MESSAGE_OVERHEAD_BYTES * len(store.messages) <= room:
             return None
         return quota(f"the queues together hold at most {BYTES_MAX} bytes; consume some first")
@@ -91,7 +90,7 @@ class Version0Room(Room):
 
 
 class Version0QueueMachine(QueueMachine):
-    """All queues of a group by the earliest rules."""
+    """Applies commands by the rules of log version 0."""
 
     store: QueueStore
 
@@ -124,7 +123,7 @@ class Version0QueueMachine(QueueMachine):
         return self.store.calendar.next_due_ms()
 
     def kept(self, answer: Answer) -> Answer:
-        """All of it, payloads included."""
+        """Returns the result unchanged: version 0 stores the payloads, too."""
         return answer
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
@@ -148,7 +147,7 @@ class Version0QueueMachine(QueueMachine):
     # Snapshots
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """As `fc3f489` reads it: of a queue, the settings and counters of then."""
+        """Returns records that release `fc3f489` can read, without the newer settings and counters."""
         return map(_as_then, super().snapshot())
 
     def restore(self, records: Iterable[list[Any]]) -> None:
@@ -159,11 +158,14 @@ class Version0QueueMachine(QueueMachine):
         store.moved.clear()
         self._use(store)
 
-    # The end of these rules
+    # Upgrade
 
     def hand_over(self, context: ApplyContext, to: QueueMachine) -> None:
-        """Let `to` go on with all of it, by the rules of today. Bounds grow by what the same messages count more, and
-        dead letters keep having none of their own."""
+        """Transfers the state to `to`, which uses the current rules.
+
+        The byte limits grow by the overhead that the existing messages now count. Existing queues keep their
+        unlimited dead letters.
+        """
         store = QueueStore()
         vars(store).update(vars(self.store))
         store.forget_at_ms = (store.time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
@@ -193,7 +195,7 @@ def _as_now(record: list[Any]) -> list[Any]:
 
 
 def _changed_into(cls: type[Queue], queue: Queue) -> Queue:
-    """The same queue as one of that class; the one that is given is not to be used any more."""
+    """Returns the queue as an instance of `cls`. The original shares its data and must not be used afterwards."""
     changed = cls(queue.name)
     for name in Queue.__slots__:
         setattr(changed, name, getattr(queue, name))
@@ -201,7 +203,10 @@ def _changed_into(cls: type[Queue], queue: Queue) -> Queue:
 
 
 def _keep_endless(store: QueueStore) -> None:
-    """What came in before its queue had a `message_ttl` has no end; today's rules would give it that of the queue."""
+    """Marks messages that were enqueued before their queue had a `message_ttl` as never expiring.
+
+    Otherwise, the current rules would apply the `message_ttl` to them.
+    """
     ending = {queue.name for queue in store.queues.values() if queue.settings.message_ttl_ms}
     if not ending:
         return

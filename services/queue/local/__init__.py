@@ -1,1 +1,1 @@
-"""What a node keeps for its own clients: the consumers that wait at it. Nothing in here is replicated."""
+"""Queue state and tasks that are local to one node, such as waiting consumers. Nothing here is replicated."""

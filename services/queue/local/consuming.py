@@ -1,12 +1,13 @@
-"""How a request gets a message: at once, or by waiting at this node until there is one.
+"""Dequeues messages for a request, immediately or by long polling.
 
-The rule: to take a message is a write, and to find that there is none is a read. An entry that is to take one drops a
-bounded number of messages that are past their time, and may not come to the one behind them: then it is said again.
+Taking a message needs a log entry, but an empty queue needs only a linearizable read. One entry drops a limited
+number of expired messages. If it does not reach a live message, the command is proposed again.
 
-A consumer that waits sleeps in this node's waiting room until a message of its queue becomes ready, and asks; it ends
-with its time or its client. Where a delivery was replicated for a client that is gone by then, it is given back,
-uncounted and until that is known, unless the request carried an `Idempotency-Key`: then the client will ask for this
-very answer again. A pop has no delivery to give back.
+A waiting consumer sleeps in a wait list of this node until a message is ready, its time is over, or it disconnects.
+
+If the client disconnects before it receives a committed delivery, the node requeues the message and retries until
+that succeeds. Such a delivery does not count. There are two exceptions: a client that sent an `Idempotency-Key`
+will retry and get the stored response, and a pop cannot be undone.
 """
 
 import asyncio
@@ -27,21 +28,23 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
-#: A waiting consumer looks by itself this often: a snapshot that replaces the machine brings no events.
+#: A waiting consumer also polls at this interval, because installing a snapshot emits no events.
 RECHECK_S = 1.0
-#: Entries that one request says in a row to come to a message: a million that are past their time lie before it.
+#: Maximum number of entries that one request proposes in a row. This is enough to skip a million expired messages.
 ASKED_MAX = 1_500
 
 
 def store_of(node: RaftNode) -> QueueStore:
-    """The queues that a node replicates; another object after a snapshot was installed."""
+    """Returns the queue store of a node. Do not cache the result: installing a snapshot replaces the store."""
     store: QueueStore = node.machine.inner.store
     return store
 
 
 def named_in(call: Call, consumer: str | None) -> dict[str, Any]:
-    """The fields of a `Dequeue` that say who takes the messages, by the name that the caller gave or by its address.
-    None of them as long as not every node of the group knows them."""
+    """Returns the `Dequeue` fields that identify the consumer, by its name or else by its address.
+
+    The result is empty until all nodes of the Raft group support these fields.
+    """
     name = consumer or call.asked_from
     if name is None or machine_of(call.node()).version < Dequeue.FIELDS_SINCE["consumer"]:
         return {}
@@ -49,12 +52,13 @@ def named_in(call: Call, consumer: str | None) -> dict[str, Any]:
 
 
 async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str, Any]:
-    """The machine's answer to `command`, asked until something is there or `wait_s` is over: it is then still
-    `{"waiting": True}`, which only a command with `waits` is told.
+    """Runs `command` until it delivers a message or `wait_s` is over, and returns the last result.
+
+    If no message arrives and the command has `waits`, the result is `{"waiting": True}`.
 
     Raises:
         RaftError: see `RaftNode.propose`.
-        ApiError: too many wait at this node, or there is too much to drop before a message.
+        ApiError: this node has too many waiting consumers, or too many expired messages must be dropped first.
     """
     if not wait_s:
         return await look(call, command)
@@ -68,9 +72,9 @@ async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str
 
 
 async def look(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
-    """As `take`, and without a word to the log where there is nothing, whatever was acknowledged before this call.
+    """Like `take`, but first checks with a linearizable read, so that an empty queue needs no log entry.
 
-    Raises: as `take`, and see `RaftNode.read_index`.
+    Raises the errors of `take` and of `RaftNode.read_index`.
     """
     if not _may_find(call, command.queue):
         await call.linearizable()
@@ -80,20 +84,20 @@ async def look(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 
 
 def _may_find(call: Call, queue: str) -> bool:
-    """Whether a message is ready, or time may make one ready that has not reached the machine yet."""
+    """Returns True if a message is ready, or a deadline has passed that the state machine has not processed yet."""
     node = call.node()
     return queries.may_have_ready(store_of(node), queue, node.cluster_time_ms())
 
 
 async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
-    """The machine's answer to `command`, which holds no message only where none is ready.
+    """Proposes `command` until it delivers a message or no message is ready, and returns the result.
 
     Raises:
         RaftError: see `RaftNode.propose`.
-        ApiError: 429, there is too much to drop before a message.
+        ApiError: 429, too many expired messages must be dropped first.
     """
     for _ in range(ASKED_MAX):
-        # To wait is no outcome, so nothing is kept under an idempotency key before it is certain.
+        # With `waits`, an empty result is not stored under the idempotency key, so the command can be repeated.
         result = await ask(call, replace(command, waits=True), command)
         if "waiting" not in result:
             return result
@@ -104,18 +108,22 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 
 
 async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
-    """The answer where no message is ready. With an idempotency key it is the log's: one may be kept from before, and
-    this one is kept, so that no earlier try of the request takes a message later, for nobody."""
+    """Returns the result for an empty queue.
+
+    A request with an idempotency key still goes through the log, because a response may already be stored. Storing
+    the empty response also stops a delayed earlier attempt from taking a message that no client would receive.
+    """
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
 
 async def wait_ready(call: Call, node: RaftNode, queue: str, ticket: Ticket, give_up: float) -> bool:
-    """True once it is worth asking again, False once the wait is over or the client gone."""
+    """Waits until a message may be ready. Returns False if the time is over or the client has disconnected."""
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
         if await ticket.wait_woken(min(left_s, RECHECK_S)):
             if not call.has_gone():
                 return True
-            # It does not look, so the next in line is to.
+            # This consumer will not use the wake-up. Mark it as awake, so that it wakes the next waiter when it
+            # leaves.
             ticket.wake()
             return False
         if call.has_gone():
@@ -126,7 +134,7 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, ticket: Ticket, giv
 
 
 async def ask(call: Call, command: Dequeue | Pop, asked: Dequeue | Pop | None = None) -> dict[str, Any]:
-    """Like `replicate_at`, but a delivery whose client goes away meanwhile is given back (`Call.undo`)."""
+    """Like `Call.replicate_at`, but requeues the delivered messages if the client disconnects (`Call.undo`)."""
     if isinstance(command, Pop) or call.given_key is not None:
         return await call.replicate_at(call.node(), command, asked)
     unheard = call.context.parts[UndeliveredMessages]
@@ -137,19 +145,19 @@ async def ask(call: Call, command: Dequeue | Pop, asked: Dequeue | Pop | None = 
 
 
 def unseen(delivery: tuple[int, str]) -> Nack:
-    """Gives back one delivery that does not count."""
+    """Returns a `Nack` that requeues the message without counting the delivery."""
     return Nack(*delivery, unseen=True)
 
 
 class UndeliveredMessages(Cancellations[tuple[int, str]]):
-    """The deliveries of a node that reached nobody."""
+    """Requeues messages that were delivered in the log but never reached their client."""
 
     def __init__(self, node: RaftNode, background: Background) -> None:
         super().__init__(node, GiveBack, unseen, background)
 
     def give_back(self, result: dict[str, Any]) -> None:
-        """Give back what this answer delivers. Where nobody knows what was delivered, if anything, the visibility
-        timeout brings it back."""
+        """Requeues the messages in a dequeue result. If the result is unknown, the visibility timeout requeues
+        them."""
         for message in result.get("messages", ()):
             delivery = (int(message["msg_id"]), message["receipt"])
             self.add(delivery, delivery)

@@ -1,7 +1,7 @@
-"""Messages with a date (`not_before`): how a request stores the date, and how the leader reports that it has come.
+"""Stores the dates (`not_before`) of messages, and lets the leader report when a date is reached.
 
-The wall clock of the leader decides when a date has come. The leader keeps no state here, so a new leader continues
-from the replicated dates.
+The wall clock of the leader decides when a date is reached. The leader keeps no state here, so a new leader
+continues from the replicated dates.
 """
 
 import asyncio
@@ -25,26 +25,26 @@ from mufakat_server.services.replicated.machine import machine_of
 
 Send = Enqueue | EnqueueBatch | AckThen
 
-#: A date that is this old at most may be due to clock skew or a slow client. It gets no warning.
+#: A date up to this far in the past causes no warning. The cause may be clock skew or a slow client.
 SKEW_MS_MAX = 60_000
-#: A repeated request may have been on time at its first try. It gets a warning only if its date is older than this.
+#: The same limit for a retried request, whose first attempt may have been on time.
 REPEAT_MS_MAX = 86_400_000
-#: How often the leader reads its wall clock, which can jump, and how often other nodes check whether they lead.
+#: Interval at which the leader reads its wall clock, which can jump. Other nodes check for leadership as often.
 POLL_S = 0.5
 
 
 async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessage]) -> dict[str, Any]:
-    """Replicate new messages of which some have a date, and return the machine's answer, perhaps with a `warning`.
+    """Replicates new messages of which some have a date. The result has a `warning` if a date is in the past.
 
-    `command` has the time until each date as its delay. That form is used until all members can store dates.
-
-    Raises: as `Call.replicate`.
+    In `command`, each date is given as a delay. That form is used until all nodes can store dates. Raises the
+    errors of `Call.replicate`.
     """
     node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    # The time until a date differs between the tries of one request, so the fingerprint has the date itself.
+    # The remaining delay differs between retries, so the idempotency fingerprint uses the date itself.
     asked = _with_delays(command, dates_ms)
-    # A date that has passed is not stored: other messages of the group would overtake the delayed one.
+    # A past date is not stored. It would delay the message briefly, and the rest of its message group could
+    # overtake it.
     stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
     if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)
@@ -58,7 +58,7 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
 
 
 def _with_delays(command: Send, delays_ms: Sequence[int | None]) -> Send:
-    """The command with these delays. None keeps the delay of a message."""
+    """Returns the command with these delays. None keeps the delay of a message."""
     if isinstance(command, Enqueue):
         return replace(command, delay_ms=delays_ms[0] or 0)
     messages = tuple(
@@ -69,7 +69,7 @@ def _with_delays(command: Send, delays_ms: Sequence[int | None]) -> Send:
 
 
 def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
-    """The command with these dates in place of delays. 0 keeps the delay of a message."""
+    """Returns the command with these dates instead of delays. 0 keeps the delay of a message."""
     command = _with_delays(command, [0 if each else None for each in dates_ms])
     if isinstance(command, Enqueue):
         return replace(command, date_ms=dates_ms[0])
@@ -77,7 +77,7 @@ def _with_dates(command: Send, dates_ms: Sequence[int]) -> Send:
 
 
 async def report_dates(context: NodeContext, node: RaftNode) -> None:
-    """While this node leads, propose a `ReachDate` whenever a date has come. Runs as long as the node does."""
+    """Proposes a `ReachDate` whenever a date is reached and this node is the leader. Runs until the node stops."""
     changed = asyncio.Event()
     node.subscribe(DATES_TOPIC, lambda _: changed.set())
     while True:

@@ -1,4 +1,4 @@
-"""What the leader of the queues sees to without being asked."""
+"""Starts the background tasks of the queue leader: schedules, moves and dates."""
 
 import asyncio
 
@@ -10,5 +10,5 @@ from mufakat_server.services.queue.schedules.runner import keep_schedules
 
 
 async def do_chores(context: NodeContext, node: RaftNode) -> None:
-    """Runs as long as the node does."""
+    """Runs on every node until it stops. The tasks are idle unless the node is the leader."""
     await asyncio.gather(keep_schedules(context, node), carry_out_moves(context, node), report_dates(context, node))

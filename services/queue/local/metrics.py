@@ -1,7 +1,8 @@
-"""What a scrape is told of the queues: some of them one by one, and all others together as `other`.
+"""Prometheus metrics of the queues.
 
-The rule of the file: clients choose the names of queues, so they must not choose the number of series. A scrape that
-names queues gets those one by one; else the oldest queues have labels, each as long as it exists.
+Clients choose the queue names, so the number of series must be limited. Only some queues get their own label, and
+the rest are summed up as `other`. A scrape can name the queues that it wants. By default, the oldest queues get a
+label, and keep it for as long as they exist.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -13,19 +14,19 @@ from mufakat_server.services.queue.local.waiting import WaitingRoom
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: So many queues have a label of their own where a scrape names none.
+#: Number of queues that get their own label if a scrape names no queue.
 QUEUE_LABELS_MAX = 100
-#: The label of the others, whose numbers are added up. A queue of this name is one of them.
+#: The label for the sum of all other queues. A queue with this name is part of the sum.
 OTHER_QUEUES = "other"
-#: So many queues have a count of their own deliveries: the first that this node delivers from, or is asked for.
+#: Number of queues with their own delivery counter. A queue gets a counter at its first delivery or scrape.
 QUEUES_COUNTED_MAX = 1_000
 
 
 class Deliveries:
-    """Messages that this node handed to consumers, since it started.
+    """Counts the messages that this node has delivered since it started.
 
-    No count ever falls, nor does what is left as `other` for those who always name the same queues: a message is
-    counted for its queue or it is not, and stays so when the queue is deleted.
+    No counter ever decreases. This includes `other`, as long as the scrapes name the same queues. A delivery never
+    moves to another counter, even if its queue is deleted.
     """
 
     def __init__(self) -> None:
@@ -40,7 +41,7 @@ class Deliveries:
             self._by_queue[queue] = count
 
     def rows(self, named: Collection[str]) -> Iterator[tuple[str, int]]:
-        """The count of each of the named queues, or else of the first ones, and that of all others."""
+        """Yields the count of each named queue (by default, the first queues), and then the count for `other`."""
         for queue in named:
             self.add(queue, 0)
         left = self._total
@@ -52,12 +53,12 @@ class Deliveries:
 
 
 def count_put(call: Call, count: int) -> None:
-    """Count messages that were put in through this node."""
+    """Counts messages that were enqueued through this node."""
     call.context.metrics.served.queue_push += count
 
 
 def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
-    """Count messages that this node hands out; each of `deliveries` is how often it was."""
+    """Counts messages that this node delivers. `deliveries` has the delivery count of each message."""
     metrics = call.context.metrics
     metrics.served.queue_pop += len(deliveries)
     call.context.parts[Deliveries].add(queue, len(deliveries))
@@ -67,7 +68,7 @@ def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
 def measure(
     metrics: Metrics, store: QueueStore, room: WaitingRoom, named: Collection[str], now_ms: int
 ) -> Iterable[Found]:
-    """How the queues stand, and who waits for them at this node. `now_ms` is cluster time."""
+    """Yields the gauges of the queues and of the consumers that wait at this node. `now_ms` is cluster time."""
     gauges = (
         metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_consumers,
     )  # fmt: skip

@@ -1,12 +1,11 @@
-"""A consumer that stays: messages are told to it as they come, as far as it lets them (`queue.consume`).
+"""Pushes messages to a subscribed consumer (`queue.consume`), with credit-based flow control.
 
-    waits for credit ──> asks for messages ──> tells them ──> goes to the end of the line
-                              └──nothing there──> sleeps in its place until there is something
+    wait for credit ──> dequeue ──> send the messages ──> go to the end of the wait list
+                           └──queue is empty──> sleep in the wait list until a message is ready
 
-The rule of the file: a message belongs to its consumer, and not to a connection. However the subscription ended, it
-stays with the consumer until that one ends the delivery or goes itself. Whether it went or goes on through another
-connection is seen a moment later: who lives has extended what it has. The rest goes back in one entry, counted as
-delivered: what ends a consumer each time must come to the dead letters in the end.
+A delivery belongs to the consumer, not to its subscription or connection. When a connection breaks, the consumer
+has `RETURN_SECONDS` to extend its deliveries through another connection. The other messages are requeued in one
+entry. These deliveries count, so that a message that always crashes its consumer finally becomes a dead letter.
 """
 
 import asyncio
@@ -41,31 +40,31 @@ from mufakat_server.services.queue.replicated.messages import IN_FLIGHT
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
-#: Messages that one subscription is told at one time: those that consume beside it have theirs in between.
+#: Maximum number of messages that a subscription gets at once, so that other consumers also get their turn.
 TOLD_MAX = 32
-#: Messages that a client may have by the subscriptions of one connection.
+#: Maximum number of unacknowledged messages for all subscriptions of one connection.
 HELD_MAX = 10_000
-#: A consumer whose connection broke has so long to extend what it has through another one.
+#: Grace period in which a disconnected consumer can extend its deliveries through another connection.
 RETURN_SECONDS = 1.0
 
-#: A message, its receipt, and the end of its visibility.
+#: Message id, receipt, and the end of the visibility timeout.
 Delivery = tuple[int, str, int]
 
 
 class AbandonedDeliveries(Cancellations[Delivery]):
-    """What the consumers of a node had when they went."""
+    """Requeues the unacknowledged messages of consumers that disconnected from this node."""
 
     def __init__(self, node: RaftNode, background: Background) -> None:
         super().__init__(node, self._give_back, lambda delivery: unseen(delivery[:2]), background)
-        #: Of those whose connections broke a moment ago.
+        #: The deliveries of broken connections that are still in their grace period.
         self._awaited: dict[Held, None] = {}
 
     def __len__(self) -> int:
-        """Deliveries that are not known to be back yet, nor to stay."""
+        """Returns the number of deliveries that are in their grace period or are being requeued."""
         return super().__len__() + sum(map(len, self._awaited))
 
     def await_return(self, held: "Held") -> None:
-        """The connection of who has these broke."""
+        """Starts the grace period for the deliveries of a broken connection."""
         if held.left_behind():
             self._awaited[held] = None
             asyncio.get_running_loop().call_later(RETURN_SECONDS, self._look_again, held, len(held))
@@ -74,16 +73,16 @@ class AbandonedDeliveries(Cancellations[Delivery]):
         del self._awaited[held]
         left_behind = held.left_behind()
         if len(left_behind) < count:
-            # Its client lives, and may have more to extend than it can in this time.
+            # The client is alive, and may need more time to extend all its deliveries.
             self.await_return(held)
         elif self._node.closed is None:
-            # A node that goes gives nothing back.
+            # A node that is shutting down requeues nothing.
             for delivery in left_behind:
                 self.add(delivery[:2], delivery)
 
     def _give_back(self, deliveries: tuple[Delivery, ...]) -> GiveBack:
         version = machine_of(self._node).version
-        # As long as not every node knows better, they do not count as delivered.
+        # Until all nodes support `seen`, these deliveries do not count.
         seen = version >= GiveBack.FIELDS_SINCE["seen"]
         due_ms = tuple(due_ms for _, _, due_ms in deliveries)
         return GiveBack(
@@ -94,11 +93,11 @@ class AbandonedDeliveries(Cancellations[Delivery]):
 
 
 class Held:
-    """The deliveries that one client has by its subscriptions, as far as this node knows."""
+    """The unacknowledged deliveries of all subscriptions of one connection, as far as this node knows."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
-        #: Receipt and end of the visibility, by message.
+        #: Maps a message id to its receipt and the end of its visibility timeout.
         self._held: dict[int, tuple[str, int]] = {}
         self._has_ended = asyncio.Event()
 
@@ -106,13 +105,13 @@ class Held:
         return len(self._held)
 
     def add(self, messages: list[dict[str, Any]]) -> None:
-        """These were delivered to the client."""
+        """Records messages that were delivered to the client."""
         ids = [int(each["msg_id"]) for each in messages]
         self._held.update(zip(ids, ((each["receipt"], 0) for each in messages), strict=True))
         self.look_at(ids)
 
     def look_at(self, message_ids: Iterable[int]) -> None:
-        """The client has said something of these here: some have ended, others were extended."""
+        """Updates these deliveries from the store, after the client ended or extended them on this connection."""
         for message_id in message_ids:
             if message_id in self._held:
                 due_ms = self._due_ms(message_id)
@@ -123,25 +122,27 @@ class Held:
                     self._has_ended.set()
 
     def left_behind(self) -> list[Delivery]:
-        """Those that stand as they were when the client last spoke of them here. One that was extended since was so
-        elsewhere: it belongs to this account no more."""
+        """Returns the deliveries that have not changed since the client last used them on this connection.
+
+        Forgets the others: they have ended, or were extended through another connection.
+        """
         self._held = {each: held for each, held in self._held.items() if self._due_ms(each) == held[1]}
         return [(each, *held) for each, held in self._held.items()]
 
     async def wait_room(self) -> int:
-        """How many more it may have, once it may have one."""
+        """Waits until the connection is below `HELD_MAX`, and returns how many more messages it may receive."""
         while len(self._held) >= HELD_MAX:
             self._has_ended.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(RECHECK_S):
                     await self._has_ended.wait()
                     continue
-            # What it ended through another connection nobody has told here.
+            # The client may have ended deliveries through another connection, which is not reported here.
             self._held = {each: held for each, held in self._held.items() if self._due_ms(each)}
         return HELD_MAX - len(self._held)
 
     def _due_ms(self, message_id: int) -> int:
-        """When the visibility of this delivery ends; 0: the delivery has ended."""
+        """Returns the end of the visibility timeout, or 0 if the delivery has ended."""
         message = store_of(self._node).messages.get(message_id)
         if message is None or message.state != IN_FLIGHT or str(message.receipt) != self._held[message_id][0]:
             return 0
@@ -149,7 +150,7 @@ class Held:
 
 
 def heard_of(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend | Reject) -> None:
-    """The caller has ended deliveries, or extended one."""
+    """Updates the connection's deliveries after the caller has ended or extended some of them."""
     held = call.kept_for_caller.get(Held)
     if held is None:
         return
@@ -160,7 +161,10 @@ def heard_of(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend | Rej
 
 
 def goes_on_here(call: Call, command: Extend) -> None:
-    """The caller has this by a subscription, perhaps of a connection that broke. Now it goes back with this one."""
+    """Attaches a delivery to this connection, so that the message is requeued if this connection breaks.
+
+    The caller received the message through a subscription, possibly on an earlier connection.
+    """
     if call.stays_connected and command.receipt is not None:
         held = held_by(call)
         if len(held) < HELD_MAX:
@@ -168,7 +172,7 @@ def goes_on_here(call: Call, command: Extend) -> None:
 
 
 def held_by(call: Call) -> Held:
-    """The one account of the caller's, for all its subscriptions and for as long as it is connected."""
+    """Returns the deliveries of the caller's connection. All subscriptions of a connection share this object."""
     held: Held | None = call.kept_for_caller.get(Held)
     if held is None:
         held = Held(call.node())
@@ -180,11 +184,11 @@ def held_by(call: Call) -> Held:
 async def subscribe(
     call: Call, queue: str, visibility_ms: int, consumer: str | None
 ) -> AsyncGenerator[list[Message], None]:
-    """Tell messages until the caller goes or withdraws.
+    """Yields batches of messages until the caller disconnects or cancels the subscription.
 
     Raises:
         RaftError: see `RaftNode.propose`.
-        ApiError: 400, the caller cannot subscribe so; 429, too many wait at this node; the group refuses.
+        ApiError: the request is invalid (400), too many consumers wait (429), or the dequeue was rejected.
     """
     if call.given_key is not None:
         raise bad_request("A subscription takes no `idempotency_key`: each message comes with a receipt.")
@@ -196,7 +200,7 @@ async def subscribe(
         with call.context.parts[WaitingRoom].place(queue) as ticket:
             messages: list[dict[str, Any]] = []
             while not messages:
-                # What this node has applied is enough to know: it hears of what comes after that.
+                # A local read is enough: this node gets an event for every message that becomes ready later.
                 is_ready = queries.has_ready(store_of(node), queue)
                 if not is_ready and not await wait_ready(call, node, queue, ticket, inf):
                     return
@@ -210,6 +214,6 @@ async def _take(call: Call, command: Dequeue, held: Held) -> list[dict[str, Any]
     check(result)
     messages: list[dict[str, Any]] = result.get("messages", [])
     held.add(messages)
-    # From here on they are the caller's, whatever becomes of this call.
+    # `held` now tracks the messages, so they are not requeued when this call ends.
     call.undo = None
     return messages

@@ -1,4 +1,4 @@
-"""How one request goes through a whole queue: by as many entries as it takes."""
+"""Runs a command that processes a whole queue (a sweep) and may need several log entries."""
 
 from typing import Any
 
@@ -8,9 +8,12 @@ from mufakat_server.services.api.call import Call
 
 
 async def swept(call: Call, command: Any, counted: str) -> dict[str, Any]:
-    """The answer to a command that takes several entries; `counted` is added up over them. Each entry has an
-    idempotency key of its own where the request has one, so a request that is sent again goes through the answers of
-    those that were made, and on from there."""
+    """Proposes `command` repeatedly until it is finished. Returns the last result, with the field `counted` summed
+    up.
+
+    If the request has an idempotency key, each entry gets its own key. A retry therefore replays the results of the
+    finished steps and then continues.
+    """
     count = step = 0
     while True:
         result = await call.replicate(command, step=step)

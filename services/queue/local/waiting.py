@@ -1,10 +1,11 @@
-"""Consumers that wait at this node for a message. They are not replicated: a node that dies takes none with it that
-its client would not notice.
+"""Wait lists of the consumers that wait at this node for a message.
 
-The rule: a consumer joins its queue's line before it first asks, so nothing that becomes ready after that goes
-unnoticed; one ready message wakes one consumer, the first in line that is not awake yet; whoever leaves while
-awake wakes the next, so a wake-up is never lost with a client that went away. A wake-up is a hint: a consumer that
-then finds nothing (another node's was faster) keeps its place.
+The lists are not replicated: if the node dies, its clients notice and retry.
+
+- A consumer joins the list before its first dequeue, so it cannot miss a message that becomes ready later.
+- Each ready message wakes the first consumer that is still asleep.
+- A consumer that leaves with an unused wake-up passes it to the next consumer.
+- A wake-up is only a hint. If another consumer takes the message first, the woken consumer keeps its position.
 """
 
 import asyncio
@@ -17,24 +18,24 @@ from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 
-#: Consumers that may wait at one node, all queues together.
+#: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
 
 
 class Ticket:
-    """One consumer's place in a line."""
+    """One consumer in a wait list."""
 
     __slots__ = ("_future", "_line", "number")
 
     def __init__(self, line: "ConsumerLine", number: int) -> None:
         self._line = line
-        #: Rises along the line.
+        #: Sequence number. A lower number is woken first.
         self.number = number
         self._future: asyncio.Future[None] | None = None
 
     @property
     def awake(self) -> bool:
-        """A message may be there for this consumer; it has not looked yet."""
+        """True if the consumer was woken and has not checked the queue yet."""
         return self.number not in self._line.asleep
 
     @awake.setter
@@ -50,7 +51,7 @@ class Ticket:
             self._line.waking.wake(self._future)
 
     async def wait_woken(self, timeout_s: float) -> bool:
-        """Wait for a wake-up, at most so long; uses it up."""
+        """Waits for a wake-up and consumes it. Returns False on timeout."""
         if not self.awake:
             self._future = asyncio.get_running_loop().create_future()
             try:
@@ -65,18 +66,18 @@ class Ticket:
 
 
 class ConsumerLine:
-    """The consumers that wait for one queue, first come, first woken."""
+    """The consumers that wait for one queue. They are woken in order of arrival."""
 
     def __init__(self, node: RaftNode, queue: str, waking: Turns) -> None:
         self.waking = waking
         self.tickets: dict[int, Ticket] = {}
-        #: Numbers of those that are not awake, in their order.
+        #: Sequence numbers of the sleeping consumers.
         self.asleep: SortedSet[int] = SortedSet()
         self._last_number = 0
         self._unsubscribe = node.subscribe("queue:" + queue, self.wake)
 
     def wake(self, count: int) -> None:
-        """So many messages became ready."""
+        """Wakes one consumer for each of `count` ready messages."""
         for _ in range(count):
             number = self.asleep.first()
             if number is None:
@@ -84,7 +85,7 @@ class ConsumerLine:
             self.tickets[number].wake()
 
     def join(self) -> Ticket:
-        """A place at the end."""
+        """Adds a waiter at the end of the list."""
         number = self._last_number = self._last_number + 1
         ticket = self.tickets[number] = Ticket(self, number)
         self.asleep.add(number)
@@ -102,24 +103,24 @@ class ConsumerLine:
 
 
 class WaitingRoom:
-    """All lines of one node."""
+    """The wait lists of all queues on one node."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)
-        #: A thousand messages may come in one entry, and each consumer that wakes asks the group for one.
+        #: Limits the wake-ups per event loop iteration. One entry can add 1,000 messages, and each woken consumer
+        #: proposes a dequeue.
         self._waking = Turns(WOKEN_PER_TURN_MAX)
         self._lines: dict[str, ConsumerLine] = {}
-        #: Consumers in all lines.
+        #: Number of consumers in all wait lists.
         self.waiting = 0
 
     @contextmanager
     def place(self, queue: str) -> Iterator[Ticket]:
-        """A place in the line of `queue` for as long as the block lasts.
+        """Keeps a waiter in the wait list of `queue` during the `with` block.
 
-        Raises:
-            ApiError: 429, too many wait at this node.
+        Raises ApiError 429 if too many consumers wait at this node.
         """
         if self.waiting >= WAITING_MAX:
             raise refused("quota", f"{WAITING_MAX} consumers wait at this node already; ask another node.")
@@ -128,7 +129,7 @@ class WaitingRoom:
             line = self._lines[queue] = ConsumerLine(self._node, queue, self._waking)
         ticket = line.join()
         if self._node.closed is not None:
-            # Who comes too late asks once more, too.
+            # This consumer missed `_wake_all`. Wake it, so that it also retries and gets the error.
             ticket.wake()
         self.waiting += 1
         try:
@@ -141,11 +142,11 @@ class WaitingRoom:
                 del self._lines[queue]
 
     def waiting_for(self, queue: str) -> int:
-        """Consumers in the line of `queue`."""
+        """Returns the number of consumers that wait for `queue`."""
         line = self._lines.get(queue)
         return 0 if line is None else len(line.tickets)
 
     def _wake_all(self, _: object) -> None:
-        """The node takes no requests: whoever waits asks once more, and is told so."""
+        """Wakes all consumers when the node closes or has no leader, so that they retry and get the error."""
         for line in self._lines.values():
             line.wake(len(line.tickets))

@@ -1,4 +1,4 @@
-"""What is answered about moves."""
+"""Response structs of the move operations."""
 
 from typing import Literal
 
@@ -10,49 +10,49 @@ from mufakat_server.services.queue.moves.state import MoveState, Trouble
 
 
 class MoveBegun(Answer, kw_only=True):
-    """`count` messages are there to be moved."""
+    """The move has started. `count` is the number of messages to move."""
 
     move_id: str
     count: int
 
 
 class UnderWay(NotDone, kw_only=True):
-    """Another move takes from the queue: `move_id`."""
+    """Another move from this queue is running. `move_id` identifies that move."""
 
     reason: Literal["under_way"] = "under_way"
     move_id: str
 
 
 class MoveCancelled(Answer, kw_only=True):
-    """So many had been moved."""
+    """`moved` is the number of messages that were moved before the cancellation."""
 
     moved: int
 
 
 class NotRunning(NotDone, kw_only=True):
-    """It has ended before: `ended`; there is no such move, or it was too long ago: `not_found`."""
+    """`ended`: the move has already ended. `not_found`: the move never existed or is no longer remembered."""
 
     reason: Literal["ended", "not_found"]
 
 
 class Move(Struct, kw_only=True):
-    """As it was said, and how it stands."""
+    """The parameters and the progress of a move."""
 
     move_id: str
     queue: str
-    #: None: each message goes back to where it was a dead letter.
+    #: None means that each message returns to the queue in which it became a dead letter.
     to: str | None
     per_second: int | None
     began: Moment
-    #: Messages that there were when it began.
+    #: Number of ready messages at the start of the move.
     count: int
     moved: int
     state: MoveState
-    #: Why it failed.
+    #: The reason of a failed move.
     trouble: Trouble | UnsetType = UNSET
 
 
 class Moves(Answer, kw_only=True):
-    """Newest first."""
+    """The moves, newest first."""
 
     moves: list[Move]

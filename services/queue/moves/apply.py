@@ -1,10 +1,10 @@
-"""What the commands of moves do.
+"""Applies the move commands to the replicated state.
 
-The rule: a step of a move says how many were moved before it. So what two leaders say of one step counts once.
+Each step contains the number of messages moved before it. If two leaders propose the same step, only the first has
+an effect.
 
-A message that is moved is a new one there, apart from its id, its `dedup_id` and a time to live of its own: the
-`message_ttl` of that queue begins anew, and so does the count of its deliveries. Messages are taken in the order of
-delivery, so groups stay in order.
+A moved message keeps its id, its `dedup_id` and its own TTL. Its delivery count is reset, and the `message_ttl` of
+the target queue starts from the move. Messages are moved in delivery order, so message groups stay in order.
 """
 
 from collections.abc import Callable
@@ -25,7 +25,7 @@ Answer = dict[str, Any]
 
 
 def move(store: QueueStore, room: Room, context: ApplyContext, command: Move) -> Answer:
-    """Begin, unless another one takes from the same queue. The queue `to` comes into being if need be."""
+    """Starts a move, unless a move from the same queue is running. Creates the target queue if necessary."""
     moves = store.moves
     newest = next(iter(moves.of(command.queue)), None)
     if newest is not None and newest.state == "running":
@@ -64,7 +64,7 @@ def move_on(store: QueueStore, room: Room, context: ApplyContext, command: MoveO
 
 
 def _moved_on(store: QueueStore, context: ApplyContext, before: Moving, count_max: int) -> Moving:
-    """What becomes of a move by one step. One that is too old is dropped on the way, as if it had been delivered."""
+    """Runs one step and returns the updated move. Expired messages are dropped, as in a dequeue."""
     queue = store.queues.get(before.said.queue)
     after = before
     for _ in range(min(count_max, before.count - before.moved)):
@@ -90,9 +90,9 @@ def _moved_on(store: QueueStore, context: ApplyContext, before: Moving, count_ma
 
 
 def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane, int, Message] | None:
-    """The message that would be delivered next, which keeps its place, and its lane."""
+    """Returns the lane, id and record of the next message to deliver, without removing it."""
     if queue.ready == queue.held_up:
-        # What was moved before may have held them up.
+        # The messages moved so far may have unblocked their message groups.
         store.let_in_line(context)
     for lane in queue.lanes:
         for message_id in lane.heads(store.messages.__contains__):
@@ -103,7 +103,7 @@ def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane,
 
 
 def _way_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
-    """Where a message goes, or why it cannot."""
+    """Returns the target queue of a message, or the reason why the message cannot be moved."""
     details = message.details or NO_DETAILS
     name = to or details.source
     if not name:
@@ -115,14 +115,14 @@ def _way_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
 
 
 def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
-    """The details of a message in the queue `to`. It keeps its `source` unless it returns to that queue."""
+    """Returns the details of a message in the queue `to`. `source` is cleared if the message returns to its source.
+    """
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""
     return Details(details.group, dedup_id, headers=details.headers, source=source)
 
 
-#: What each command does.
 HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
     Move: move,
     MoveOn: move_on,

@@ -1,4 +1,4 @@
-"""The requests about moves as structs, and the commands that they become."""
+"""Request structs of the move operations, and their conversion to commands."""
 
 from collections.abc import Container
 from typing import Annotated
@@ -32,7 +32,7 @@ class CancelMoveBody(Struct, forbid_unknown_fields=True):
 
 
 def move_of(body: MoveBody, now_ms: int, queues: Container[str], name_bytes_max: int) -> Move:
-    """Raises ApiError 400 naming the field."""
+    """Builds a `Move`. Raises ApiError 400 for an invalid field."""
     check_name(body.queue, "queue", name_bytes_max, is_new=False)
     if body.to is not None:
         check_queue(body.to, queues, name_bytes_max, "to")

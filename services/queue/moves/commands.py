@@ -1,4 +1,4 @@
-"""What can be said about moves: messages that go from one queue to another. As `commands`, and under its rules."""
+"""Log commands that move messages between queues. The rules of `services.queue.replicated.commands` apply."""
 
 from typing import ClassVar, NamedTuple
 
@@ -6,40 +6,40 @@ from msgspec import Struct
 
 
 class Move(Struct, frozen=True):
-    """Begin to move what is ready in a queue now, and no more than that. The leader then says `MoveOn`."""
+    """Starts moving the messages that are ready now. The leader does the work with `MoveOn` commands."""
 
     OP: ClassVar[str] = "move"
     SINCE: ClassVar[int] = 7
     queue: str
-    #: The queue that gets them; empty: each goes back to the one in which it was a dead letter.
+    #: The target queue. If empty, each message returns to the queue in which it became a dead letter.
     to: str
-    #: So many a second at most; 0: as fast as it goes.
+    #: Maximum number of messages per second. 0 means no limit.
     per_second: int
-    #: By the wall clock of the node.
+    #: Start time, by the wall clock of the proposing node.
     began_ms: int
 
 
 class Step(NamedTuple):
-    """What comes next of one move."""
+    """The next batch of one move."""
 
     move_id: int
-    #: So many were moved before. If they are more by now, somebody else has said this already.
+    #: Number of messages moved before this step. If the move has a different count, the step is ignored.
     moved: int
-    #: So many more at most.
+    #: Maximum number of messages in this step.
     count_max: int
 
 
 class MoveOn(Struct, frozen=True):
-    """Some moves go on."""
+    """Runs one step for each of several moves."""
 
     OP: ClassVar[str] = "move_on"
     SINCE: ClassVar[int] = 7
-    #: The fields of a `Step` each.
+    #: Each step is decoded as a plain sequence of the `Step` fields.
     steps: tuple[Step, ...]
 
 
 class CancelMove(Struct, frozen=True):
-    """End a move. What was moved stays where it is."""
+    """Stops a move. Messages that were already moved stay in the target queue."""
 
     OP: ClassVar[str] = "cancel_move"
     SINCE: ClassVar[int] = 7

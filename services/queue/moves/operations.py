@@ -1,4 +1,4 @@
-"""What can be asked about moves: messages that go from one queue to another."""
+"""API operations that move messages from one queue to another."""
 
 from msgspec import UNSET
 
@@ -21,9 +21,9 @@ _BACK = {"queue": "letters", "to": "jobs", "per_second": 50}
 
 @queue.answers("queue.move", post("/queue/move"), refuses=(*WRITE, *LATER), right="admin", example=_BACK)
 async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotKept:
-    """Begin to move what is ready in a queue to another one.
+    """Start moving the ready messages of a queue to another queue.
 
-    The cluster goes on with it. What comes into the queue meanwhile stays.
+    The move runs in the background. Messages that are enqueued later are not moved.
     """
     environment, name_bytes_max = call.context.environment, call.context.settings.name_bytes_max
     command = bodies.move_of(body, environment.wall_ms(), store_of(call.node()).queues, name_bytes_max)
@@ -32,7 +32,7 @@ async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotK
 
 @queue.answers("queue.moves", get("/queue/moves"), refuses=READ, example={"queue": "letters"})
 async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
-    """Show the last moves from a queue, and how far they came."""
+    """List the recent moves from a queue, with their progress."""
     check_name(body.queue, "queue", call.context.settings.name_bytes_max, is_new=False)
     machine = await call.linearizable()
     return Moves(moves=[_shown(each) for each in machine.store.moves.of(body.queue)])
@@ -42,9 +42,9 @@ async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
     "queue.cancel_move", post("/queue/cancel_move"), refuses=(*WRITE, *LATER), right="admin", example={"move_id": "3"}
 )
 async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled | NotRunning | NotKept:
-    """End a move.
+    """Cancel a move.
 
-    What was moved stays where it is.
+    Messages that were already moved stay in the target queue.
     """
     return to_answer(await call.replicate(CancelMove(message_id_of(body.move_id))), MoveCancelled, NotRunning)
 

@@ -1,7 +1,6 @@
-"""The leader's part of moves: it says in the log that they go on, as fast as was asked for.
+"""The leader task that proposes the steps of running moves, at the requested rate.
 
-The rule: nothing that counts is remembered here. How far a move has come stands in the replicated state. So a new
-leader goes on from there, and what two leaders say of one step counts once.
+The progress of a move is in the replicated state, so a new leader continues where the old leader stopped.
 """
 
 import asyncio
@@ -16,16 +15,16 @@ from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.queue.moves.state import Moving
 from mufakat_server.services.replicated.envelope import propose
 
-#: Messages that one entry moves. Each takes 20 us, and 100 us where it is in a group.
+#: Maximum number of messages that one entry moves. Each takes 20 us, or 100 us in a message group.
 COUNT_MAX = 250
-#: A move that has a rate takes as many messages at one time as come in so long, one at least.
+#: Target interval between the steps of a rate-limited move. A step moves at least one message.
 STEP_S = 0.1
-#: How often the leader looks for moves, and others whether they lead by now.
+#: Interval at which the leader checks for new moves and other nodes check for leadership.
 LOOK_S = 0.5
 
 
 async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
-    """Runs as long as the node does."""
+    """Proposes steps while this node is the leader. Runs until the node stops."""
     pace = Pace()
     clock = asyncio.get_running_loop().time
     while True:
@@ -35,23 +34,23 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
             with suppress(RaftError):
                 await propose(node, MoveOn(steps))
                 continue
-        # What is due still could not be proposed just now.
+        # If `steps` is not empty, the proposal has failed. Pause before the retry.
         await asyncio.sleep(LOOK_S if steps else min(pace.next_s - clock(), LOOK_S))
 
 
 class Pace:
-    """When each move goes on, by the clock of the event loop."""
+    """Rate limiter that tracks when each move may take its next step, in event loop time."""
 
     def __init__(self) -> None:
         self._next_s: dict[int, float] = {}
 
     @property
     def next_s(self) -> float:
-        """When the first of them does."""
+        """The time of the earliest next step."""
         return min(self._next_s.values(), default=float("inf"))
 
     def steps(self, running: Sequence[Moving], now_s: float) -> tuple[Step, ...]:
-        """What comes now, of those that run."""
+        """Returns a step for each running move that is due."""
         self._next_s = {each.id: self._next_s.get(each.id, now_s) for each in running}
         due = [each for each in running if self._next_s[each.id] <= now_s][:COUNT_MAX]
         steps = []

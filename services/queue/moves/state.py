@@ -1,7 +1,7 @@
-"""The moves of the group: those that run, and the last of those that have ended.
+"""Replicated state of the running moves and of the most recent finished moves.
 
-The rule: a queue has one that runs at most, which is then its newest. What is known here is all that a new leader
-needs to go on.
+A queue has at most one running move, which is always its newest move. A new leader needs only this state to
+continue.
 """
 
 from collections.abc import Iterator
@@ -13,22 +13,23 @@ from msgspec.structs import astuple
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.moves.commands import Move
 
-#: Moves that are remembered of one queue, and of all: the oldest that have ended are forgotten. Each takes 1 KB.
+#: Number of remembered moves per queue and in total. The oldest finished move is evicted first. Each takes 1 KB.
 MOVES_PER_QUEUE_MAX = 10
 MOVES_MAX = 10_000
 
 MoveState = Literal["running", "completed", "cancelled", "failed"]
-#: Why the next message could not be moved: it never was a dead letter of another queue, or the queue where it should
-#: go is gone or full.
+#: Reasons for a failed move: the next message has no source queue to return to, or the target queue was deleted or
+#: is full.
 Trouble = Literal["no_source", "queue_gone", "queue_full"]
 
 
 class Moving(Struct, frozen=True):
-    """One move; the order of the fields is in snapshots, new ones go to the end."""
+    """The state of one move. Snapshots store the fields in this order, so add new fields at the end."""
 
     said: Move
     id: int
-    #: Messages that were ready when it began. It ends after so many: what fails again would else go round for ever.
+    #: Number of ready messages at the start. The move stops at this count; otherwise a message that keeps failing
+    #: would circulate forever.
     count: int
     moved: int = 0
     state: MoveState = "running"
@@ -36,14 +37,14 @@ class Moving(Struct, frozen=True):
 
 
 class Moves:
-    """All of them, by id and by queue."""
+    """All remembered moves, indexed by id and by queue."""
 
     __slots__ = ("_by_id", "_ended", "_ids", "_last_id", "_running")
 
     def __init__(self) -> None:
-        #: By rising id.
+        #: In ascending id order.
         self._by_id: dict[int, Moving] = {}
-        #: Of each queue that has any, oldest first.
+        #: Move ids by source queue, oldest first.
         self._ids: dict[str, list[int]] = {}
         self._running: SortedSet[int] = SortedSet()
         self._ended: SortedSet[int] = SortedSet()
@@ -53,16 +54,16 @@ class Moves:
         return self._by_id.get(move_id)
 
     def of(self, queue: str) -> list[Moving]:
-        """Those of one queue, newest first."""
+        """Returns the moves from one queue, newest first."""
         return [self._by_id[each] for each in reversed(self._ids.get(queue, []))]
 
     def running(self) -> Iterator[Moving]:
-        """Nothing may be changed meanwhile."""
+        """Iterates over the running moves. Do not change any move during the iteration."""
         return map(self._by_id.__getitem__, self._running)
 
     @property
     def are_too_many(self) -> bool:
-        """Whether another one would have no place."""
+        """True if no further move may start."""
         return len(self._running) >= MOVES_MAX
 
     def new_id(self) -> int:
@@ -70,7 +71,7 @@ class Moves:
         return self._last_id
 
     def put(self, move: Moving) -> None:
-        """It takes the place of the one of its id, or comes as the newest."""
+        """Adds a new move, or replaces the running move with the same id."""
         if move.id in self._by_id:
             self._running.remove(move.id)
         else:
@@ -84,7 +85,7 @@ class Moves:
             self._forget(next(iter(self._ended)))
 
     def _forget(self, move_id: int) -> None:
-        """One that has ended."""
+        """Removes a finished move."""
         self._ended.remove(move_id)
         queue = self._by_id.pop(move_id).said.queue
         self._ids[queue].remove(move_id)
@@ -94,8 +95,10 @@ class Moves:
     # Snapshots
 
     def records(self) -> Iterator[list[Any]]:
-        """`["moves", last id]` and `["move", fields of Moving...]` for each, as they are at the time of the call. A
-        group that never had one has no record."""
+        """Returns a point-in-time copy as snapshot records, or no records if there never was a move.
+
+        The records are `["moves", last id]`, and then `["move", fields...]` for each move.
+        """
         return self._records(self._last_id, list(self._by_id.values())) if self._last_id else iter(())
 
     @staticmethod
@@ -106,7 +109,7 @@ class Moves:
             yield ["move", astuple(said), *fields]
 
     def reinstate(self, record: list[Any]) -> None:
-        """Take back what `records` gave."""
+        """Restores one snapshot record from `records`."""
         match record:
             case ["moves", last_id]:
                 self._last_id = last_id

@@ -1,16 +1,16 @@
-"""What leaves a queue by its age or for want of room: messages past the queue's `message_ttl`, dead letters, and each
-`dedup_id` whose window is over. Queues that nobody uses go, too.
+"""Removes expired messages, excess dead letters, `dedup_id`s whose window is over, and idle queues.
 
-The rule: both are decided at the head of an order that follows the age of messages, so nothing is searched, and a
-setting that is changed holds at once for what is there already, however much that is.
+Only the oldest end of each ordered collection is checked. So no search is needed, and a changed setting applies
+immediately to any number of existing messages.
 
-- A ready message that brought no time to live of its own is dropped once it is past `message_ttl` and at the head of
-  its order; further back it stays until it gets there, and nobody is given it (as in RabbitMQ). A delayed one is
-  looked at when its delay ends, one in flight when it comes back.
-- Dead letters lie by rising id, which is the order in which they were put in. The oldest go, by `dead_ttl` or because
-  there are more than the queue or the group may have.
+- A ready message without its own TTL is dropped when it is older than `message_ttl` and reaches the head of the
+  queue, as in RabbitMQ. Until then it takes space, but is never delivered. A delayed message is checked when its
+  delay ends, and a message in flight when it is requeued.
+- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped after `dead_ttl`, or when a
+  limit of the queue or of the Raft group is exceeded.
 
-`Queue.due_ms` is exact after every entry: the store notes the queues in which something moved (`QueueStore.moved`).
+`Queue.due_ms` is the time of the next cleanup of a queue. It is exact after every entry, because the store records
+the changed queues in `QueueStore.moved`.
 """
 
 from collections.abc import Iterator
@@ -20,12 +20,12 @@ from mufakat_server.services.queue.replicated.messages import Message
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Before every cluster time: at once.
+#: A time before any cluster time, which means "immediately".
 AT_ONCE_MS = 1
 
 
 def advance(store: QueueStore, count_max: int) -> int:
-    """Drop what is too old or too much in the queues that are due, at most `count_max` messages; gives how many."""
+    """Cleans up the queues that are due. Drops at most `count_max` items and returns their number."""
     dropped = 0
     while dropped < count_max and (name := store.queue_calendar.pop_due(store.time_ms)) is not None:
         queue = store.queues[name]
@@ -37,8 +37,10 @@ def advance(store: QueueStore, count_max: int) -> int:
 
 
 def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
-    """Let the dead letters of all queues take `bytes_max` at most: the queue with the most gives its oldest. Drops at
-    most `count_max`; gives how many."""
+    """Drops the oldest dead letters of the queue with the most dead bytes, while the total exceeds `bytes_max`.
+
+    Drops at most `count_max` messages and returns their number.
+    """
     dropped = 0
     if store.dead_bytes > bytes_max and count_max > 0:
         queue = max(store.queues.values(), key=lambda each: each.dead_bytes)
@@ -49,8 +51,10 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
 
 
 def forget_idle(store: QueueStore, count_max: int | None) -> None:
-    """Forget the queues that nobody configured and nobody has used for `IDLE_MS`, at most `count_max`; call it from
-    `forget_at_ms` on. One that is to take the dead letters of another stays."""
+    """Deletes up to `count_max` unconfigured queues that were empty for `IDLE_MS`. Dead-letter queues are kept.
+
+    Call this when the cluster time reaches `store.forget_at_ms`.
+    """
     plain = QueueSettings()
     before_ms = store.time_ms - IDLE_MS
     named = {queue.settings.dead_letter_queue for queue in store.queues.values()}
@@ -70,7 +74,7 @@ def forget_idle(store: QueueStore, count_max: int | None) -> None:
 
 
 def reckon(store: QueueStore) -> None:
-    """Note anew when the queues are due in which something moved."""
+    """Recomputes `due_ms` for each queue that has changed."""
     for queue in store.moved:
         due_ms = min(_times_due(store, queue), default=0)
         if due_ms != queue.due_ms:

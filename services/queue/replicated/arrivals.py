@@ -1,7 +1,7 @@
-"""What is put in with more than its payload: in a group, only once, or together with an ack.
+"""Enqueues messages that have a message group, a `dedup_id` or headers, or that are part of an `AckThen`.
 
-The rule: `refusal` looks and changes nothing, `put_in` then cannot fail. So what stands between the two, such as the
-ack, happens together with it or not at all.
+There are two phases: `refusal` checks the limits and changes nothing, and `put_in` then cannot fail. A change
+between the two phases, such as an ack, is therefore atomic with the enqueue.
 """
 
 from collections.abc import Sequence
@@ -18,31 +18,33 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 
-#: What a message has that says no more.
+#: The `More` of a message without a message group, `dedup_id` or headers.
 PLAIN: More = ("", "", False, b"")
 
-#: The end of the name of a FIFO queue. In such a queue, a delayed message holds up the later messages of its group,
-#: from version `FIFO_SINCE` of the log on.
+#: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
+#: messages of its message group.
 FIFO = ".fifo"
 FIFO_SINCE = 8
 
 
 class Arrivals:
-    """Messages that are put in together, and what `more` says of each."""
+    """A batch of messages to enqueue. `more` has the optional fields of each message."""
 
     def __init__(self, context: ApplyContext, messages: Sequence[NewFields], more: Sequence[More]) -> None:
         self._messages = messages
         self._more = more
         self._details = [_details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
-        #: What these count for.
+        #: Accounted size of the details of each message.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
-        #: For each, the earlier message that has its `dedup_id`; None where it is to be put in. `refusal` finds them.
+        #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `refusal`.
         self._firsts: list[int | None] = [None] * len(messages)
         self._has_dedup_ids = any([dedup_id for _, dedup_id, _, _ in more])
 
     def refusal(self, store: QueueStore, room: Room, done_id: int = 0) -> Answer | None:
-        """The refusal where these do not all fit in; None where they do. `done_id`: a message that is done
-        by then."""
+        """Returns an error result if the messages do not all fit, else None.
+
+        `done_id` is a message that is acknowledged in the same step.
+        """
         wanted: dict[str, tuple[int, int]] = {}
         id_bytes = 0
         rows = zip(self._messages, self._more, self._details_bytes, strict=True)
@@ -60,13 +62,14 @@ class Arrivals:
             return None
         done = store.messages.get(done_id)
         if done is not None:
-            # Its room is theirs. Else work that goes on step by step would stand still in a full queue.
+            # The acknowledged message frees space. Without this credit, a chain of jobs would stall in a full
+            # queue.
             count, size = wanted.get(done.queue, (0, 0))
             wanted[done.queue] = (count - 1, size - (done.counted_bytes - MESSAGE_OVERHEAD_BYTES))
         return room.refusal(wanted) or room.refusal_of_ids(id_bytes)
 
     def put_in(self, store: QueueStore, context: ApplyContext) -> Answer:
-        """The ids, in the order of the messages; `duplicates` are those of earlier ones in whose place they stand."""
+        """Enqueues the messages and returns their ids in order. A duplicate gets the id of the earlier message."""
         context.spend(len(self._messages))
         if not self._has_dedup_ids:
             return {"ok": True, "msg_ids": self._add(store, context, range(len(self._messages)))}
@@ -77,7 +80,7 @@ class Arrivals:
         return {"ok": True, "msg_ids": told, **({"duplicates": duplicates} if duplicates else {})}
 
     def _add(self, store: QueueStore, context: ApplyContext, places: Sequence[int]) -> list[str]:
-        """Put the messages at these places in; their ids. Those that follow one another into the same queue go in
+        """Adds the messages at these indexes and returns their ids. Consecutive messages of one queue are added
         together."""
         ids: list[str] = []
         for name, run in groupby(places, lambda place: self._messages[place][0]):
@@ -100,8 +103,10 @@ class Arrivals:
         return str(store.add_one(context, queue, message))
 
     def _take_ids(self, store: QueueStore, context: ApplyContext) -> list[int | None]:
-        """Let the messages have their `dedup_id`s before they are put in. For each, the earlier message in whose
-        place it stands; None where it is to be put in."""
+        """Reserves the `dedup_id`s before the messages are added.
+
+        Returns, for each message, the id of the earlier message that it duplicates, or None.
+        """
         firsts = self._firsts
         taken: set[tuple[str, str]] = set()
         message_id = store.next_id
@@ -109,7 +114,7 @@ class Arrivals:
             name, (group, dedup_id, until_done, _) = new[0], more
             if dedup_id:
                 if (name, dedup_id) in taken:
-                    # Perhaps by one of these.
+                    # An earlier message of this batch may have reserved the id.
                     firsts[place] = _first_with(store, name, dedup_id)
                 taken.add((name, dedup_id))
             if firsts[place] is not None:
@@ -118,7 +123,8 @@ class Arrivals:
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new[3]:
-                # Now: what made room for it may have let another group go on, which then comes first.
+                # Record the message group now to keep the batch order: `free` may unblock another one for a later
+                # message.
                 store.groups_moved[queue, group] = None
             if dedup_id and until_done:
                 queue.ids.take_until_done(dedup_id, message_id)
@@ -131,7 +137,7 @@ class Arrivals:
 def _details_of(new: NewFields, more: More, version: int) -> Details | None:
     group, dedup_id, until_done, headers = more
     if not until_done:
-        # The queue has the id, and the message does not.
+        # An id that is reserved for a window is stored in the queue, not in the message.
         dedup_id = ""
     if group and new[3] and new[0].endswith(FIFO) and version >= FIFO_SINCE:
         return Details(group, dedup_id, headers=headers, keeps_position=True)
@@ -139,8 +145,10 @@ def _details_of(new: NewFields, more: More, version: int) -> Details | None:
 
 
 def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
-    """The message of this queue that has the id already. One that nobody will get any more does not count: both would
-    be lost."""
+    """Returns the id of the message that has reserved `dedup_id` in this queue, or None.
+
+    An expired or cancelled message does not count. It will never be delivered, so both messages would be lost.
+    """
     queue = store.queues.get(name)
     if queue is None or queue.dedup is None:
         return None

@@ -1,7 +1,8 @@
-"""Whether there is room for what is put in, and what a refusal says.
+"""Checks the capacity limits for new messages, queues and labels.
 
-The rule: a refusal changes nothing, and names what helps. Dead letters have bounds of their own (`aging`) and are no
-reason to refuse: a queue whose consumers fail would otherwise take nothing in until somebody cleared it away.
+A check changes nothing. It returns None, or an error result that says how to free space. Dead letters have separate
+limits (see `aging`) and do not count towards the limits of their queue. Otherwise, a queue with failing consumers
+would reject all messages until an operator purged it.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,21 +20,23 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 
 class Room:
-    """The bounds of the group, and of each queue, over what the store holds."""
+    """Checks changes to the store against the limits of the Raft group and of each queue."""
 
     def __init__(self, store: QueueStore, limit: Mapping[str, int]) -> None:
         self._store = store
-        #: The group's limits in force.
+        #: The current limits of the Raft group.
         self._limit = limit
 
     @property
     def dead_bytes_max(self) -> int:
-        """Dead letters never leave less than half of the room to the living."""
+        """The size limit for all dead letters. They never take more than half of `bytes_max`."""
         return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
 
     def refusal(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
-        """The refusal where the messages do not all fit in; None where they do. `wanted` says how many, and how many
-        bytes of payload, by queue; less than none where more leave it."""
+        """Checks the space for new messages.
+
+        `wanted` maps each queue name to the added number of messages and payload bytes. Both can be negative.
+        """
         store = self._store
         refusal = self.refusal_of_queues(wanted)
         if refusal is not None:
@@ -47,7 +50,7 @@ class Room:
         return refusal
 
     def refusal_of_one(self, name: str, size: int) -> dict[str, Any] | None:
-        """The same for one message with `size` bytes of payload."""
+        """Checks the space for one message with `size` bytes of payload."""
         queue = self._store.queues.get(name)
         if queue is None:
             return self.refusal({name: (1, size)})
@@ -57,7 +60,7 @@ class Room:
         return refusal
 
     def refusal_of_ids(self, size: int) -> dict[str, Any] | None:
-        """The same for ids that are to be taken for a window, with so many bytes."""
+        """Checks the space for `size` bytes of `dedup_id`s that are reserved for a window."""
         if not size or self._store.dedup_bytes + size <= DEDUP_BYTES_MAX:
             return None
         return quota(
@@ -66,7 +69,7 @@ class Room:
         )
 
     def refusal_of_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
-        """The same for the labels of a queue."""
+        """Checks the space for the changed labels of a queue."""
         size = labels_bytes(after)
         grown = size - labels_bytes(before)
         if grown > 0 and size > LABEL_BYTES_PER_QUEUE_MAX:
@@ -82,7 +85,7 @@ class Room:
         return None
 
     def _all_full(self, count: int, size: int) -> dict[str, Any] | None:
-        """The refusal where the group has no room for so many messages with so many bytes of payload."""
+        """Checks `bytes_max` of the Raft group for `count` more messages with `size` bytes of payload."""
         if self._store.bytes + count * MESSAGE_OVERHEAD_BYTES + size <= self._limit["bytes_max"]:
             return None
         return quota(
@@ -91,7 +94,7 @@ class Room:
         )
 
     def _full(self, queue: Queue, lacks: str) -> dict[str, Any]:
-        """The refusal by that setting of a queue (`Queue.lacks`)."""
+        """Returns the error result for the queue setting that `Queue.lacks` reported."""
         if lacks == "max_messages":
             return quota(
                 f"this queue holds at most {queue.settings.max_messages} messages beside its dead letters; consume "
@@ -104,7 +107,7 @@ class Room:
         )
 
     def refusal_of_queues(self, names: Iterable[str]) -> dict[str, Any] | None:
-        """The same for queues that come into being if need be."""
+        """Checks that the missing queues among `names` can be created."""
         queues = self._store.queues
         new = [name for name in names if name not in queues]
         if not new or len(queues) + len(new) <= self._limit["queues_max"]:
@@ -115,7 +118,7 @@ class Room:
         )
 
     def for_deliveries(self, queue: Queue) -> int:
-        """How many more messages of a queue may be with consumers."""
+        """Returns how many more messages of the queue may be in flight."""
         return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
 
 

@@ -1,30 +1,28 @@
-"""What can be said to the replicated queues. Pure data: the meaning is in `machine`.
+"""Log commands of the queue service. They are pure data; `machine` applies them.
 
-Every command is on disk under its `OP` with its fields in this order: a field is only ever added at the end and
-with a default, and an `OP` is never reused. Times are milliseconds, message ids are the machine's whole
-numbers (HTTP shows them as decimal strings), payloads are the JSON text as bytes and are never looked into.
+A command is stored on disk as its `OP` and its fields in order. So add a field only at the end and with a default,
+and never reuse an `OP`. Also list a new field in `ADDED`, so that an `Idempotency-Key` from before the upgrade
+still matches its request.
 
-A field that is added stands in `ADDED`, too, so that an `Idempotency-Key` from before the upgrade still fits its
-request.
-
-A receipt names one delivery of one message. Where it is optional, None means "whichever delivery is current".
+Times are in milliseconds. Message ids are integers (decimal strings in the API). Payloads are JSON text and are
+never parsed. A receipt identifies one delivery of a message; None means the current delivery.
 """
 
 from typing import Any, ClassVar
 
 from msgspec import Struct
 
-#: What few messages are put in with: their group and `dedup_id`, whether that is taken until they are done (else it
-#: is for the window of the queue), and their headers.
+#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. With `until_done`, the `dedup_id`
+#: is reserved until the message is done, otherwise for the `dedup_window` of the queue.
 More = tuple[str, str, bool, bytes]
 
 
-#: The first fields of an `Enqueue`.
+#: The first fields of an `Enqueue`: `(queue, payload, priority, delay_ms, ttl_ms)`.
 NewFields = tuple[str, bytes, int, int, int]
 
 
 class Enqueue(Struct, frozen=True):
-    """Put one message into a queue, which comes into being if need be."""
+    """Enqueues one message. Creates the queue if necessary."""
 
     OP: ClassVar[str] = "enq"
     ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": "", "until_done": False, "headers": b"", "date_ms": 0}
@@ -33,77 +31,79 @@ class Enqueue(Struct, frozen=True):
     payload: bytes
     #: 0 to 9, higher first.
     priority: int = 0
-    #: Not delivered before this has passed; 0 is at once.
+    #: Time until the message becomes ready. 0 means immediately.
     delay_ms: int = 0
-    #: Dropped if not delivered for good by then; 0 is the queue's own `message_ttl`.
+    #: Time until the message expires. 0 means the `message_ttl` of the queue.
     ttl_ms: int = 0
-    #: As in `More`.
+    #: See `More`.
     group: str = ""
     dedup_id: str = ""
     until_done: bool = False
     headers: bytes = b""
-    #: Replaces `delay_ms`: the message is delayed until a `ReachDate` has this date, in ms since 1970. 0: none.
+    #: Replaces `delay_ms`: the message is delayed until a `ReachDate` reports this Unix time (ms). 0 means no date.
     date_ms: int = 0
 
 
 class EnqueueBatch(Struct, frozen=True):
-    """Put many messages in, all or none."""
+    """Enqueues several messages atomically."""
 
     OP: ClassVar[str] = "enq_batch"
     ADDED: ClassVar[dict[str, Any]] = {"more": (), "begins": True, "dates_ms": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"more": 7, "begins": 7, "dates_ms": 8}
     messages: tuple[NewFields, ...]
-    #: The others of each, where any of these messages has them.
+    #: The optional fields of each message. Empty if no message has any.
     more: tuple[More, ...] = ()
-    #: False: refuse where there is no such queue.
+    #: If false, a missing queue is an error and is not created.
     begins: bool = True
-    #: The `date_ms` of each message; empty if no message has one.
+    #: The `date_ms` of each message. Empty if no message has a date.
     dates_ms: tuple[int, ...] = ()
 
 
 class ReachDate(Struct, frozen=True):
-    """The wall clock of the leader shows this time. Ends the delay of up to `DUE_ALONE_MAX` messages with a date up
-    to it. The reading is not stored, so a clock that was ahead has no effect on later messages."""
+    """Reports the leader's wall clock, and ends the delay of up to `DUE_ALONE_MAX` messages whose date is reached.
+
+    The time is not stored, so a clock that was ahead has no effect on later messages.
+    """
 
     OP: ClassVar[str] = "reach_date"
     SINCE: ClassVar[int] = 8
-    #: Milliseconds since 1970.
+    #: Unix time in milliseconds.
     wall_ms: int
 
 
 class Dequeue(Struct, frozen=True):
-    """Deliver up to `max` messages; each is hidden until acknowledged, returned or `visibility_ms` later."""
+    """Delivers up to `max` messages. Each is hidden until it is acknowledged or requeued, or `visibility_ms`
+    passes."""
 
     OP: ClassVar[str] = "deq"
     ADDED: ClassVar[dict[str, Any]] = {"consumer": "", "node": "", "several": False, "wall_ms": 0}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"consumer": 3, "node": 3, "several": 7, "wall_ms": 7}
     queue: str
     max: int = 1
-    #: 0 is the queue's own.
+    #: 0 means the visibility timeout of the queue.
     visibility_ms: int = 0
-    #: The consumer waits where nothing is there: the answer is then `{"waiting": True}`, which is no outcome yet.
+    #: The consumer is long polling. An empty queue then returns `{"waiting": True}`, which is not a final result.
     waits: bool = False
-    #: Who takes them, and the node that it asks; empty where that is not told.
+    #: The name of the consumer and the node that it called. Empty if unknown.
     consumer: str = ""
     node: str = ""
-    #: Where there is room for more than one message of each group, more of them come, in order.
+    #: Fill the rest of the batch with further messages of the same message groups, in order.
     several: bool = False
-    #: What the node's clock says, where the consumer wants to know when a message was first delivered: the message
-    #: keeps it (`Details.first_ms`). 0: nobody wants to.
+    #: The node's wall clock, to record the time of the first delivery in `Details.first_ms`. 0 records nothing.
     wall_ms: int = 0
 
 
 class Pop(Struct, frozen=True):
-    """Deliver one message and acknowledge it in the same step."""
+    """Delivers one message and acknowledges it in the same step."""
 
     OP: ClassVar[str] = "pop"
     queue: str
-    #: As in `Dequeue`.
+    #: See `Dequeue.waits`.
     waits: bool = False
 
 
 class Ack(Struct, frozen=True):
-    """The consumer is done: the message is gone for good."""
+    """Acknowledges a message, which removes it."""
 
     OP: ClassVar[str] = "ack"
     msg_id: int
@@ -111,15 +111,15 @@ class Ack(Struct, frozen=True):
 
 
 class AckBatch(Struct, frozen=True):
-    """Acknowledge many messages, each on its own merits."""
+    """Acknowledges several messages. Each succeeds or fails separately."""
 
     OP: ClassVar[str] = "ack_batch"
-    #: `(msg_id, receipt)` each.
+    #: Pairs of `(msg_id, receipt)`.
     messages: tuple[tuple[int, str | None], ...]
 
 
 class AckThen(Struct, frozen=True):
-    """The consumer is done, and puts in what is to be done next: both, or neither."""
+    """Acknowledges a message and enqueues follow-up messages atomically."""
 
     OP: ClassVar[str] = "ack_then"
     SINCE: ClassVar[int] = 7
@@ -127,14 +127,14 @@ class AckThen(Struct, frozen=True):
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"dates_ms": 8}
     msg_id: int
     receipt: str | None
-    #: As in `EnqueueBatch`.
+    #: See `EnqueueBatch`.
     messages: tuple[NewFields, ...]
     more: tuple[More, ...] = ()
     dates_ms: tuple[int, ...] = ()
 
 
 class Nack(Struct, frozen=True):
-    """The consumer gives a message back; it returns to the front, after `delay_ms` or the pause of its queue."""
+    """Requeues a message at the front, after `delay_ms` or else after the retry backoff of its queue."""
 
     OP: ClassVar[str] = "nack"
     ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
@@ -142,29 +142,29 @@ class Nack(Struct, frozen=True):
     msg_id: int
     receipt: str | None = None
     delay_ms: int = 0
-    #: True where the delivery never reached a consumer: it then does not count towards `max_deliveries`.
+    #: True if the delivery never reached a consumer. It then does not count towards `max_deliveries`.
     unseen: bool = False
-    #: For people who look at the message.
+    #: Free text that a peek shows.
     reason: str = ""
 
 
 class GiveBack(Struct, frozen=True):
-    """Deliveries whose consumers have gone: as many `Nack`, with `unseen` unless the consumers had seen them."""
+    """Requeues the messages of disconnected consumers, like one `Nack` each. The deliveries count only if `seen`."""
 
     OP: ClassVar[str] = "give_back"
     SINCE: ClassVar[int] = 1
     ADDED: ClassVar[dict[str, Any]] = {"seen": False, "due_ms": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"seen": 2, "due_ms": 4}
-    #: `(msg_id, receipt)` each.
+    #: Pairs of `(msg_id, receipt)`.
     deliveries: tuple[tuple[int, str], ...]
     seen: bool = False
-    #: When the visibility of each ends, where that matters: one that was extended since stays with its consumer, who
-    #: goes on through another connection.
+    #: Optional: the expected end of each visibility timeout. A delivery with a different end is skipped, because
+    #: its consumer has extended it through another connection.
     due_ms: tuple[int, ...] = ()
 
 
 class Extend(Struct, frozen=True):
-    """The consumer needs longer: the message stays hidden until `visibility_ms` from now."""
+    """Keeps a message in flight until `visibility_ms` from now."""
 
     OP: ClassVar[str] = "extend"
     msg_id: int
@@ -173,7 +173,7 @@ class Extend(Struct, frozen=True):
 
 
 class Reject(Struct, frozen=True):
-    """The consumer can do nothing with it: to the dead letters at once."""
+    """Makes a message in flight a dead letter immediately."""
 
     OP: ClassVar[str] = "reject"
     ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
@@ -184,7 +184,7 @@ class Reject(Struct, frozen=True):
 
 
 class Cancel(Struct, frozen=True):
-    """Nobody is to get these messages any more. One that a consumer has ends with its delivery, however that ends."""
+    """Cancels messages. A message in flight is removed when its delivery ends, for whatever reason."""
 
     OP: ClassVar[str] = "cancel"
     SINCE: ClassVar[int] = 7
@@ -192,7 +192,7 @@ class Cancel(Struct, frozen=True):
 
 
 class Configure(Struct, frozen=True):
-    """Change settings of one queue, which comes into being if need be; None leaves a setting as it is."""
+    """Changes the settings of a queue, and creates the queue if necessary. None leaves a setting unchanged."""
 
     OP: ClassVar[str] = "config"
     FIELDS_SINCE: ClassVar[dict[str, int]] = {
@@ -215,63 +215,65 @@ class Configure(Struct, frozen=True):
     retry_factor: float | None = None
     retry_ms_max: int | None = None
     dedup_window_ms: int | None = None
-    #: It comes into being if need be. Empty: none.
+    #: This queue is created if necessary. An empty name removes the setting.
     dead_letter_queue: str | None = None
-    #: Names and texts; those that are not named stay, and None takes one away.
+    #: Pairs of `(name, value)`. A value of None removes the label. Other labels are kept.
     labels: tuple[tuple[str, str | None], ...] | None = None
-    #: True: refuse where there is such a queue already. False: refuse where there is none.
+    #: True: fail if the queue exists. False: fail if it does not exist.
     begins: bool | None = None
 
 
 class ChangeDelay(Struct, frozen=True):
-    """Give the messages that are still in an initial delay of `old_ms` a delay of `new_ms`, counted from their send.
-    One entry checks `DUE_ALONE_MAX` messages at most."""
+    """Changes the initial delay of delayed messages from `old_ms` to `new_ms`, counted from their enqueue time.
+
+    One entry checks at most `DUE_ALONE_MAX` messages.
+    """
 
     OP: ClassVar[str] = "change_delay"
     SINCE: ClassVar[int] = 8
     queue: str
     old_ms: int
     new_ms: int
-    #: As in `Purge`.
+    #: See `Purge`.
     before_id: int = 0
     after_id: int = 0
 
 
 class Redrive(Struct, frozen=True):
-    """Put dead letters, at most `SWEEP_PER_ENTRY_MAX`, back into their queue as if they were new."""
+    """Requeues up to `SWEEP_PER_ENTRY_MAX` dead letters as if they were new messages."""
 
     OP: ClassVar[str] = "redrive"
     ADDED: ClassVar[dict[str, Any]] = {"ids": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"ids": 3}
     queue: str
-    #: Only messages with a lower id; 0 is all there are now.
+    #: Only lower ids are affected. 0 means all current messages.
     before_id: int = 0
-    #: Only these, where any are named: `SWEEP_PER_ENTRY_MAX` at most.
+    #: If not empty, only these messages are affected. At most `SWEEP_PER_ENTRY_MAX` ids.
     ids: tuple[int, ...] = ()
 
 
 class Purge(Struct, frozen=True):
-    """Drop what a queue holds in some states, at most `SWEEP_PER_ENTRY_MAX` messages."""
+    """Removes up to `SWEEP_PER_ENTRY_MAX` messages in the given states from a queue."""
 
     OP: ClassVar[str] = "purge"
     SINCE: ClassVar[int] = 1
     queue: str
-    #: Numbers of `State`.
+    #: Values of `State`.
     states: tuple[int, ...]
-    #: Only messages with a lower id; 0 is all there are now.
+    #: Only lower ids are affected. 0 means all current messages.
     before_id: int = 0
-    #: Messages up to this id were looked at by the entries before.
+    #: Earlier entries have already scanned the messages up to this id.
     after_id: int = 0
 
 
 class Delete(Struct, frozen=True):
-    """Drop all that a queue holds, as a purge does, and with the last of it the queue: settings and counters."""
+    """Purges all messages of a queue. The last step also deletes the queue with its settings and counters."""
 
     OP: ClassVar[str] = "delete"
     SINCE: ClassVar[int] = 1
     queue: str
-    #: Also where messages are with consumers.
+    #: Delete the queue even if it has messages in flight.
     force: bool = False
-    #: As in `Purge`.
+    #: See `Purge`.
     before_id: int = 0
     after_id: int = 0

@@ -1,10 +1,11 @@
-"""What the queues hold: messages, queues, deadlines, counters, and the few changes of state there are.
+"""The data of the queue state machine, and the basic operations that change it.
 
-The rule: a message changes only in `add`, `move` and `drop`, which keep the table, its queue, the byte counts and
-the calendar in step; everything else in here is made of those three. Pure: time is an argument.
+A message changes only in `add` (or `add_one`), `move` and `drop`. These keep the message table, the queue, the byte
+counts and the deadline calendar consistent. Nothing here reads a clock: time is an argument.
 
-Where a group moved, its next message comes into line at the end of the entry (`let_in_line`), and consumers hear of
-it then: nothing changes the order of a queue while somebody goes through it.
+A ready message waits in a lane, the delivery order for its priority. A message group has at most one message there,
+its active message. The next message is activated at the end of the entry (`let_in_line`), so that the lanes do not
+change while a command iterates over them.
 """
 
 from collections.abc import Sequence
@@ -35,61 +36,60 @@ from mufakat_server.services.queue.replicated.state import Queue, QueueSettings,
 from mufakat_server.services.queue.schedules.state import Schedules
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: From this version of the log on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
+#: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its message
+#: group.
 REQUEUE_SINCE = 8
 
 
 class QueueContents:
-    """The replicated state of the group, and the few changes that there are of it."""
+    """The replicated state of all queues."""
 
     def __init__(self) -> None:
         #: By name, in order of creation.
         self.queues: dict[str, Queue] = {}
-        #: Every message of every queue.
+        #: The messages of all queues.
         self.messages = MessageTable()
-        #: Who has those that are in flight.
+        #: The consumers that have messages in flight.
         self.consumers = Consumers()
-        #: What is put in again and again.
         self.schedules = Schedules()
-        #: What goes from one queue to another.
         self.moves = Moves()
-        #: Bytes of all messages as `Message.counted_bytes` counts them.
+        #: Sum of `Message.counted_bytes` over all messages.
         self.bytes = 0
-        #: The next message's id; rises over the life of the group.
+        #: The id of the next message. It never decreases.
         self.next_id = 1
-        #: The next delivery's receipt; rises over the life of the group.
+        #: The receipt of the next delivery. It never decreases.
         self.next_receipt = 1
-        #: Those of the dead letters among them.
+        #: The part of `bytes` that dead letters take.
         self.dead_bytes = 0
         #: Cluster time of the last entry.
         self.time_ms = 0
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
-        #: `(date_ms, id)` of the messages that are delayed until a date. It follows from the messages.
+        #: `(date_ms, id)` of the messages that are delayed until a date. Derived from the messages.
         self.dates: SortedSet[tuple[int, int]] = SortedSet()
-        #: The calendar of queues, by name: their `due_ms`; see `aging`.
+        #: The `due_ms` of each queue, by name; see `aging`.
         self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
-        #: How many have one.
+        #: Number of queues in `queue_calendar`.
         self.queues_due = 0
-        #: Queues whose `due_ms` is to be reckoned anew before the entry ends (a dict as an ordered set).
+        #: Queues whose `due_ms` must be recomputed before the entry ends (a dict as an ordered set).
         self.moved: dict[Queue, None] = {}
-        #: The next full hour of cluster time: `aging.forget_idle` is due.
+        #: The next full hour of cluster time, at which `aging.forget_idle` runs.
         self.forget_at_ms = 0
-        #: The last entry could not forget all queues that nobody uses, and the next one goes on.
+        #: True if the last entry did not delete all idle queues. The next entry continues.
         self.leaves_idle = False
-        #: How many messages that are too old `take` may still drop for this command; from `BOUNDED_SINCE` on, how
-        #: many may still be dropped in this entry.
+        #: Number of expired messages that may still be dropped: in this entry from log version `BOUNDED_SINCE` on,
+        #: and in this command before that version.
         self.old_left = 0
-        #: Groups whose next message may come into line (a dict as an ordered set).
+        #: Message groups that may need a new active message (a dict as an ordered set).
         self.groups_moved: dict[tuple[Queue, str], None] = {}
-        #: Bytes of what is taken for a window in all queues, as `DedupIds.bytes` counts them.
+        #: Sum of `DedupIds.bytes` over all queues.
         self.dedup_bytes = 0
-        #: What nothing refers to any more. Python takes time to drop it, so each entry drops a few of these.
+        #: Discarded containers. Freeing them takes time, so each entry frees only a few.
         self.leavings: list[Any] = []
-        #: Bytes of the labels of all queues, as `labels_bytes` counts them.
+        #: Sum of `labels_bytes` over all queues.
         self.label_bytes = 0
 
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
-        """Put a message that has no id, or that had this one in another queue, into this queue; gives its id."""
+        """Adds a message to a queue and returns its id. Pass `message_id` for a message from another queue."""
         if not message_id:
             message_id = self.next_id
             self.next_id = message_id + 1
@@ -106,7 +106,8 @@ class QueueContents:
         if message.due_ms or message.expires_ms:
             self._set_deadlines(message_id, message)
             if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
-                # `34a1b20` drops a moved message with `ENDLESS_MS` in the next entry. All replicas must do the same.
+                # Release `34a1b20` drops a moved message with `ENDLESS_MS` in the next entry. All replicas must do
+                # the same.
                 self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
             self.tell_ready(context, queue, 1)
@@ -118,8 +119,10 @@ class QueueContents:
         self, context: ApplyContext, queue: Queue, message_id: int, message: Message, to: Queue, details: Details,
         ttl_ms: int = 0,
     ) -> None:
-        """Put a message to the back of another queue, as if it were new, apart from its id and its age. A ready one's
-        id has been popped by the caller."""
+        """Moves a message to the end of another queue, as a new message with the same id and enqueue time.
+
+        If the message is ready, the caller must have popped its id from the lane.
+        """
         self.drop(queue, message_id, message)
         queue.counters.moved += 1
         kept = self._requeued(context, details)
@@ -134,8 +137,11 @@ class QueueContents:
         details: Sequence[Details | None] = (),
         details_bytes: int = 0,
     ) -> range:
-        """The same for many; gives their ids. `details`: of each of them, if any has some; what they have of
-        `dedup_id`s is taken already. `details_bytes`: what they count for."""
+        """Adds several new messages to a queue and returns their ids.
+
+        `details` is empty or has one item per message, and `details_bytes` is their total accounted size. The
+        caller must have reserved their `dedup_id`s.
+        """
         now_ms, name = context.time_ms, queue.name
         messages = [
             new_message(name, now_ms, payload, priority, delay_ms, ttl_ms, each)
@@ -165,7 +171,7 @@ class QueueContents:
         return ids
 
     def _set_deadlines(self, message_id: int, message: Message) -> None:
-        """Record the deadline and the date of a message that was just added."""
+        """Records the deadline and the date of a message that was just added."""
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.set(message_id, deadline_ms)
@@ -173,7 +179,8 @@ class QueueContents:
             self.dates.add((message.due_ms - DATED_MS, message_id))
 
     def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
-        """Replace a message by itself in another state. A ready one's id has been popped by the caller."""
+        """Changes the state of a message. If the message was ready, the caller must have popped its id from the
+        lane."""
         deadline_ms = old.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -205,8 +212,10 @@ class QueueContents:
             self.calendar.set(message_id, deadline_ms)
 
     def drop(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Forget a message; gives whether it was ready and had a place in the order. If so, its id has been popped by
-        the caller, or is reported to its lane."""
+        """Removes a message. Returns True if it was in a lane.
+
+        In that case, the caller must have popped its id, or must call `Lane.note_removed`.
+        """
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -232,31 +241,33 @@ class QueueContents:
         return was_in_order
 
     def remove(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Forget a message that may be ready and still in the order; not a dead one."""
+        """Removes a message, and also its id from the lane. The message must not be a dead letter."""
         if self.drop(queue, message_id, message):
             queue.lane(message.priority).note_removed(message_id, message, self.messages.__contains__)
 
     def is_expired(self, queue: Queue, message: Message) -> bool:
-        """Whether a message is too old to be delivered, or to stay a dead letter."""
+        """Returns True if the TTL of the message or dead letter is over."""
         expires_ms = queue.expires_ms(message)
         return expires_ms != 0 and expires_ms <= self.time_ms
 
-    # What few messages have
+    # Deduplication and message groups
 
     def take_for_window(self, queue: Queue, dedup_id: str, recent: Recent) -> None:
-        """No other message with this id is put into the queue before its `dedup_window` is over."""
+        """Reserves a `dedup_id` for the `dedup_window` of the queue."""
         self.dedup_bytes += queue.ids.take_for_window(dedup_id, recent)
         self.moved[queue] = None
 
     def forget_recent_ids(self, queue: Queue) -> None:
-        """The windows of all ids of a queue are over."""
+        """Releases all `dedup_id`s that the queue has reserved for a window."""
         if queue.dedup is not None:
             self.dedup_bytes -= queue.dedup.bytes
             self.leavings += queue.dedup.forget_recent()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
-        """Another message is to have this id. The newest one that has it, if any, is too old or cancelled: it
-        goes, or ends without the id if a consumer has it."""
+        """Takes a `dedup_id` from its newest holder, which must be expired or cancelled.
+
+        That message is removed. If it is in flight, it only loses the `dedup_id`.
+        """
         message_id = next(iter(queue.ids.holders_of(dedup_id)), None)
         message = None if message_id is None else self.messages.get(message_id)
         if message_id is None or message is None:
@@ -271,7 +282,7 @@ class QueueContents:
         self.move(queue, message_id, message, msgspec.structs.replace(message, details=without))
 
     def renewed(self, context: ApplyContext, queue: Queue, message_id: int, dead: Message) -> Details | None:
-        """The details of a dead letter after a redrive. Takes its `dedup_id` again."""
+        """Returns the details of a dead letter after a redrive, and reserves its `dedup_id` again."""
         if dead.details is None:
             return None
         group, dedup_id = dead.details.group, dead.details.dedup_id
@@ -283,7 +294,7 @@ class QueueContents:
         return self._requeued(context, kept)
 
     def _requeued(self, context: ApplyContext, details: Details) -> Details | None:
-        """The details of an existing message that goes to the end of a queue, and so to the end of its group."""
+        """Returns the details of a redriven or moved message, with a position at the end of its message group."""
         if not details.group or context.version < REQUEUE_SINCE:
             return None if details == NO_DETAILS else details
         position = self.next_id
@@ -291,23 +302,23 @@ class QueueContents:
         return msgspec.structs.replace(details, position=position)
 
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
-        """A message that has some is there."""
+        """Updates the `dedup_id` and the message group after a message was added."""
         assert message.details is not None, "it has some"
         if message.state != DEAD and (dedup_id := message.details.taken_id):
             queue.ids.take_until_done(dedup_id, message_id)
         if message.state == READY:
-            # With a delay, it would give its group a place before those that came earlier in a batch.
+            # A delayed message is skipped. It would put its message group ahead of earlier ones in the same batch.
             self._note_group(queue, message)
 
     def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
-        """It is in another state."""
+        """Updates the `dedup_id` and the message group after a message changed its state."""
         assert new.details is not None, "it has some"
         if new.state == DEAD and (dedup_id := new.details.taken_id):
             queue.ids.release(dedup_id, message_id)
         self._note_group(queue, new)
 
     def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
-        """It is gone."""
+        """Updates the `dedup_id` and the message group after a message was removed."""
         assert message.details is not None, "it has some"
         if message.state != DEAD and (dedup_id := message.details.taken_id):
             queue.ids.release(dedup_id, message_id)
@@ -318,10 +329,13 @@ class QueueContents:
             self.groups_moved[queue, message.details.group] = None
 
     def let_in_line(self, context: ApplyContext) -> None:
-        """Let the groups go on in which something moved; call it when the entry has done all else. What is too old by
-        its turn is dropped here: the head of a large group would else take an entry for each."""
+        """Activates the next message of each changed message group. Call this at the end of the entry.
+
+        Expired messages are dropped here. Otherwise, each expired message of a large message group would need its
+        own entry.
+        """
         old_max = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, self.old_left)
-        #: How many messages came into line, by queue.
+        #: Number of activated messages by queue.
         ready: dict[Queue, int] = {}
         for queue, group in self.groups_moved:
             groups = queue.groups
@@ -353,17 +367,17 @@ class QueueContents:
             context.spend(old_max - left)
 
     def _tell_of(self, context: ApplyContext, queue: Queue, message: Message) -> None:
-        """A message is ready; of one in a group they hear when it is in line."""
+        """Announces a ready message. A message in a message group is announced later, when it becomes active."""
         if not message.group:
             self.tell_ready(context, queue, 1)
 
     def tell_ready(self, context: ApplyContext, queue: Queue, count: int) -> None:
-        """Let the consumers that wait at this node hear of `count` more ready messages."""
+        """Emits an event that wakes up to `count` consumers that wait at this node, unless the queue is paused."""
         if not queue.settings.paused:
             context.events.append((queue.topic, count))
 
     def reinstate(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Put a message back where a snapshot had it; its bytes are counted by the caller."""
+        """Restores a message from a snapshot. The caller updates the `bytes` of the queue and of the store."""
         self.messages.put(message_id, message)
         queue.enter(message_id, message)
         if message.consumer is not None:
@@ -375,7 +389,7 @@ class QueueContents:
         self._set_deadlines(message_id, message)
 
     def queue(self, name: str) -> Queue:
-        """The queue of that name, which comes into being if need be."""
+        """Returns the queue with this name. Creates it if necessary."""
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = Queue(name)
@@ -383,13 +397,13 @@ class QueueContents:
         return queue
 
     def set(self, queue: Queue, settings: QueueSettings) -> None:
-        """From now on, these hold for it."""
+        """Replaces the settings of a queue."""
         self.label_bytes += labels_bytes(settings.labels) - labels_bytes(queue.settings.labels)
         queue.settings = settings
         self.moved[queue] = None
 
     def forget(self, queue: Queue) -> None:
-        """A queue that holds nothing is no more."""
+        """Deletes an empty queue."""
         assert not queue.bytes, queue.name
         del self.queues[queue.name]
         self.label_bytes -= labels_bytes(queue.settings.labels)
@@ -398,7 +412,7 @@ class QueueContents:
         self.set_due(queue, 0)
 
     def set_due(self, queue: Queue, due_ms: int) -> None:
-        """When `aging` is to look at a queue next; 0 for never."""
+        """Sets the time at which `aging` next checks the queue. 0 means never."""
         if queue.due_ms:
             self.queue_calendar.clear(queue.name, queue.due_ms)
             self.queues_due -= 1

@@ -1,12 +1,11 @@
-"""When which message is due: the ends of delays, visibilities and times to live.
+"""A calendar queue for the deadlines of messages: delays, visibility timeouts and TTLs.
 
-The rule: at most one deadline a message, and forgetting one costs as little as setting it. Most deadlines never
-come (a message is acknowledged long before its visibility ends), so those beyond the current second lie in buckets of
-about a second each, dicts, where setting and forgetting cost next to nothing. Only the bucket that has begun is in
-order. A bucket that grows large is put in order while it grows: a hundred thousand deadlines of one second must not
-wait to be sorted in the turn in which it begins.
+A message has at most one deadline. Most deadlines are cleared before they are due, because the message is
+acknowledged in time. So future deadlines are kept in unsorted buckets of about one second, where setting and
+clearing are cheap. Only the current bucket is sorted. A large bucket is also kept sorted, because sorting 100,000
+deadlines at once would block the event loop.
 
-Nothing in here is replicated: it follows from the messages and the cluster time, and a restore builds it anew.
+The calendar is not in snapshots. A restore rebuilds it from the messages.
 """
 
 from typing import Generic, TypeVar
@@ -16,36 +15,37 @@ from mufakat_server.common.sorted_set import SortedSet
 #: A bucket spans 1,024 ms.
 BUCKET_BITS = 10
 
-#: Deadlines of one bucket that may be out of order: some 2 ms to sort.
+#: Maximum size of an unsorted bucket. Sorting it takes about 2 ms.
 UNSORTED_MAX = 4096
 
 Id = TypeVar("Id", int, str)
-#: `(deadline, id)`.
+#: A sorted set of `(deadline, id)`.
 Sorted = SortedSet[tuple[int, Id]]
 
 
 class DeadlineCalendar(Generic[Id]):
-    """Deadlines by id, due in order of `(deadline, id)`."""
+    """Deadlines by id. They are popped in the order of `(deadline, id)`."""
 
     __slots__ = ("_far", "_far_numbers", "_horizon", "_near", "quiet_until_ms")
 
     def __init__(self) -> None:
-        #: Number of the newest bucket that has begun.
+        #: Number of the current bucket.
         self._horizon = 0
-        #: Buckets that have not begun: number -> id -> deadline, or in order where they are large. None is empty.
+        #: Future buckets by number. A bucket maps ids to deadlines, or is a sorted set if it is large. No bucket is
+        #: empty.
         self._far: dict[int, dict[Id, int] | Sorted[Id]] = {}
-        #: The numbers in `_far`.
+        #: The keys of `_far`.
         self._far_numbers: SortedSet[int] = SortedSet()
-        #: Those of the buckets that have begun.
+        #: The deadlines of the current bucket and of earlier buckets.
         self._near: Sorted[Id] = SortedSet()
-        #: Before this time `pop_due` finds nothing, so it need not be asked: most entries come with nothing due.
+        #: Nothing is due before this time. Callers use it to skip `pop_due`, because most entries have nothing due.
         self.quiet_until_ms = 0
 
     def __len__(self) -> int:
         return len(self._near) + sum(map(len, self._far.values()))
 
     def set(self, id: Id, deadline_ms: int) -> None:
-        """Note the deadline of one that has none."""
+        """Sets the deadline of an id. The id must not have a deadline yet."""
         number = deadline_ms >> BUCKET_BITS
         if number <= self._horizon:
             self._near.add((deadline_ms, id))
@@ -63,7 +63,7 @@ class DeadlineCalendar(Generic[Id]):
             bucket.add((deadline_ms, id))
 
     def clear(self, id: Id, deadline_ms: int) -> None:
-        """Forget a deadline, which is `deadline_ms`; it may have been popped already."""
+        """Clears the deadline `deadline_ms` of an id. The deadline may have been popped already."""
         number = deadline_ms >> BUCKET_BITS
         if number <= self._horizon:
             self._near.discard((deadline_ms, id))
@@ -78,7 +78,7 @@ class DeadlineCalendar(Generic[Id]):
             self._far_numbers.remove(number)
 
     def pop_due(self, now_ms: int) -> Id | None:
-        """Take off the one that is due first by `now_ms`; None where none is."""
+        """Removes and returns the id with the earliest deadline, or None if nothing is due at `now_ms`."""
         if not self._near and now_ms >> BUCKET_BITS > self._horizon:
             self.begin(now_ms)
         first = self._near.first()
@@ -89,8 +89,10 @@ class DeadlineCalendar(Generic[Id]):
         return first[1]
 
     def next_due_ms(self) -> int | None:
-        """A time before which nothing is due: the first deadline, or the beginning of its bucket where that
-        has not begun. None where there is no deadline."""
+        """Returns a lower bound for the next deadline, or None if there is no deadline.
+
+        The bound is exact in the current bucket. For a future bucket, it is the start of that bucket.
+        """
         first = self._near.first()
         if first is not None:
             return first[0]
@@ -98,7 +100,7 @@ class DeadlineCalendar(Generic[Id]):
         return None if number is None else number << BUCKET_BITS
 
     def begin(self, now_ms: int) -> None:
-        """Cluster time is `now_ms`, and what has begun is used up: the next bucket begins, if it is its time."""
+        """Advances to the first bucket that has started by `now_ms`. The current bucket must be empty."""
         horizon = now_ms >> BUCKET_BITS
         number = self._far_numbers.first()
         if number is not None and number <= horizon:

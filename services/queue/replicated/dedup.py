@@ -1,10 +1,12 @@
-"""Which message has which `dedup_id`: another one with the same id is not put in.
+"""Deduplication: tracks the reserved `dedup_id`s of a queue. A message with a reserved id is not enqueued.
 
-The rule of the file: an id is taken either as long as its message is in the queue, dead letters aside, or for the
-queue's `dedup_window` from when it was put in, whatever becomes of the message. The first follows from the messages,
-except in a snapshot: the second alone is there.
+An id is reserved in one of two ways:
 
-A redrive or a move can add a message whose id is already taken. The id is then taken until all its messages are done.
+- Until done: while the message is in the queue and is not a dead letter. This is derived from the messages.
+- For a window: for `dedup_window` after the enqueue, whatever happens to the message. This is stored in snapshots.
+
+A redrive or a move can add a message whose id is already reserved. The id is then reserved until all holders are
+done.
 """
 
 from collections.abc import Sequence
@@ -20,35 +22,36 @@ from mufakat_server.services.replicated.limits import text_bytes
 
 
 class Recent(Struct, frozen=True, gc=False):
-    """The message that has an id for the length of the window, in the order of a snapshot."""
+    """The reservation of a `dedup_id` for a window. Snapshots store the fields in this order."""
 
     message_id: int
-    #: Cluster time, milliseconds.
+    #: Start of the window, in cluster time.
     since_ms: int
 
 
 class DedupIds:
-    """The ids of one queue."""
+    """The reserved `dedup_id`s of one queue."""
 
     __slots__ = ("_by_age", "_queued", "_recent", "bytes")
 
     def __init__(self) -> None:
-        #: By id, the message that has it until it is done. The ids of several are negated, so the newest is first.
+        #: Maps a `dedup_id` to the message that holds it until done. Several holders are stored as negated message
+        #: ids, so that the newest comes first.
         self._queued: SpreadTable[int | SortedSet[int]] = SpreadTable()
-        #: By id, who has it for a window.
+        #: Maps a `dedup_id` to its window reservation.
         self._recent: SpreadTable[Recent] = SpreadTable()
-        #: The same, the oldest first: message, since when, and id.
+        #: The window reservations as `(message_id, since_ms, dedup_id)`, oldest first.
         self._by_age: SortedSet[tuple[int, int, str]] = SortedSet()
-        #: What `_recent` counts for. The others count with their messages.
+        #: Accounted size of the window reservations. The other reservations count as part of their messages.
         self.bytes = 0
 
     def recent_of(self, dedup_id: str, after_ms: int) -> int | None:
-        """The message that has this id for a window that began after that time."""
+        """Returns the message that reserved this id for a window that started after `after_ms`, or None."""
         recent = self._recent.get(dedup_id)
         return None if recent is None or recent.since_ms <= after_ms else recent.message_id
 
     def holders_of(self, dedup_id: str) -> Sequence[int]:
-        """The messages that have this id until they are done, newest first; `DEDUP_HOLDERS_CHECKED_MAX` at most."""
+        """Returns up to `DEDUP_HOLDERS_CHECKED_MAX` messages that hold this id until they are done, newest first."""
         holders = self._queued.get(dedup_id)
         if holders is None:
             return ()
@@ -57,7 +60,7 @@ class DedupIds:
         return [-each for each in islice(holders, DEDUP_HOLDERS_CHECKED_MAX)]
 
     def take_until_done(self, dedup_id: str, message_id: int) -> None:
-        """Add a message to those that have this id. Does nothing if it has the id already."""
+        """Adds a message to the holders of this id. Does nothing if the message is already a holder."""
         holders = self._queued.get(dedup_id)
         if holders is None:
             self._queued.set(dedup_id, message_id)
@@ -68,15 +71,15 @@ class DedupIds:
             holders.add(-message_id)
 
     def release(self, dedup_id: str, message_id: int) -> None:
-        """Remove a message from those that have this id."""
+        """Removes a message from the holders of this id."""
         holders = self._queued.remove(dedup_id)
         if not isinstance(holders, int):
             holders.remove(-message_id)
             self._queued.set(dedup_id, holders if len(holders) > 1 else -holders.pop_first())
 
     def take_for_window(self, dedup_id: str, recent: Recent) -> int:
-        """The message, which is newer than all that have one, has the id for the length of the window. By how much
-        `bytes` has grown."""
+        """Reserves an id for a window, and returns the number of added bytes. The message must be the newest so
+        far."""
         before = self._recent.get(dedup_id)
         if before is not None:
             self._by_age.remove((before.message_id, before.since_ms, dedup_id))
@@ -87,12 +90,12 @@ class DedupIds:
         return grown
 
     def oldest_ms(self) -> int | None:
-        """Since when the oldest is taken for a window; None where none is."""
+        """Returns the start of the oldest window, or None if there is no window reservation."""
         oldest = self._by_age.first()
         return None if oldest is None else oldest[1]
 
     def forget_oldest(self) -> int:
-        """Its window is over. How many bytes that gave back."""
+        """Removes the oldest window reservation, and returns the number of freed bytes."""
         dedup_id = self._by_age.pop_first()[2]
         self._recent.remove(dedup_id)
         size = dedup_id_bytes(dedup_id)
@@ -100,15 +103,15 @@ class DedupIds:
         return size
 
     def forget_recent(self) -> list[Any]:
-        """All windows are over. What was taken, in parts that are each dropped in a moment."""
+        """Removes all window reservations. Returns their containers, each small enough to be freed quickly."""
         self.bytes = 0
         return [*self._recent.take_parts(), *self._by_age.take_parts()]
 
     def recent(self) -> list[tuple[int, int, str]]:
-        """What is taken for a window now, oldest first: the fields of `Recent`, and the id."""
+        """Returns the window reservations as `(message_id, since_ms, dedup_id)`, oldest first."""
         return list(self._by_age)
 
 
 def dedup_id_bytes(dedup_id: str) -> int:
-    """What an id counts for that is taken for a window."""
+    """Returns the accounted size of a window reservation."""
     return DEDUP_ID_OVERHEAD_BYTES + text_bytes(dedup_id)

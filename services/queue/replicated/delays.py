@@ -1,7 +1,9 @@
-"""Commands that end or change the initial delay of messages. Each handles a bounded number of messages.
+"""Applies the commands that end or change the initial delay of messages, for a limited number of messages per
+entry.
 
-A delay counts in cluster time, which stands still during an outage. A date must not move with it, and the machine has
-no wall clock. So a message with a date stays delayed until the leader reports that date (`node/dates.py`).
+A delay counts in cluster time, which stops during an outage. A date must not shift like that, but the state machine
+has no wall clock. So a message with a date stays delayed until the leader reports that date
+(`services.queue.local.dates`).
 """
 
 from collections.abc import Callable
@@ -24,7 +26,7 @@ DATES_TOPIC = "queue.dates"
 def with_dates(
     context: ApplyContext, messages: tuple[NewFields, ...], dates_ms: tuple[int, ...]
 ) -> tuple[NewFields, ...]:
-    """New messages with their dates in place of their delays. Also announces the dates."""
+    """Returns the new messages with their dates encoded as delays (see `DATED_MS`). Also emits `DATES_TOPIC`."""
     context.events.append((DATES_TOPIC, None))
     return tuple([
         (queue, payload, priority, DATED_MS + date_ms - context.time_ms if date_ms else delay_ms, ttl_ms)
@@ -33,7 +35,7 @@ def with_dates(
 
 
 def reach_date(store: QueueStore, room: Room, context: ApplyContext, command: ReachDate) -> Answer:
-    """End the delay of the messages whose date has come, by date and then by id."""
+    """Ends the delay of the messages whose date is reached, ordered by date and then by id."""
     due = [*islice(takewhile(lambda each: each[0] <= command.wall_ms, store.dates), DUE_ALONE_MAX)]
     for _, message_id in due:
         message = store.messages.get(message_id)
@@ -45,7 +47,7 @@ def reach_date(store: QueueStore, room: Room, context: ApplyContext, command: Re
 
 
 def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: ChangeDelay) -> Answer:
-    """One step of a sweep, with an answer like those of `sweeps`."""
+    """Runs one step of a `ChangeDelay`. The result reports the progress, as in `sweeps`."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
@@ -68,7 +70,6 @@ def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: 
     return {"ok": True, "changed": changed, "more": more, "before_id": before_id, "after_id": ids[-1] if ids else 0}
 
 
-#: What each command does.
 HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
     ChangeDelay: change_delay,
     ReachDate: reach_date,

@@ -1,4 +1,4 @@
-"""What consumers are told of the messages that they take."""
+"""Builds the results of `Dequeue` and `Pop`."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ Answer = dict[str, Any]
 
 
 def with_content(delivery: Answer, message: Message) -> Answer:
-    """What is told of a delivery, with what the message holds."""
+    """Returns the delivery with the payload, the headers and the `suspect` flag of the message."""
     told = {**delivery, "payload": message.payload}
     if message.details is not None and message.details.headers:
         told["headers"] = message.details.headers
@@ -19,7 +19,7 @@ def with_content(delivery: Answer, message: Message) -> Answer:
 
 
 def without_content(told: Answer) -> Answer:
-    """A delivery as `with_content` takes it."""
+    """Returns the delivery without the fields that `with_content` adds."""
     kept = {**told, "payload": b""}
     kept.pop("headers", None)
     kept.pop("suspect", None)
@@ -27,7 +27,7 @@ def without_content(told: Answer) -> Answer:
 
 
 def nothing_for(command: commands.Dequeue | commands.Pop) -> Answer:
-    """The answer where there is no message."""
+    """Returns the result for a queue without a ready message."""
     if command.waits:
         return {"waiting": True}
     return {"messages": []} if isinstance(command, commands.Dequeue) else {"ok": False, "reason": "empty"}

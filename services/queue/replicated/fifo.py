@@ -1,8 +1,8 @@
-"""A first-in first-out order of message ids, made for point-in-time copies and for removal by neglect.
+"""A FIFO of message ids with cheap point-in-time copies and lazy deletion.
 
-The rule: chunks only ever grow at their end, so a copy is the list of chunks and two numbers. An id whose message
-went away from the middle (it expired, it was purged) stays behind as a *stale* id that whoever pops must skip. At
-most half of each chunk is stale, so nobody skips more than the ids of one chunk.
+The ids are stored in append-only chunks, so a copy needs only the list of chunks and two indexes. If a message in
+the middle expires or is purged, its id remains as a *stale* id, which the caller of `pop` must skip. A chunk is
+compacted when more than half of it is stale, so a caller skips at most one chunk's worth of ids.
 """
 
 from bisect import bisect_left
@@ -13,20 +13,20 @@ from msgspec import Struct
 
 from mufakat_server.common.large_dict import NumberDict
 
-#: Ids in one chunk.
+#: Maximum number of ids in one chunk.
 CHUNK_IDS = 1024
 
 
 class FrozenFifo:
-    """What a `Fifo` held when it was copied."""
+    """A point-in-time copy of a `Fifo`."""
 
     __slots__ = ("_chunks", "_head", "_tail")
 
     def __init__(self, chunks: list[list[int]], head: int, tail: int) -> None:
         self._chunks = chunks
-        #: Position of the first id in the first chunk.
+        #: Index of the first id in the first chunk.
         self._head = head
-        #: Length of the last chunk at the time of the copy; the live order may have appended since.
+        #: Length of the last chunk at the time of the copy. The `Fifo` may have appended to it since.
         self._tail = tail
 
     def __iter__(self) -> Iterator[int]:
@@ -37,13 +37,13 @@ class FrozenFifo:
             yield from chunk[begin:end]
 
     def after(self, message_id: int) -> Iterator[int]:
-        """What lies behind an id. Everything where that is not in here: it was popped, and all before it."""
+        """Iterates over the ids after `message_id`. If that id was already popped, iterates over all ids."""
         chunks = self._chunks
-        # Most ids rise, so the chunk is among the first that this looks into.
+        # Ids are mostly ascending, so first search the chunks whose range includes the id.
         likely = sorted(range(len(chunks)), key=lambda each: not _spans(chunks[each], message_id))
         for number in likely:
             try:
-                # The first chunk still holds what was popped, and that may have been put in again since.
+                # Skip the popped part of the first chunk: a popped id may have been appended again.
                 place = chunks[number].index(message_id, 0 if number else self._head)
             except ValueError:
                 continue
@@ -56,32 +56,32 @@ def _spans(chunk: list[int], message_id: int) -> bool:
 
 
 class Chunk(Struct, eq=False, gc=False):
-    """Ids that follow one another."""
+    """A consecutive part of a `Fifo`."""
 
-    #: The greatest id that came into the order before these.
+    #: The greatest id that was appended before this chunk.
     after_id: int
     ids: list[int]
-    #: How many of them are stale at most.
+    #: Upper bound for the number of stale ids.
     stale: int = 0
 
 
 class Fifo:
-    """Ids in order of arrival, stale ones among them."""
+    """Message ids in order of arrival, including stale ids."""
 
     __slots__ = ("_chunks", "_greatest", "_head", "_strays")
 
     def __init__(self) -> None:
-        #: Never empty. Only the last may hold nothing; the first may be used up.
+        #: Never empty. Only the last chunk may have no ids. The first chunk may be fully popped.
         self._chunks: list[Chunk] = [Chunk(0, [])]
-        #: Position of the next id in the first chunk.
+        #: Index of the next id in the first chunk.
         self._head = 0
-        #: The greatest id that ever came.
+        #: The greatest id that was ever appended.
         self._greatest = 0
-        #: The chunks of the ids that came after a greater one. Those of the others can be told from their ids.
+        #: Maps each out-of-order id to its chunk. The chunk of any other id is found by binary search.
         self._strays: NumberDict[Chunk] = NumberDict()
 
     def __len__(self) -> int:
-        """Ids that are in the order, stale ones included."""
+        """Returns the number of ids, including stale ids."""
         return sum([len(chunk.ids) for chunk in self._chunks]) - self._head
 
     def append(self, message_id: int) -> None:
@@ -96,7 +96,6 @@ class Fifo:
             self._strays[message_id] = chunk
 
     def extend(self, ids: Sequence[int]) -> None:
-        """The same for many."""
         if not ids or ids[0] <= self._greatest or sorted(ids) != ids:
             for message_id in ids:
                 self.append(message_id)
@@ -110,7 +109,7 @@ class Fifo:
         self._greatest = ids[-1]
 
     def pop(self) -> int | None:
-        """Take the first id off; None where there is none."""
+        """Removes and returns the first id, or None if the FIFO is empty."""
         chunk = self._first()
         if chunk is None:
             return None
@@ -121,7 +120,7 @@ class Fifo:
         return message_id
 
     def head(self, is_live: Callable[[int], bool]) -> int | None:
-        """The first id that is not stale, left in its place; None where there is none."""
+        """Returns the first live id without removing it, or None. Pops the stale ids before it."""
         while (chunk := self._first()) is not None:
             message_id = chunk.ids[self._head]
             if is_live(message_id):
@@ -133,14 +132,14 @@ class Fifo:
         return FrozenFifo([chunk.ids for chunk in self._chunks], self._head, len(self._chunks[-1].ids))
 
     def note_removed(self, message_id: int, is_live: Callable[[int], bool]) -> None:
-        """This id in here has just become stale: rid its chunk of stale ids if they are half of it."""
+        """Records that an id has become stale. Compacts its chunk if more than half of the chunk is stale."""
         chunk = self._forget_stray(message_id) or self._chunk_of(message_id)
         chunk.stale += 1
         is_first = chunk is self._chunks[0]
         head = self._head if is_first else 0
         if 2 * chunk.stale <= len(chunk.ids) - head:
             return
-        # A new list: copies may hold the old one.
+        # Build a new list, because copies may share the old list.
         chunk.ids = [each for each in chunk.ids[head:] if is_live(each)]
         chunk.stale = 0
         if is_first:
@@ -149,7 +148,7 @@ class Fifo:
             self._chunks.remove(chunk)
 
     def _first(self) -> Chunk | None:
-        """The chunk that holds the next id; None where there is none."""
+        """Returns the chunk with the next id, or None if the FIFO is empty."""
         chunk = self._chunks[0]
         if self._head < len(chunk.ids):
             return chunk
@@ -161,11 +160,11 @@ class Fifo:
         return chunk if chunk.ids else None
 
     def _chunk_of(self, message_id: int) -> Chunk:
-        """The chunk of an id that came after lesser ones only."""
+        """Returns the chunk of an id that was appended in ascending order."""
         return self._chunks[bisect_left(self._chunks, message_id, key=_after_id) - 1]
 
     def _forget_stray(self, message_id: int) -> Chunk | None:
-        """The chunk of an id that came after a greater one; None for the others."""
+        """Removes an out-of-order id from `_strays` and returns its chunk. Returns None for any other id."""
         chunk = self._strays.get(message_id)
         if chunk is not None:
             del self._strays[message_id]

@@ -1,23 +1,23 @@
-"""Every limit of the queue service, in one place.
+"""The limits and defaults of the queue service.
 
-The rule: what a machine enforces is the same on every node of the group, because nodes that disagreed on it would
-apply the same entry differently. `LIMITS` are replicated and can be changed (see `services.replicated.limits`),
-what an operator may tune for one queue is replicated with `/queue/config`, and the rest are constants.
+All nodes of the Raft group must enforce the same limits, or they would apply the same entry differently. So a limit
+is either replicated or constant. `LIMITS` are replicated (see `services.replicated.limits`), and so are the
+per-queue settings of `/queue/config`.
 """
 
 from mufakat_server.services.replicated.limits import Limit
 
-# Limits of the group
+# Limits of the Raft group
 
-#: Bytes that a message takes beside its payload: record, deadline, and its places in the tables. Measured: 174 for a
-#: ready one, 294 for one with a delay and a time to live.
+#: Accounted bytes per message in addition to its payload: record, deadline and table entries. Measured: 174 for a
+#: ready message, 294 with a delay and a TTL.
 MESSAGE_OVERHEAD_BYTES = 300
-#: What a group and a `dedup_id` take beside their texts. Measured: 190, and 130 for an id that is taken for a window.
+#: Accounted bytes of a message group and of a `dedup_id`, in addition to the text. Measured: 190 and 130 (window).
 GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
-#: What headers take beside their text, and so do the other things that are known of few messages. Measured: 100.
+#: Accounted bytes of headers and other optional details, in addition to their text. Measured: 100.
 DETAILS_OVERHEAD_BYTES = 100
-#: What a label takes beside its texts. Measured: 170.
+#: Accounted bytes of a label, in addition to its name and value. Measured: 170.
 LABEL_OVERHEAD_BYTES = 200
 
 LIMITS = (
@@ -40,27 +40,27 @@ LIMITS = (
     ),
 )  # fmt: skip
 
-#: `max_messages` and `max_bytes` of a queue unless configured otherwise; frozen, as the defaults of `LIMITS` are.
+#: Default `max_messages` and `max_bytes` of a queue. Like the defaults of `LIMITS`, they must never change.
 MESSAGES_DEFAULT = 10_000_000
 BYTES_DEFAULT = 1 << 30
 
-#: Highest numbers of messages and bytes that can be configured; `bytes_max` of the group holds besides.
+#: Highest configurable `max_messages` and `max_bytes`. The `bytes_max` of the Raft group applies as well.
 MESSAGES_PER_QUEUE_MAX = 1_000_000_000
 BYTES_PER_QUEUE_MAX = 1 << 40
 
-#: Messages in one batch request, and deliveries in one answer.
+#: Maximum number of messages in a batch request or in a response.
 BATCH_MAX = 1_000
 
-#: Payload bytes after which an answer takes up no further delivery; the first always fits.
+#: A response takes no further message once its payloads reach this size. The first message always fits.
 DELIVERY_BYTES_MAX = 4 << 20
 
 #: Highest priority; 0 is the lowest and the default.
 PRIORITY_MAX = 9
 
-#: How long a delivered message is hidden unless the consumer or the queue's configuration says otherwise.
+#: Visibility timeout if neither the consumer nor the queue sets one.
 VISIBILITY_MS_DEFAULT = 30_000
 
-#: Longest visibility: what is not done in 12 hours is extended on the way.
+#: Longest visibility timeout. A job that takes more than 12 hours must extend its delivery.
 VISIBILITY_MS_MAX = 12 * 3_600_000
 
 #: Longest `delay`, `ttl` and configured `message_ttl`.
@@ -69,90 +69,89 @@ DELAY_MS_MAX = 366 * 86_400_000
 #: Longest `wait` of one request.
 WAIT_MS_MAX = 3_600_000
 
-#: Deliveries after which a message that comes back goes to the dead letters instead. 20 is the limit that
-#: RabbitMQ's quorum queues have by default: enough for consumers that crash and restart, low enough that a
-#: message which kills every consumer does not stand at the front for ever. 0 means no limit.
+#: Default number of deliveries before a message becomes a dead letter; 0 means no limit. RabbitMQ's quorum queues
+#: also use 20. This allows for consumer restarts, but a poison message does not block the queue forever.
 DELIVERIES_MAX_DEFAULT = 20
 
 #: Highest `max_deliveries` that can be configured.
 DELIVERIES_MAX_MAX = 1_000_000
 
-#: Bytes of the headers of a message, as JSON.
+#: Maximum size of the headers of a message, as JSON.
 HEADERS_BYTES_MAX = 64 << 10
 
-#: Bytes of the labels of one queue, and of all, as `labels_bytes` counts them. No limits that can be set, as below.
+#: Maximum `labels_bytes` per queue and in total. Not in `LIMITS`, for the same reason as `DEDUP_BYTES_MAX`.
 LABEL_BYTES_PER_QUEUE_MAX = 128 << 10
 LABEL_BYTES_MAX = 64 << 20
 
-#: Letters of the reason for which a message comes back.
+#: Maximum number of characters in the `reason` of a nack or reject.
 REASON_MAX = 1_000
 
-#: By how much the pause between two deliveries grows each time, and the longest, unless configured otherwise.
+#: Retry backoff: the factor by which the delay grows with each delivery, and the default for the longest delay.
 RETRY_FACTOR_DEFAULT = 2.0
 RETRY_FACTOR_MAX = 100.0
 RETRY_MS_MAX_DEFAULT = 3_600_000
 
-#: Bytes of all that are taken for a window, 300 for each beside their texts. No limit that can be set: earlier nodes
-#: would stop at that.
+#: Maximum size of all `dedup_id`s that are reserved for a window, at 300 bytes each plus the text. Not in `LIMITS`,
+#: because nodes of older releases would stop at an unknown limit.
 DEDUP_BYTES_MAX = 64 << 20
 
-#: How long a `dedup_id` is taken by `window` unless configured otherwise, as in SQS; and the longest time.
+#: Default `dedup_window`, as in SQS, and the longest allowed window.
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 DEDUP_WINDOW_MS_MAX = 7 * 86_400_000
 
-#: Messages with the same `dedup_id` that a send checks, newest first. Only a redrive or a move creates several. If
-#: all of these are expired or cancelled, the new message is accepted.
+#: Number of holders of a `dedup_id` that an enqueue checks, newest first. Only a redrive or a move creates several
+#: holders. If all checked holders are expired or cancelled, the new message is accepted.
 DEDUP_HOLDERS_CHECKED_MAX = 4
 
-#: Dead letters that a queue keeps unless configured otherwise, and their bytes: the oldest make room.
+#: Default limits for the number and size of the dead letters of a queue. The oldest are dropped first.
 DEAD_MAX_DEFAULT = 100_000
 DEAD_BYTES_MAX_DEFAULT = 64 << 20
 
-#: How long after it was put in a message may still be a dead letter; 14 days, which is as long as SQS keeps any.
+#: Default TTL of a dead letter, counted from its enqueue time. 14 days is the longest retention in SQS.
 DEAD_TTL_MS_DEFAULT = 14 * 86_400_000
 
-#: A queue that is empty, unconfigured and unused for so long is forgotten, with the first entry of an hour.
+#: An unconfigured queue that was empty for this long is deleted by the first entry of the next hour.
 IDLE_MS = 86_400_000
 FORGET_EVERY_MS = 3_600_000
 
-#: Consumers that are recorded at one time, because they have messages. With names of 256 bytes that is 50 MB. Others
-#: are given messages all the same.
+#: Maximum number of recorded consumers with messages in flight: 50 MB with names of 256 bytes. Further consumers
+#: still receive messages, but are not recorded.
 CONSUMERS_MAX = 100_000
 
-#: Deadlines handled while one entry is applied, and messages that are too old, each; the rest follow with the next
-#: entry.
+#: Maximum number of deadlines, and separately of expired messages, per entry. The next entry continues.
 DUE_PER_ENTRY_MAX = 2_000
 
-#: Messages that one entry of a redrive, purge or delete moves or drops; the route proposes again until all are done.
+#: Maximum number of messages per entry of a redrive, purge or delete. The operation proposes entries until it is
+#: done.
 SWEEP_PER_ENTRY_MAX = 2_000
 
-# The same from version `BOUNDED_SINCE` of the log on: these keep an entry below 20 ms.
+# Lower limits per entry from log version `BOUNDED_SINCE` on. They keep an entry below 20 ms.
 
-#: Deadlines. A delivery that ends may make a dead letter that goes to another queue: 25 us.
+#: Deadlines in an entry without a command. Each takes up to 25 us, if the message goes to a dead-letter queue.
 DUE_ALONE_MAX = 400
-#: Those before a command, whose client waits.
+#: Deadlines before a command. This limit is lower because a client is waiting.
 DUE_BEFORE_COMMAND_MAX = 100
-#: Messages that are too old and lie before one that is not: 6 us each.
+#: Expired messages that are skipped to reach a live message: 6 us each.
 OLD_PER_ENTRY_MAX = 1_000
 #: Messages of a redrive, purge or delete: 12 us each.
 SWEPT_PER_ENTRY_MAX = 1_000
-#: Queues that nobody uses.
+#: Idle queues that are deleted.
 FORGOTTEN_PER_ENTRY_MAX = 500
 
-#: Tables of a thousand items that one entry drops.
+#: Discarded containers, of about 1,000 items each, that one entry frees.
 LEAVINGS_PER_ENTRY = 8
 
-#: A request for more messages has an entry of its own.
+#: A dequeue of more messages than this gets its own log entry.
 SHARED_DELIVERIES_MAX = 100
 
-#: Messages of whatever queue that one entry of a purge or delete looks at.
+#: Messages, of any queue, that one entry of a purge or delete scans.
 LOOKED_AT_PER_ENTRY_MAX = 20_000
 
-#: Messages in the answer of a peek.
+#: Maximum number of messages in one page of a peek.
 PEEK_MAX = 100
 
-#: Letters of the text that a peek searches for.
+#: Maximum number of characters in the search text of a peek.
 SOUGHT_MAX = 1_000
 
-#: Queues in one page of the list.
+#: Maximum number of queues in one page of `/queue/list`.
 LIST_MAX = 1_000

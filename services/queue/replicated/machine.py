@@ -1,10 +1,10 @@
-"""The replicated queues: what each command does.
+"""The state machine of the queue service.
 
-The rule: a handler checks, then changes; a refused command changes nothing. Everything is a pure function of the log:
-time is the entry's cluster time, and what fell due by then happens before the command.
+A handler validates before it changes anything, so a rejected command has no effect. The state depends only on the
+log: the time is the cluster time of the entry, and deadlines up to that time are processed before the command.
 
-Waiting consumers are not in here: each node wakes its own by the events under `queue:<name>`, whose body is the
-number of messages that became ready, and lets them ask again. Until then they are told `{"waiting": True}`.
+Waiting consumers are not replicated. Their dequeue returns `{"waiting": True}`. When messages become ready, the
+state machine emits their number as an event on the topic `queue:<name>`, and each node wakes its own consumers.
 """
 
 from collections import deque
@@ -49,18 +49,21 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 
-#: What is about one message, or takes some out: these may share an entry.
+#: Cheap commands, which may share a log entry with other commands.
 SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
 ))  # fmt: skip
 
-#: The commands that other modules carry out.
+#: Handlers of the commands that other modules implement.
 HANDLERS = {**firing.HANDLERS, **moving.HANDLERS, **delays.HANDLERS}
 
 
 class QueueMachine:
-    """All queues of the group. Answers are as the HTTP contract has them, except that `payload` and `item` are
-    JSON text as bytes and that deliveries always come as a list under `messages`."""
+    """Applies commands to all queues of the Raft group.
+
+    Results have the form of the HTTP responses, with two differences: `payload` and `item` are JSON text as bytes,
+    and deliveries are always a list under `messages`.
+    """
 
     COMMANDS: tuple[type, ...] = (
         commands.Enqueue, commands.EnqueueBatch, commands.Dequeue, commands.Pop, commands.Ack, commands.AckBatch,
@@ -93,7 +96,7 @@ class QueueMachine:
         }
 
     def apply(self, context: ApplyContext, command: Any) -> Answer:
-        """Carry out one committed command; what fell due by then happens first."""
+        """Processes the deadlines that are due, and then applies one committed command."""
         if not context.part:
             self.advance(context, command)
         if context.version < BOUNDED_SINCE:
@@ -115,14 +118,13 @@ class QueueMachine:
         return type(command) in SHORT
 
     def kept(self, answer: Answer) -> Answer:
-        """Deliveries without what the messages hold as long as these deliveries stand."""
+        """Returns the result to store under an idempotency key. Payloads are left out; `repeat` adds them again."""
         if "messages" not in answer:
             return answer
         return {"messages": [without_content(told) for told in answer["messages"]]}
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
-        """An earlier answer is given again, with those of its deliveries that stand: the others have been
-        acknowledged or cancelled, or are somebody else's by now."""
+        """Replays a stored result, without the deliveries that have since ended or been cancelled."""
         if "messages" not in kept:
             return kept
         standing = []
@@ -133,8 +135,11 @@ class QueueMachine:
         return {"messages": standing}
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
-        """Let cluster time reach `context.time_ms`. A bounded number of deadlines is handled in one entry, so that a
-        million in one second do not hold up the node; `next_due_ms` is then in the past."""
+        """Advances the cluster time to `context.time_ms` and processes the deadlines that are due.
+
+        The work per entry is limited, so that a million simultaneous deadlines do not block the node. If work
+        remains, `next_due_ms` is in the past.
+        """
         store = self.store
         now_ms = store.time_ms = context.time_ms
         left = due_max = DUE_PER_ENTRY_MAX
@@ -161,8 +166,7 @@ class QueueMachine:
             aging.forget_idle(store, FORGOTTEN_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else None)
 
     def next_due_ms(self) -> int | None:
-        """A cluster time before which `advance` has nothing to do: exact within the current second, else up to
-        a second early."""
+        """Returns the cluster time at which `advance` next has work. The result can be up to one second early."""
         store = self.store
         if store.dead_bytes and store.dead_bytes > self._room.dead_bytes_max:
             return store.time_ms
@@ -173,22 +177,22 @@ class QueueMachine:
         return min(messages_ms, queues_ms)
 
     def used(self) -> dict[str, int]:
-        """How much of the limits is taken."""
+        """Returns the current usage of each limit."""
         store = self.store
         return {"queues_max": len(store.queues), "bytes_max": store.bytes, "dead_bytes_max": store.dead_bytes}
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """A point-in-time copy, made before this returns; `snapshots` describes the records."""
+        """Takes a point-in-time copy and returns its records; see `snapshots` for the format."""
         return snapshots.records_of(self.store)
 
     def restore(self, records: Iterable[list[Any]]) -> None:
-        """Replace the whole state by what `snapshot` gave."""
+        """Replaces the whole state with the records of a snapshot."""
         store = QueueStore()
         snapshots.read_into(store, records)
         self.take_over(store)
 
     def take_over(self, store: QueueStore) -> None:
-        """Go on with what is in `store`, from a snapshot or another machine."""
+        """Adopts a store from a snapshot or from another state machine."""
         store.moved = dict.fromkeys(store.queues.values())
         aging.reckon(store)
         self._use(store)
@@ -198,12 +202,14 @@ class QueueMachine:
         self._room = Room(store, self._limit)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Never give the next `count` message ids and receipts, nor any below `floor`: after a restore, clients may
-        hold them already."""
+        """Skips the next `count` message ids and receipts, and all below `floor`.
+
+        After a restore from a backup, clients may already hold those numbers.
+        """
         store = self.store
         store.next_id, store.next_receipt = max(store.next_id + count, floor), max(store.next_receipt + count, floor)
 
-    # Putting in
+    # Enqueuing
 
     def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> Answer:
         if command.group or command.dedup_id or command.headers or command.date_ms:
@@ -241,7 +247,7 @@ class QueueMachine:
             messages = delays.with_dates(context, messages, command.dates_ms)
         if command.more:
             return self._put_in(context, messages, command.more)
-        # Messages that follow one another into the same queue go in together.
+        # Consecutive messages of one queue are added together.
         runs = [(name, list(run)) for name, run in groupby(messages, itemgetter(0))]
         wanted: dict[str, tuple[int, int]] = {}
         for name, run in runs:
@@ -254,7 +260,7 @@ class QueueMachine:
         context.spend(len(ids))
         return {"ok": True, "msg_ids": ids}
 
-    # Taking out
+    # Dequeuing
 
     def _dequeue(self, context: ApplyContext, command: commands.Dequeue) -> Answer:
         queue = self.store.queues.get(command.queue)
@@ -266,7 +272,7 @@ class QueueMachine:
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         consumer = self.store.consumers.named(command.consumer, command.node) if command.consumer else None
         messages: list[Answer] = []
-        #: Those that have a message in the answer.
+        #: With `several`: the message groups that already have a message in this batch.
         groups: deque[str] = deque()
         size = 0
         for _ in range(min(command.max, room)):
@@ -284,7 +290,7 @@ class QueueMachine:
         return {"messages": messages} if messages else nothing_for(command)
 
     def _next_in(self, groups: deque[str], queue: Queue) -> tuple[int, Message] | None:
-        """What follows in one of these groups, which take turns. None where nothing does."""
+        """Returns the next message of one of these message groups, in round-robin order, or None."""
         while groups and queue.groups is not None:
             ready = queue.groups.ready_of(groups.popleft())
             position = None if ready is None else ready.first_waiting()
@@ -341,7 +347,8 @@ class QueueMachine:
     # Ending a delivery
 
     def _current(self, message_id: int, receipt: str | None) -> Message | Answer:
-        """A message that is in flight, if `receipt` names its current delivery or is None; else the refusal."""
+        """Returns the message if it is in flight and `receipt` is current or None. Otherwise returns an error
+        result."""
         message = self.store.messages.get(message_id)
         if message is not None and message.state == IN_FLIGHT:
             if receipt is None or receipt == str(message.receipt):
@@ -434,7 +441,7 @@ class QueueMachine:
             return message
         queue = self.store.queues[message.queue]
         if message.is_cancelled:
-            # Among the dead letters, a redrive could bring it back.
+            # A cancelled message must not become a dead letter, because a redrive could deliver it again.
             self.store.cancel(queue, command.msg_id, message)
         else:
             self.store.bury(context, queue, command.msg_id, message, reason=command.reason)
@@ -446,7 +453,7 @@ class QueueMachine:
         return {"ok": True, "results": results}
 
     def _cancel_one(self, message_id: int) -> str:
-        """What became of it."""
+        """Cancels one message and returns the `state` for the response."""
         message = self.store.messages.get(message_id)
         if message is None or message.state == DEAD:
             return "not_found"
@@ -455,12 +462,12 @@ class QueueMachine:
             self.store.move(queue, message_id, message, msgspec.structs.replace(message, expires_ms=CANCELLED_MS))
             return "in_flight"
         if self.store.is_expired(queue, message):
-            # It is over, and only its room is still taken.
+            # The message has expired and only waits for its removal.
             return "not_found"
         self.store.cancel(queue, message_id, message)
         return "cancelled"
 
-    # Running a queue
+    # Administration
 
     def _configure(self, context: ApplyContext, command: commands.Configure) -> Answer:
         known = self.store.queues.get(command.queue)

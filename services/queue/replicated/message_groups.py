@@ -1,14 +1,14 @@
-"""Groups: their messages are delivered in order, one after the other, while the groups take turns.
+"""Message groups, as in SQS FIFO queues: each delivers its messages one at a time, in order.
 
-The rule of the file: a group stands in the order of its queue by one message at most, which is then *in line*. The
-others wait here, by position. The next comes into line once nothing of the group is under way: with a consumer, or
-coming back after a pause. So a group with a million messages takes no more than its turn, and a failing message holds
-up only its own group.
+A message group has at most one message in the delivery order of its queue. This is its *active* message. The others
+wait here, sorted by position. The next message becomes active when the message group has no message in progress (in
+flight, or waiting for a retry). So message groups take turns regardless of their size, and a failing message blocks
+only its own message group.
 
-The position of a message is its id, unless it was redriven or moved (`Details.position`). A delayed message is here
-only if it has `Details.keeps_position`: the rest of its group then cannot overtake it.
+The position of a message is its id, unless it was redriven or moved (`Details.position`). A message in its initial
+delay waits here only if it has `Details.keeps_position`. Later messages then cannot overtake it.
 
-All of it follows from the messages and the orders of the queue; snapshots have nothing more.
+This state is not in snapshots. A restore derives it from the messages and the delivery order.
 """
 
 from bisect import bisect_left
@@ -21,22 +21,22 @@ from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY, Message
 from mufakat_server.services.queue.replicated.sharded_table import SpreadTable
 
-#: Ids of one group that lie in a tuple, which each change copies.
+#: Up to this number of positions is stored as a tuple, which each change copies. More are stored as a sorted set.
 TUPLE_MAX = 64
-#: Ids that may wait without a place in the order of all: those of new groups come into line in the same entry.
+#: Maximum size of `_unsorted`. Sorting is deferred because a new message often becomes active in the same entry.
 UNSORTED_MAX = 1024
 
 
 class MessageGroup(Struct, gc=False):
-    """The waiting messages of one group, as positions. The garbage collector can skip it: numbers form no cycle."""
+    """The positions of the messages of one message group. `gc=False` is safe, because numbers form no cycles."""
 
-    #: The message by which it stands in the order of the queue; 0: none.
+    #: Position of the active message, or 0.
     in_line: int
-    #: Those that wait for their turn, in order.
+    #: Positions of the waiting messages, sorted.
     waiting: tuple[int, ...] | SortedSet[int]
 
     def first_waiting(self) -> int | None:
-        """The position that comes next, apart from one that is in line."""
+        """Returns the first waiting position, or None. The active message does not count as waiting."""
         ids = self.waiting
         if isinstance(ids, tuple):
             return ids[0] if ids else None
@@ -44,33 +44,33 @@ class MessageGroup(Struct, gc=False):
 
 
 class MessageGroups:
-    """The groups of one queue. `enter` and `leave` are told of each of their messages."""
+    """The message groups of one queue. The queue calls `enter` and `leave` at each state change of their messages."""
 
     __slots__ = ("_ids", "_ready", "_under_way", "_unsorted", "_waiting")
 
     def __init__(self) -> None:
-        #: How many messages of a group are under way; only groups with any.
+        #: Number of messages in progress by message group. Counts of 0 are not stored.
         self._under_way: SpreadTable[int] = SpreadTable()
         #: Message ids by position, for the ready messages whose position is not their id.
         self._ids: NumberDict[int] = NumberDict()
-        #: Only groups with messages that wait or are in line.
+        #: The message groups that have a waiting or active message.
         self._ready: SpreadTable[MessageGroup] = SpreadTable()
-        #: The ready messages of all groups that wait, apart from the newest of them.
+        #: Positions of the ready messages that wait, over all message groups. The newest are still in `_unsorted`.
         self._waiting: SortedSet[int] = SortedSet()
         self._unsorted: set[int] = set()
 
     @property
     def waiting(self) -> SortedSet[int]:
-        """The positions of the ready messages of all groups that wait for their turn."""
+        """The sorted positions of the ready messages that wait, over all message groups."""
         self._sort()
         return self._waiting
 
     def id_at(self, position: int) -> int:
-        """The id of the message that waits at this position."""
+        """Returns the id of the message that waits at this position."""
         return (self._ids.get(position) or position) if self._ids.parts else position
 
     def enter(self, group: str, message_id: int, message: Message) -> None:
-        """Count a message in, by its state."""
+        """Registers a message in its new state."""
         assert message.details is not None, "it has a group"
         if message.state == READY:
             if message.details.position:
@@ -82,20 +82,20 @@ class MessageGroups:
             self._wait(group, message_id)
 
     def enter_ready(self, group: str, position: int) -> None:
-        """Count in a message that is ready: it waits."""
+        """Registers a ready message as waiting."""
         self._unsorted.add(position)
         if len(self._unsorted) > UNSORTED_MAX:
             self._sort()
         self._wait(group, position)
 
     def note_waiting(self, ids: Sequence[int]) -> None:
-        """These wait; their groups are told by `enter_all`."""
+        """Registers waiting messages during a restore. `enter_all` later adds them to their message groups."""
         self._unsorted.update(ids)
         if len(self._unsorted) > UNSORTED_MAX:
             self._sort()
 
     def enter_all(self, group: str, ids: Sequence[int]) -> None:
-        """Let messages wait in a group that `note_waiting` knows, by rising id."""
+        """Adds ids from `note_waiting` to their message group. The ids must be ascending."""
         if group not in self._ready:
             self._ready.set(group, MessageGroup(0, tuple(ids) if len(ids) <= TUPLE_MAX else SortedSet(ids)))
             return
@@ -103,7 +103,7 @@ class MessageGroups:
             self._wait(group, message_id)
 
     def leave(self, group: str, message_id: int, message: Message) -> bool:
-        """Count a message out of its state; gives whether it was ready and waited."""
+        """Unregisters a message from its old state. Returns True if the message was ready but not active."""
         assert message.details is not None, "it has a group"
         if _is_under_way(message):
             count = self._under_way.remove(group) - 1
@@ -128,15 +128,15 @@ class MessageGroups:
         return is_ready and not is_in_line
 
     def ready_of(self, group: str) -> MessageGroup | None:
-        """The messages of a group that wait or are in line; None if there are none."""
+        """Returns the waiting and active messages of a message group, or None if it has none."""
         return self._ready.get(group)
 
     def is_free(self, group: str, ready: MessageGroup) -> bool:
-        """Whether one of its ready messages may come into line."""
+        """Returns True if the message group has no active message and no message in progress."""
         return group not in self._under_way and not ready.in_line
 
     def line_up(self, ready: MessageGroup, position: int) -> None:
-        """This one, which waits, stands for its group in the order of the queue."""
+        """Makes a waiting message the active message of its message group."""
         self._stop_waiting(ready, position)
         ready.in_line = position
 
@@ -177,6 +177,8 @@ class MessageGroups:
 
 
 def _is_under_way(message: Message) -> bool:
-    """Whether the rest of the group waits for this one. A message with a delay that nobody was given yet does not
-    count: it must not hold up earlier messages."""
+    """Returns True if the message is in flight or waits for a retry, and so blocks its message group.
+
+    A message in its initial delay does not count, because it must not block earlier messages.
+    """
     return message.state == IN_FLIGHT or (message.state == DELAYED and message.receipt > 0)

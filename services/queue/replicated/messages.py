@@ -1,16 +1,13 @@
-"""One message, the table of all messages, and who has those that are in flight.
+"""The message record, the table of all messages, and the consumers that have messages in flight.
 
-The rule: a `Message` never changes. A change of state puts a new record into the table, so a snapshot may hold on
-to the old one. The table is cut into segments by message id and shares them with a snapshot until it next writes
-to one (copy on write): taking a point-in-time copy of a million messages copies about a thousand references.
+A `Message` is immutable. A state change stores a new record, so a snapshot can keep the old record. The table is
+split into copy-on-write segments by message id, so copying a million messages copies about a thousand references.
 
-`Message` takes no part in the cyclic garbage collector (`gc=False`): a million tracked objects would cost the
-event loop a pause of many milliseconds at each full collection, and a record of bytes, text and numbers can
-form no cycle.
+`Message` has `gc=False`, because a million tracked objects would pause the event loop for many milliseconds at each
+full garbage collection. The record cannot be part of a reference cycle.
 
-A consumer is known for as long as it has a message, and all its messages refer to one `Consumer`. So a message costs
-no more than a reference for it, and who is known follows from the messages alone: replicas agree on it, whatever
-snapshot they began with.
+All messages of a consumer refer to one `Consumer` object, which exists only while it has messages. The set of
+consumers is thus derived from the messages, and is the same on all replicas, whichever snapshot they started from.
 """
 
 from bisect import bisect_left
@@ -28,23 +25,24 @@ from mufakat_server.services.queue.replicated.limits import (
 )
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: Ids of one segment share all bits above these: 1,024 messages, about 10 us to copy.
+#: A segment holds 1,024 consecutive ids. Copying it takes about 10 us.
 SEGMENT_BITS = 10
 SEGMENT_IDS = 1 << SEGMENT_BITS
 
 
-#: In place of the end of a message that has none, whatever its queue's `message_ttl`: later than any cluster time.
+#: The `expires_ms` of a message that never expires, even if its queue has a `message_ttl`. No cluster time is so
+#: late.
 ENDLESS_MS = 1 << 52
-#: In place of the end of a message that was cancelled while a consumer has it: it is over, and only an ack can still
-#: count. No cluster time is so early.
+#: The `expires_ms` of a message that was cancelled in flight. The message counts as expired, but can still be
+#: acknowledged. No cluster time is so early.
 CANCELLED_MS = -1
-#: Added to a date (milliseconds since 1970) to make a `due_ms`. Cluster time never reaches the sum: the wall clock of
-#: the leader ends such a delay (`delays.reach_date`).
+#: A date (Unix time in ms) is stored in `due_ms` with this offset. Cluster time never reaches such a value, so only
+#: the leader's wall clock ends the delay (`delays.reach_date`).
 DATED_MS = ENDLESS_MS
 
 
 class State(IntEnum):
-    """Where a message is. The numbers are in snapshots: never reuse one."""
+    """The state of a message. Snapshots store the numbers, so never reuse a number."""
 
     READY = 0
     DELAYED = 1
@@ -52,23 +50,23 @@ class State(IntEnum):
     DEAD = 3
 
 
-#: Plain numbers for the hot path: comparing an enum member costs several times as much.
+#: Plain integers for the hot path, because comparing enum members is several times slower.
 READY, DELAYED, IN_FLIGHT, DEAD = (int(state) for state in State)
 
 
 class Consumer(msgspec.Struct, gc=False, eq=False):
-    """Who was delivered messages, as people recognise it. Only `in_flight` changes."""
+    """Identifies a consumer for operators. Only `in_flight` changes."""
 
-    #: As the consumer gave it, else the address from which it asked.
+    #: The name that the consumer gave, or else its address.
     name: str
-    #: The node that it asked.
+    #: The node that the consumer called.
     node: str
-    #: Messages that it has.
+    #: Number of unacknowledged messages.
     in_flight: int = 0
 
 
 class Consumers:
-    """Those that have messages."""
+    """The consumers that have messages in flight."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, str], Consumer] = {}
@@ -77,7 +75,7 @@ class Consumers:
         return len(self._known)
 
     def named(self, name: str, node: str) -> Consumer | None:
-        """To be written into the messages that it is delivered; None where too many others have some."""
+        """Returns the `Consumer` to store in delivered messages, or None if `CONSUMERS_MAX` is reached."""
         consumer = self._known.get((name, node))
         if consumer is None and len(self._known) < CONSUMERS_MAX:
             return Consumer(name, node)
@@ -95,97 +93,95 @@ class Consumers:
 
 
 class Failure(msgspec.Struct, frozen=True, gc=False):
-    """How a delivery ended that was not acknowledged; order as in snapshots."""
+    """A delivery that ended without an ack. Snapshots store the fields in this order."""
 
-    #: Cluster time, milliseconds.
+    #: Cluster time of the failure.
     at_ms: int
-    #: Who had it, and the node that it asked; empty where that was not told.
+    #: The name of the consumer and the node that it called. Empty if unknown.
     consumer: str = ""
     node: str = ""
-    #: What the consumer gave as the reason; empty where it gave none.
+    #: The reason that the consumer gave, if any.
     reason: str = ""
-    #: The visibility ended before the consumer said anything.
+    #: True if the visibility timeout expired.
     is_late: bool = False
 
 
 class Details(msgspec.Struct, frozen=True, gc=False):
-    """What few messages have; order as in snapshots."""
+    """Optional fields that most messages do not have. Snapshots store the fields in this order."""
 
-    #: Messages of one group are delivered one after the other.
+    #: The message group. Its messages are delivered one at a time.
     group: str = ""
-    #: As long as this one is not done, there is no other with this id.
+    #: The deduplication id, if it is reserved until the message is done.
     dedup_id: str = ""
-    #: The last, where a reason was given or the message is dead.
+    #: The last failure. It is recorded only if it has a reason or the message becomes a dead letter.
     failure: Failure | None = None
-    #: What its sender said of it beside the payload: a JSON object; empty where that is nothing.
+    #: A JSON object, or empty if the message has no headers.
     headers: bytes = b""
-    #: The queue in which it was a dead letter.
+    #: The queue in which the message became a dead letter.
     source: str = ""
-    #: When it was first delivered to somebody who wanted to know, by the clock of that node; 0: never.
+    #: Wall clock time of the first delivery that had a `Dequeue.wall_ms`, or 0.
     first_ms: int = 0
-    #: Its position in its group if it was redriven or moved; 0: its id is its position. Positions are taken from the
-    #: sequence of message ids, so the two can be compared.
+    #: Position in the message group after a redrive or move. 0 means that the id is the position. Positions come
+    #: from the sequence of message ids, so the two can be compared.
     position: int = 0
-    #: Later messages of its group wait for it even during its initial delay.
+    #: If true, the message blocks later messages of its message group even during its initial delay.
     keeps_position: bool = False
-    #: How many of its last deliveries ended without an answer, up to `SUSPECT_UNANSWERED`.
+    #: Number of consecutive deliveries that ended by a timeout or disconnect, up to `SUSPECT_UNANSWERED`.
     unanswered: int = 0
 
     @property
     def taken_id(self) -> str:
-        """The `dedup_id` that it takes in its queue. A dead letter of another queue takes none."""
+        """The `dedup_id` that the message reserves in its queue. A dead letter from another queue reserves no id."""
         return "" if self.source else self.dedup_id
 
     @property
     def counted_bytes(self) -> int:
-        """What they take beside what every message does."""
+        """The accounted size of the details, in addition to the size of a plain message."""
         size = GROUP_OVERHEAD_BYTES + text_bytes(self.group) if self.group else 0
         if self.headers or self.source or self.first_ms:
             size += DETAILS_OVERHEAD_BYTES + len(self.headers) + text_bytes(self.source)
         if self.dedup_id:
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
         if self.failure is not None:
-            # The record itself has room in what every message counts for: dead letters have no deadline of their own.
+            # `MESSAGE_OVERHEAD_BYTES` covers the record itself, because a dead letter has no deadline to store.
             size += text_bytes(self.failure.consumer) + text_bytes(self.failure.reason)
         return size
 
 
 NO_DETAILS = Details()
-#: After this number of deliveries without an answer, a message may be the reason why its consumers crash. One is not
-#: enough: each lost machine causes one, and consumers run suspect messages one at a time.
+#: After this many deliveries without a response, a message is suspected of crashing its consumers. One delivery is
+#: not enough: every host failure causes one, and consumers run suspect messages one at a time.
 SUSPECT_UNANSWERED = 2
-#: By `unanswered`. Messages without other details share these, so the number needs no memory.
+#: Shared `Details`, indexed by `unanswered`. A message without other details needs no extra memory for the count.
 _ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):
-    """A message in one state. Times are cluster time in milliseconds; 0 means none."""
+    """An immutable message record. Times are cluster time in milliseconds, and 0 means not set."""
 
-    #: Name of its queue (the very string that the queue holds).
+    #: Name of the queue. This is the same string object as `Queue.name`.
     queue: str
     #: JSON text.
     payload: bytes
     priority: int
-    #: When it was put in.
     enqueued_ms: int
-    #: When it stops being deliverable, by a time to live of its own; where it has none, the queue's decides
-    #: (`Queue.expires_ms`).
+    #: End of the message's own TTL. If 0, the `message_ttl` of the queue applies (`Queue.expires_ms`).
     expires_ms: int
-    #: A number of `State`.
+    #: A value of `State`.
     state: int
-    #: End of the delay or of the visibility. Above `DATED_MS`, it is a date.
+    #: End of the delay or of the visibility timeout. A value above `DATED_MS` is a date.
     due_ms: int
-    #: The newest delivery's; 0 as long as there was none (or since a redrive).
+    #: Receipt of the latest delivery. 0 if the message was not delivered since it was enqueued or redriven.
     receipt: int
-    #: How many times it was handed out.
+    #: The delivery count.
     deliveries: int
-    #: Who has it; None where it is not in flight, or nobody said so.
+    #: The consumer that has the message. None if the message is not in flight or the consumer is unknown.
     consumer: Consumer | None = None
     details: Details | None = None
 
     @property
     def deadline_ms(self) -> int:
-        """When the calendar must look at this message next; 0 where never."""
+        """The time of the message's entry in the deadline calendar, or 0 if it has no entry."""
         if self.state == IN_FLIGHT:
             return self.due_ms
         if self.state == READY or self.due_ms > DATED_MS:
@@ -196,49 +192,50 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether the delivery that is under way is the last, and its consumer is to stop."""
+        """True if the message was cancelled in flight. Its consumer should stop, and there is no redelivery."""
         return self.expires_ms == CANCELLED_MS
 
     @property
     def counted_bytes(self) -> int:
-        """What it counts for against the bytes that a queue and the group may hold."""
+        """The size that counts towards the byte limits of the queue and of the Raft group."""
         size = MESSAGE_OVERHEAD_BYTES + len(self.payload)
         return size if self.details is None else size + self.details.counted_bytes
 
     @property
     def told_bytes(self) -> int:
-        """The length of what is told of it, apart from names and numbers."""
+        """The size of the payload and the headers."""
         return len(self.payload) if self.details is None else len(self.payload) + len(self.details.headers)
 
     @property
     def group(self) -> str:
-        """"" where it is in none."""
+        """The message group, or an empty string."""
         return "" if self.details is None else self.details.group
 
     def moved(
         self, state: int, due_ms: int, receipt: int, deliveries: int, consumer: Consumer | None = None
     ) -> "Message":
-        """The same message in another state; it forgets who had it."""
+        """Returns a copy in another state. The previous consumer is not kept."""
         return Message(
             self.queue, self.payload, self.priority, self.enqueued_ms, self.expires_ms,
             state, due_ms, receipt, deliveries, consumer, self.details,
         )  # fmt: skip
 
     def first_delivered(self, wall_ms: int) -> "Message":
-        """The same message, which is delivered now, with when it was first."""
+        """Returns the message with `wall_ms` as the time of its first delivery, unless an earlier delivery set that
+        time."""
         details = self.details or NO_DETAILS
         if details.first_ms and self.deliveries > 1:
             return self
         return msgspec.structs.replace(self, details=msgspec.structs.replace(details, first_ms=wall_ms))
 
     def with_unanswered(self, count: int) -> "Message":
-        """The same message with another number of deliveries that ended without an answer."""
+        """Returns a copy with `Details.unanswered` set to `count`."""
         if self.details is None or self.details in _ONLY_UNANSWERED:
             return msgspec.structs.replace(self, details=_ONLY_UNANSWERED[count])
         return msgspec.structs.replace(self, details=msgspec.structs.replace(self.details, unanswered=count))
 
     def failed(self, failure: Failure) -> "Message":
-        """The same message with why it was not acknowledged."""
+        """Returns a copy with `Details.failure` set."""
         return msgspec.structs.replace(
             self, details=msgspec.structs.replace(self.details or NO_DETAILS, failure=failure)
         )
@@ -247,7 +244,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 def new_message(
     queue: str, now_ms: int, payload: bytes, priority: int, delay_ms: int, ttl_ms: int, details: Details | None = None
 ) -> Message:
-    """A message that is put in now; no delay and no time to live are 0."""
+    """Returns a message that is enqueued at `now_ms`. Pass 0 for no delay or no TTL."""
     return Message(
         queue, payload, priority, now_ms,
         now_ms + ttl_ms if ttl_ms else 0,
@@ -258,14 +255,14 @@ def new_message(
 
 
 class MessageTable:
-    """All messages by id, with point-in-time copies at the price of one reference a segment."""
+    """All messages by id. A point-in-time copy costs one reference per segment."""
 
     __slots__ = ("_owned", "_segments")
 
     def __init__(self) -> None:
         #: Segment number -> id -> message. No segment is empty.
         self._segments: dict[int, dict[int, Message]] = {}
-        #: Numbers of the segments that no copy shares. Membership only, never iterated.
+        #: Numbers of the segments that are not shared with a copy. Used only for membership tests, never iterated.
         self._owned: set[int] = set()
 
     def __len__(self) -> int:
@@ -289,7 +286,7 @@ class MessageTable:
         self._owned.add(number)
 
     def put_run(self, ids: range, messages: Sequence[Message]) -> None:
-        """The same for ids that follow one another."""
+        """Stores messages with consecutive ids."""
         done = 0
         while done < len(ids):
             first = ids[done]
@@ -299,7 +296,7 @@ class MessageTable:
             done = end
 
     def remove(self, message_id: int) -> None:
-        """Raises KeyError where the message is not there."""
+        """Removes a message. Raises KeyError if it does not exist."""
         number = message_id >> SEGMENT_BITS
         segment = self._segments[number]
         if number not in self._owned:
@@ -311,7 +308,8 @@ class MessageTable:
             self._owned.discard(number)
 
     def following(self, after_id: int) -> Iterator[tuple[int, Message]]:
-        """Every message whose id is above `after_id`, by rising id. Nothing may be written meanwhile."""
+        """Yields the messages with an id above `after_id`, in id order. Do not change the table during the
+        iteration."""
         numbers = sorted(self._segments)
         for number in numbers[bisect_left(numbers, after_id >> SEGMENT_BITS) :]:
             segment = self._segments[number]
@@ -320,14 +318,14 @@ class MessageTable:
                     yield message_id, segment[message_id]
 
     def copy(self) -> "MessageTable":
-        """A copy that later writes to this table do not reach, nor the other way round."""
+        """Returns an independent copy. Both tables copy a shared segment before they write to it."""
         twin = MessageTable()
         twin._segments = dict(self._segments)
         self._owned = set()
         return twin
 
     def items(self) -> Iterator[tuple[int, Message]]:
-        """Every message by rising id. Nothing may be written meanwhile."""
+        """Yields all messages in id order. Do not change the table during the iteration."""
         for number in sorted(self._segments):
             segment = self._segments[number]
             for message_id in sorted(segment):

@@ -1,12 +1,10 @@
-"""What can be asked of the queues without changing them. Plain functions of the state; `now_ms` is cluster time,
-and `wall_ms` is the wall clock of this node.
+"""Read-only queries of the queue state. `now_ms` is cluster time, and `wall_ms` is the wall clock of this node.
 
-The rule: nothing here looks at more than it answers by a constant factor.
+The cost of a query should be proportional to the size of its result.
 
-A look at messages (`peek`) passes a bounded number of them and of their bytes, however many there are, and who looks
-is told where to go on: a page ends at a message, and the next one begins behind it. Only what changes its place
-between two pages may be missed or seen twice. Messages that are ready lie in the order of delivery, and behind them
-those that wait for others of their group; the rest by id.
+`peek` scans a limited number of messages and bytes, and returns a cursor for the next page. A message can be missed
+or listed twice only if its position changes between two pages. Ready messages are listed in delivery order,
+followed by those that wait for their message group. Messages in other states are listed by id.
 """
 
 import json
@@ -22,51 +20,50 @@ from mufakat_server.services.queue.replicated.messages import DATED_MS, ENDLESS_
 from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings, rising
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Ids that one look passes: also those of messages that are gone from the middle of an order.
+#: Maximum number of ids that one peek scans, including stale ids of removed messages.
 LOOKED_AT_MAX = 10_000
-#: The reason of a delivery that ended without a word.
+#: The reason that a peek shows for a delivery whose visibility timeout expired.
 TIMED_OUT = "it was not acknowledged in time"
-#: The names of the states in the HTTP contract.
+#: The state names in the API.
 STATES = tuple(state.name.lower() for state in State)
 
-#: In place of its priority, a ready message waits for another one of its group.
+#: The priority in the cursor of a ready message that waits for its message group.
 HELD_UP = -1
 
 _PLACE = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
 
 
 def describe(store: QueueStore, name: str, now_ms: int) -> dict[str, Any]:
-    """How a queue stands: counts by state, bytes, counters, settings. A queue that nobody ever used is empty."""
+    """Returns the counts, sizes, counters and settings of a queue. An unknown queue is reported as empty."""
     queue = store.queues.get(name)
     return {"exists": queue is not None, **_described(store, Queue(name) if queue is None else queue, now_ms)}
 
 
 def rows(store: QueueStore, names: Iterable[str], now_ms: int) -> Iterator[dict[str, Any]]:
-    """How each of these queues stands that is there."""
+    """Yields the statistics of each named queue that exists."""
     return (_described(store, store.queues[name], now_ms) for name in names if name in store.queues)
 
 
 def has_ready(store: QueueStore, name: str) -> bool:
-    """Whether a consumer of this queue would be given something."""
+    """Returns True if a dequeue from this queue would find a message."""
     queue = store.queues.get(name)
     return queue is not None and queue.ready > queue.held_up and not queue.settings.paused
 
 
 def may_have_ready(store: QueueStore, name: str, now_ms: int) -> bool:
-    """Whether a consumer of this queue might be given something at `now_ms`: a message is ready, or time has made one
-    ready that no entry has come to."""
+    """Returns True if a message is ready, or if a deadline has passed by `now_ms` that no entry has processed yet."""
     due_ms = store.calendar.next_due_ms()
     return has_ready(store, name) or (due_ms is not None and due_ms <= now_ms)
 
 
 def counts(store: QueueStore, name: str) -> tuple[int, int, int]:
-    """Messages of one queue that are ready, in flight and dead."""
+    """Returns the numbers of ready, in-flight and dead messages of one queue."""
     queue = store.queues.get(name)
     return (0, 0, 0) if queue is None else (queue.ready, len(queue.in_flight), len(queue.dead))
 
 
 def totals(store: QueueStore) -> tuple[int, int, int]:
-    """Messages of all queues that are ready, in flight and dead."""
+    """Returns the numbers of ready, in-flight and dead messages of all queues."""
     ready = in_flight = dead = 0
     for queue in store.queues.values():
         if queue.bytes:
@@ -77,21 +74,22 @@ def totals(store: QueueStore) -> tuple[int, int, int]:
 
 
 def oldest_ready_s(store: QueueStore, name: str, now_ms: int) -> float:
-    """How long ago the oldest ready message of one queue was put in; 0 where none is ready."""
+    """Returns the age of the oldest ready message of a queue, or 0 if no message is ready."""
     queue = store.queues.get(name)
     return 0 if queue is None else _oldest_age_s(store, queue, now_ms) or 0
 
 
 def _oldest_age_s(store: QueueStore, queue: Queue, now_ms: int) -> float | None:
-    """How long ago the oldest ready message was put in; None where none is ready."""
     oldest_ms = oldest_ready_ms(store, queue)
     return None if oldest_ms is None else max(0, now_ms - oldest_ms) / 1000
 
 
 def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
-    """When the oldest ready message was put in; None where none is ready. Only the heads of the orders are looked at,
-    and what waits for its group: behind them only a message that was delayed, or came from another queue, can be
-    older."""
+    """Returns the enqueue time of the oldest ready message, or None if no message is ready.
+
+    Only the head of each lane and the first message that waits for a message group are checked. So the result can
+    miss an older message that was delayed or came from another queue.
+    """
     if not queue.ready:
         return None
     heads = [head for lane in queue.lanes for head in lane.heads(store.messages.__contains__)]
@@ -120,7 +118,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:
 
 
 def _settings(settings: QueueSettings) -> dict[str, Any]:
-    """In the words and units of `/queue/config`."""
+    """Returns the settings with the names and units of `/queue/config`."""
     return {
         "visibility": settings.visibility_ms / 1000,
         "max_deliveries": settings.max_deliveries,
@@ -144,24 +142,24 @@ def _settings(settings: QueueSettings) -> dict[str, Any]:
 
 
 class Place(NamedTuple):
-    """Where a message lies; all but the id count only for those that are ready."""
+    """The position of a message in a peek listing. For a message that is not ready, only the id matters."""
 
     msg_id: int
     priority: int = 0
-    #: Whether it came back from a delivery: these lie before those that were never delivered.
+    #: True if the message was requeued. Requeued messages come before those that were never delivered.
     came_back: bool = False
-    #: Its position in its group, if it waits for that group.
+    #: The position in the message group, if the message waits for its message group.
     position: int = 0
 
     def written(self, state: str) -> str:
-        """As `place_of` reads it."""
+        """Returns the cursor as text: `17`, or `5.1.17` for priority 5, requeued, id 17. `place_of` parses it."""
         if state != "ready" or self.priority == HELD_UP:
             return str(self.position or self.msg_id)
         return f"{self.priority}.{int(self.came_back)}.{self.msg_id}"
 
 
 def place_of(text: str, state: str) -> Place | None:
-    """The place in that state that a text names; None where it names none."""
+    """Parses a cursor. Returns None if the text is not a valid cursor for this state."""
     found = _PLACE.fullmatch(text)
     if found is None or (found[1] is not None and state != "ready"):
         return None
@@ -180,8 +178,11 @@ def peek(
     *,
     wall_ms: int,
 ) -> dict[str, Any]:
-    """The first `messages` of a queue in one state behind a place, only those with a text in their payload; `next` is
-    the place to go on behind, None at the end. A search may end before it has found anything."""
+    """Returns one page of the messages in `state` whose payload contains the text `contains`.
+
+    `next` is the cursor for the next page, or None on the last page. A search can return an empty page with a
+    `next`.
+    """
     queue = store.queues.get(name)
     needles = _needles(contains)
     messages: list[dict[str, Any]] = []
@@ -200,7 +201,7 @@ def peek(
 
 
 def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> dict[str, Any] | None:
-    """One message, whatever its queue and state; None where there is none."""
+    """Returns a page with the one message that has this id, in any queue and state, or None."""
     message = store.messages.get(message_id)
     if message is None or _is_over(store, message, now_ms):
         return None
@@ -209,13 +210,13 @@ def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> di
 
 
 def _is_over(store: QueueStore, message: Message, now_ms: int) -> bool:
-    """Whether nobody can get the message any more, and only its room is still taken."""
+    """Returns True if the message has expired and only waits for its removal."""
     expires_ms = store.queues[message.queue].expires_ms(message)
     return message.state != IN_FLIGHT and 0 < expires_ms <= now_ms
 
 
 def _needles(text: str) -> set[bytes]:
-    """What to look for in JSON: the text as it stands there, or within a string, whichever way that was escaped."""
+    """Returns the byte patterns to search for in JSON: the text itself, and its escaped forms inside a string."""
     escaped = json.dumps(text)[1:-1]
     in_capitals = re.sub(r"\\u[0-9a-f]{4}", lambda found: "\\u" + found[0][2:].upper(), escaped)
     in_string = json.dumps(text, ensure_ascii=False)[1:-1]
@@ -223,7 +224,8 @@ def _needles(text: str) -> set[bytes]:
 
 
 def _places(queue: Queue, state: str, after: Place | None) -> Iterator[Place]:
-    """What lies in a state behind a place. Nothing may be changed meanwhile."""
+    """Yields a cursor for each message in `state` that follows `after`. Do not change the queue during the
+    iteration."""
     if state == "ready":
         yield from _ready(queue, after)
         return
@@ -253,7 +255,7 @@ def _ready(queue: Queue, after: Place | None) -> Iterator[Place]:
 
 
 def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:
-    """The ids above `after_id` in order; those that nobody asks for are not sorted."""
+    """Yields the ids above `after_id` in order. A heap avoids sorting ids that the caller never reads."""
     above = [message_id for message_id in ids if message_id > after_id]
     heapify(above)
     return rising(above)
@@ -278,7 +280,7 @@ def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, w
 
 
 def _with_details(details: Details, now_ms: int) -> dict[str, Any]:
-    """What few messages have."""
+    """Returns the optional fields of a peeked message."""
     named = {
         "group": details.group, "dedup_id": details.dedup_id, "headers": details.headers, "source": details.source,
     }  # fmt: skip

@@ -1,8 +1,8 @@
-"""How a store is filled with the messages of a snapshot, and with the orders in which they are ready.
+"""Rebuilds the messages and their delivery order from a snapshot.
 
-The rule of the file: a node that starts serves nobody before this has ended, so a million messages take two seconds.
-That is why a message that was never delivered, as most are, takes few steps, and why groups come into being at the
-end, when all of their messages are known.
+A starting node serves no client until the restore is finished, so speed matters: a million messages take two
+seconds. Most messages were never delivered, and these have a fast path. Message groups are built at the end, when
+all their messages are known.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,34 +18,37 @@ from mufakat_server.services.queue.replicated.messages import READY, Details, Fa
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Places in the row of a message, which begins with its id. The last two may be missing.
+#: Indexes in the snapshot row of a message. Index 0 is the id. The last two fields are optional.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)
 
-#: Groups of one queue that are collected before they are handed over. A dict with a million entries stands still for
-#: too long when it grows.
+#: Number of message groups that are collected per queue before they are flushed. Resizing a dict with a million
+#: entries would block for too long.
 GROUPS_MAX = 200_000
 
 
 class Reinstating:
-    """Fills a store that has its queues and nothing else."""
+    """Restores the messages into a store that already has its queues."""
 
     def __init__(self, store: QueueStore) -> None:
         self._store = store
-        #: By queue and group: the details that its messages share, and the ids of those that were never delivered.
+        #: By queue and message group: the shared `Details`, and the ids of the messages that were never delivered.
         self._groups: dict[str, dict[str, tuple[Details, list[int]]]] = {}
-        #: By queue and priority, what was never delivered.
+        #: By queue and priority: the delivery order of the messages that were never delivered.
         self._orders: dict[tuple[str, int], Fifo] = {}
 
     def put_back(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
-        """Messages come back, by rising id. `stamped_ms`: by queue, the time to live that an earlier version wrote
-        into each message."""
+        """Restores messages, which must be in id order.
+
+        `stamped_ms` has, by queue, the `message_ttl` that log version 0 copied into each message.
+        """
         for name, run in groupby(rows, itemgetter(QUEUE)):
             queue = self._store.queues[name]
             for row in self._put_back_fresh(queue, run):
                 self._put_back_used(queue, row, stamped_ms.get(name, 0))
 
     def _put_back_fresh(self, queue: Queue, rows: Iterable[list[Any]]) -> list[list[Any]]:
-        """Put back what was never delivered; returns the rows of the others."""
+        """Fast path: restores the simple messages that were never delivered. Returns the rows of all other
+        messages."""
         others = []
         groups = self._groups.setdefault(queue.name, {})
         held_up: list[int] = []
@@ -82,7 +85,7 @@ class Reinstating:
         return others
 
     def _put_back_used(self, queue: Queue, row: list[Any], stamped_ms: int) -> None:
-        """Put back a message that was delivered before, or has more to it."""
+        """Slow path: restores any message."""
         store = self._store
         message_id, _, *fields = row
         if len(row) > CONSUMER and row[CONSUMER] is not None:
@@ -100,14 +103,14 @@ class Reinstating:
         self._store.bytes += size
 
     def put_in_order(self, name: str, priority: int, ids: list[int]) -> None:
-        """What comes next in an order of messages that were never delivered."""
+        """Appends ids to the delivery order of the messages that were never delivered."""
         order = self._orders.get((name, priority))
         if order is None:
             order = self._orders[name, priority] = self._store.queues[name].lane(priority).fresh = Fifo()
         order.extend(ids)
 
     def finish(self) -> None:
-        """All records were read: let the groups stand in line as they did."""
+        """Restores the message groups and their active messages. Call this after the last record."""
         for name in self._groups:
             self._enter_groups(self._store.queues[name])
         for (name, _), order in self._orders.items():
@@ -115,7 +118,7 @@ class Reinstating:
         self._line_up_returned()
 
     def _enter_groups(self, queue: Queue) -> None:
-        """Hand over what was collected of the groups of a queue."""
+        """Flushes the collected message groups into their queue."""
         groups = self._groups[queue.name]
         while groups:
             group, (details, ids) = groups.popitem()
@@ -124,7 +127,8 @@ class Reinstating:
             queue.groups.enter_all(group, ids)
 
     def _line_up(self, queue: Queue, ids: Iterable[int]) -> None:
-        """These are in an order of this queue: of a group, only what was in line is in there."""
+        """Makes each of these messages the active message of its message group. Only active messages are in a lane.
+        """
         if queue.groups is None:
             return
         for message_id in ids:
@@ -135,7 +139,8 @@ class Reinstating:
                 queue.held_up -= 1
 
     def _line_up_returned(self) -> None:
-        """A group that is free and in no order stands in line by a message that came back."""
+        """Activates a requeued message in each message group that has no active message and no message in progress.
+        """
         store = self._store
         for queue, group in store.groups_moved:
             ready = None if queue.groups is None else queue.groups.ready_of(group)

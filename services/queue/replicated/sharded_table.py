@@ -1,18 +1,20 @@
-"""A table by text that grows in small steps, as `TextDict` does, and is one small dict at first: queues have several.
+"""A table with string keys that never blocks for a large resize.
+
+It starts as one dict, because each queue has several such tables, and becomes a `TextDict` when it grows.
 """
 
 from typing import Generic, TypeVar
 
 from mufakat_server.common.large_dict import TextDict
 
-#: Entries of a small table, which is one dict: a queue with few of them needs no more.
+#: Maximum number of entries in a single dict.
 SMALL_MAX = 4096
 
 Value = TypeVar("Value")
 
 
 class SpreadTable(Generic[Value]):
-    """Values by text, in no order."""
+    """An unordered map with string keys."""
 
     __slots__ = ("_values",)
 
@@ -37,12 +39,12 @@ class SpreadTable(Generic[Value]):
                 self._values[each] = found
 
     def remove(self, key: str) -> Value:
-        """Remove and return what is there. Raises: KeyError."""
+        """Removes a key and returns its value. Raises KeyError if the key does not exist."""
         value = self._values[key]
         del self._values[key]
         return value
 
     def take_parts(self) -> list[dict[str, Value]]:
-        """Remove all entries; gives them in short dicts, as `SortedSet.take_parts` does."""
+        """Removes all entries and returns them as small dicts, like `SortedSet.take_parts`."""
         values, self._values = self._values, {}
         return [values] if isinstance(values, dict) else values.parts

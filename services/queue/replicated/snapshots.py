@@ -1,22 +1,22 @@
-"""The queues' state as records, and back.
+"""Converts the queue state to snapshot records and back.
 
-The rule: equal states give equal records, byte for byte, whatever history led there: nothing that is only there for
-speed (stale ids, chunk borders, heaps, the calendar) is written. The copy is made before `records_of` returns and
-shares everything that is immutable; the records are made one by one while the machine goes on.
+Equal states produce identical records, regardless of their history. So data that exists only for speed (stale ids,
+chunk boundaries, heaps, the calendar) is not written. `records_of` takes a copy before it returns, and produces the
+records lazily while the state machine keeps running.
 
 | record | content |
 |---|---|
-| `["group", next_id, next_receipt, time_ms, leaves_idle]` | first, once; the last only where it is true |
+| `["group", next_id, next_receipt, time_ms, leaves_idle]` | first record; the last field is written only if true |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue, in order of creation |
-| `["dedup", queue, [[id, fields of Recent...]...]]` | each `dedup_id` that is taken for a window, oldest first |
-| `["messages", [[id, fields of Message...]...]]` | every message, by rising id |
-| `["order", queue, priority, [id...]]` | ready messages that were never delivered, in order of delivery |
-| `["schedules", ...]`, `["schedule", ...]` | as `Schedules.records` has them, if there ever was one |
-| `["moves", ...]`, `["move", ...]` | as `Moves.records` has them, if there ever was one |
+| `["dedup", queue, [[id, fields of Recent...]...]]` | each `dedup_id` that is reserved for a window, oldest first |
+| `["messages", [[id, fields of Message...]...]]` | every message, in id order |
+| `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
+| `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
+| `["moves", ...]`, `["move", ...]` | see `Moves.records` |
 
-The `consumer` of a message is `[name, node]`, its `details` are their fields. What is None at the end is left out,
-and so are later settings that nobody changed: earlier releases read the rest. Fields are only ever added at the end
-of a list. The orders of the messages that came back, groups, deadlines and all counts follow from the messages.
+The `consumer` of a message is `[name, node]`, and its `details` are a list of fields. Add new fields only at the
+end of a list. Trailing fields with default values are omitted, so that older releases can read the record. The
+order of requeued messages, the message groups, the deadlines and all counts are derived from the messages.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -33,19 +33,19 @@ from mufakat_server.services.queue.replicated.restoring import Reinstating
 from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Messages in one record, and their bytes after which a record takes up no more: under a millisecond each.
+#: Maximum number of messages and payload bytes per record, so that a record takes less than a millisecond.
 MESSAGES_PER_RECORD = 256
 BYTES_PER_RECORD = 256 << 10
 
-#: Ids in one record of an order.
+#: Maximum number of ids in an `order` or `dedup` record.
 IDS_PER_RECORD = 1024
 
-#: Fields of a message that are always there, its id aside.
+#: Number of message fields that are always written, not counting the id.
 FIELDS = Message.__struct_fields__.index("consumer")
-#: Settings that are always there.
+#: Number of settings that are always written.
 SETTINGS = QueueSettings.__struct_fields__.index("retry_ms")
 _PLAIN = msgspec.structs.astuple(QueueSettings())
-#: The same of the counters, and of the details of a message.
+#: Number of counters, and of `Details` fields, that are always written.
 COUNTERS = QueueCounters.__struct_fields__.index("moved")
 _NO_COUNTERS = msgspec.structs.astuple(QueueCounters())
 DETAILS_ALWAYS = Details.__struct_fields__.index("failure")
@@ -53,7 +53,7 @@ _NO_DETAILS = msgspec.structs.astuple(NO_DETAILS)
 
 
 def records_of(store: QueueStore) -> Iterator[list[Any]]:
-    """Copies the state of `store` now; the iterator given back makes the records of that copy."""
+    """Copies the state of `store` now, and returns an iterator over the records of that copy."""
     heads: list[list[Any]] = [["group", store.next_id, store.next_receipt, store.time_ms]]
     if store.leaves_idle:
         heads[0].append(True)
@@ -123,16 +123,16 @@ def _settings_of(fields: list[Any]) -> QueueSettings:
 
 
 def _without_end(fields: list[Any], always: int, plain: Sequence[Any]) -> list[Any]:
-    """All that are always written, and of the others those up to the last that is not as it is in `plain`."""
+    """Removes the trailing fields that equal their default in `plain`, but keeps the first `always` fields."""
     while len(fields) > always and fields[-1] == plain[len(fields) - 1]:
         fields.pop()
     return fields
 
 
 def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
-    """Fill an empty `store`. Raises ValueError on a record that no version of this code ever wrote."""
+    """Fills an empty `store` from snapshot records. Raises ValueError for an unknown record."""
     reinstating = Reinstating(store)
-    #: Queues of an earlier version, which wrote the queue's time to live into each message, and those times.
+    #: The `message_ttl` of each queue in a snapshot of log version 0, which copied that TTL into each message.
     stamped: dict[str, int] = {}
     for record in records:
         match record:

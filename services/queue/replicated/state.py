@@ -1,11 +1,11 @@
-"""One queue: its settings, its counters and the order of its ready messages.
+"""The state of one queue: its settings, its counters and the delivery order of its ready messages.
 
-The rule: a queue holds ids, the machine's table holds the messages. `Queue` keeps its counters and id sets true as
-messages come, move and go; it decides nothing.
+A queue holds only message ids; the records are in the `MessageTable` of the store. `Queue` updates its counts and
+id sets when the store reports a change, and makes no decisions itself.
 
-Order: priorities from high to low; within one, messages that came back go first, the oldest of them first (they
-were ahead of everything that has not been delivered yet, and among themselves they keep the order in which they
-came), then the others in the order in which they became ready. Of a group, only one message is in there (`groups`).
+Higher priorities are delivered first. Within a priority, requeued messages come first, oldest first, because they
+were already at the front. The other messages follow in the order in which they became ready. A message group has at
+most one message in this order, its active message (see `message_groups`).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -34,60 +34,61 @@ from mufakat_server.services.queue.replicated.message_groups import MessageGroup
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: So often the pause between two deliveries grows at most.
+#: Maximum number of times that the retry backoff is multiplied.
 GROWTHS_MAX = 1_000
 
-#: By name.
+#: Pairs of `(name, value)`, sorted by name.
 Labels = tuple[tuple[str, str], ...]
 
 
 def merged(labels: Labels, changes: tuple[tuple[str, str | None], ...]) -> Labels:
-    """The labels with these changes; None takes one away."""
+    """Returns the labels with the changes applied. A value of None removes a label."""
     after = {**dict(labels), **dict(changes)}
     return tuple(sorted((name, text) for name, text in after.items() if text is not None))
 
 
 def labels_bytes(labels: Labels) -> int:
-    """What they count for."""
+    """Returns the accounted size of the labels."""
     return sum(LABEL_OVERHEAD_BYTES + text_bytes(name) + text_bytes(text) for name, text in labels)
 
 
 class QueueSettings(msgspec.Struct, frozen=True):
-    """What `/queue/config` can set; the order of the fields is in snapshots, new ones go to the end."""
+    """The settings of `/queue/config`. Snapshots store the fields in this order, so add new fields at the end."""
 
-    #: How long a delivered message is hidden where the consumer does not say.
+    #: Visibility timeout if the consumer does not set one.
     visibility_ms: int = VISIBILITY_MS_DEFAULT
-    #: Deliveries after which a returning message becomes a dead letter; 0: never.
+    #: Number of deliveries after which a message becomes a dead letter. 0 means no limit.
     max_deliveries: int = DELIVERIES_MAX_DEFAULT
-    #: Messages ready, delayed and in flight.
+    #: Limit for the number of ready, delayed and in-flight messages.
     max_messages: int = MESSAGES_DEFAULT
-    #: Their bytes, as `Message.counted_bytes` counts them.
+    #: Limit for the `Message.counted_bytes` of those messages.
     max_bytes: int = BYTES_DEFAULT
-    #: Time to live of a message that brings none, whenever it was put in; 0: for ever.
+    #: TTL of the messages without their own TTL, including existing messages. 0 means no TTL.
     message_ttl_ms: int = 0
-    #: Nothing is delivered while it is true.
+    #: A paused queue delivers nothing.
     paused: bool = False
-    #: Dead letters, and their bytes; beyond that the oldest are dropped.
+    #: Limits for the number and size of dead letters. The oldest are dropped first.
     max_dead: int = DEAD_MAX_DEFAULT
     max_dead_bytes: int = DEAD_BYTES_MAX_DEFAULT
-    #: A dead letter is dropped so long after it was put in as a message; 0: never.
+    #: TTL of a dead letter, counted from its enqueue time. 0 means no TTL.
     dead_ttl_ms: int = DEAD_TTL_MS_DEFAULT
-    #: How long a message stays away that comes back for the first time; 0: not at all.
+    #: Delay before the first redelivery. 0 disables the backoff.
     retry_ms: int = 0
-    #: By how much that grows with each delivery, and how long it gets.
+    #: The factor by which the delay grows with each delivery, and the longest delay.
     retry_factor: float = RETRY_FACTOR_DEFAULT
     retry_ms_max: int = RETRY_MS_MAX_DEFAULT
-    #: How long a `dedup_id` is taken that was put in for a window.
+    #: Duration of a `dedup_id` reservation in the mode `window`.
     dedup_window_ms: int = DEDUP_WINDOW_MS_DEFAULT
-    #: The queue where dead letters go, as long as it is there and has room; empty: they stay.
+    #: The queue that receives the dead letters. They stay here if the name is empty, or that queue is missing or
+    #: full.
     dead_letter_queue: str = ""
-    #: Texts by name that people and programs keep with the queue, sorted.
+    #: User-defined metadata.
     labels: Labels = ()
 
     def pause_ms(self, deliveries: int) -> int:
-        """How long a message stays away after so many deliveries."""
+        """Returns the retry backoff after this number of deliveries."""
         pause_ms, longest_ms = float(self.retry_ms), max(self.retry_ms, self.retry_ms_max)
-        # Not by a power: what that gives depends on the machine.
+        # Multiply in a loop, because the result of `**` can differ between hosts.
         for _ in range(min(deliveries - 1, GROWTHS_MAX)):
             if pause_ms >= longest_ms or self.retry_factor == 1:
                 break
@@ -95,43 +96,40 @@ class QueueSettings(msgspec.Struct, frozen=True):
         return int(min(pause_ms, longest_ms))
 
 
-#: Of a queue that nobody configured.
+#: The settings of an unconfigured queue.
 PLAIN = QueueSettings()
 
 
 class QueueCounters(msgspec.Struct):
-    """What has happened to a queue since it came into being; order as in snapshots, new ones go to the end."""
+    """Totals since the queue was created. Snapshots store the fields in this order, so add new fields at the end."""
 
     enqueued: int = 0
-    #: Deliveries, repeated ones and pops included.
+    #: Includes redeliveries and pops.
     delivered: int = 0
-    #: Deliveries of a message that had been delivered before.
     redelivered: int = 0
-    #: Acknowledged, pops included.
+    #: Includes pops.
     acknowledged: int = 0
-    #: Gone by their time to live, dead letters included.
+    #: Messages and dead letters whose TTL ended.
     expired: int = 0
-    #: Moved to the dead letters.
     dead_lettered: int = 0
-    #: Dead letters that made room for later ones.
+    #: Dead letters that were dropped because a limit was exceeded.
     dead_dropped: int = 0
-    #: Dropped because somebody said so: by a purge, or cancelled.
+    #: Includes cancelled messages.
     purged: int = 0
-    #: Gone to another queue, where they count as put in.
+    #: Messages moved to another queue, where they count as enqueued.
     moved: int = 0
 
 
 class Lane:
-    """The ready messages of one queue and one priority, as ids. Stale ids (see `Fifo`) are skipped by the
-    caller, who knows the messages."""
+    """The ids of the ready messages with one priority. The caller must skip stale ids (see `Fifo`)."""
 
     __slots__ = ("fresh", "priority", "returned")
 
     def __init__(self, priority: int) -> None:
         self.priority = priority
-        #: Never delivered, in the order in which they became ready.
+        #: Messages that were never delivered, in the order in which they became ready.
         self.fresh = Fifo()
-        #: Those that came back. None of them is stale.
+        #: Requeued messages. This set has no stale ids.
         self.returned: SortedSet[int] = SortedSet()
 
     def pop(self) -> int | None:
@@ -140,14 +138,14 @@ class Lane:
         return self.fresh.pop()
 
     def note_removed(self, message_id: int, message: Message, is_live: Callable[[int], bool]) -> None:
-        """A message that is in here was dropped; `is_live` no longer knows it."""
+        """Records that a message of this lane was dropped. `is_live` must already be false for its id."""
         if not message.receipt:
             self.fresh.note_removed(message_id, is_live)
         else:
             self.returned.remove(message_id)
 
     def heads(self, is_live: Callable[[int], bool]) -> Iterator[int]:
-        """The first of those that came back and the first of the others, where there are such."""
+        """Yields the first requeued id and the first never-delivered id, if they exist."""
         returned = self.returned.first()
         if returned is not None:
             yield returned
@@ -156,15 +154,16 @@ class Lane:
             yield fresh
 
     def ids(self) -> Iterator[int]:
-        """In order of delivery, stale ones included; what is not asked for costs nothing. Nothing may be changed
-        meanwhile."""
+        """Yields the ids lazily in delivery order, including stale ids. Do not change the lane during the
+        iteration."""
         yield from self.returned
         yield from self.fresh.copy()
 
 
 def rising(heap: list[int]) -> Iterator[int]:
-    """The items of a heap in order, without changing it; the first few cost little, however many there are."""
-    #: `(item, place)` of those whose parent was given.
+    """Yields the items of a heap in ascending order without changing it. The first items are cheap for any heap
+    size."""
+    #: The next candidates, as `(item, index)`: the items whose parent was already yielded.
     front = [(heap[0], 0)] if heap else []
     while front:
         item, place = heappop(front)
@@ -174,8 +173,6 @@ def rising(heap: list[int]) -> Iterator[int]:
 
 
 class Queue:
-    """One queue."""
-
     __slots__ = (
         "bytes", "counters", "dead", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms", "groups",
         "held_up", "in_flight", "lanes", "name", "ready", "settings", "topic",
@@ -185,31 +182,30 @@ class Queue:
         self, name: str, settings: QueueSettings | None = None, counters: QueueCounters | None = None
     ) -> None:
         self.name = name
-        #: Where `context.events` says that messages became ready; the body is how many.
+        #: Topic of the event for messages that became ready. The body of the event is their number.
         self.topic = "queue:" + name
         self.settings = settings or PLAIN
         self.counters = counters or QueueCounters()
-        #: By falling priority; a lane comes into being with the first message of its priority.
+        #: One lane per priority that was used, highest priority first.
         self.lanes: list[Lane] = []
-        #: How many messages are ready.
+        #: Number of ready messages.
         self.ready = 0
-        #: Those among them that nobody can get before another one of their group is done.
+        #: Number of ready messages that wait for an earlier message of their message group.
         self.held_up = 0
-        #: None as long as no message had one.
+        #: Both tables are created on first use.
         self.groups: MessageGroups | None = None
         self.dedup: DedupIds | None = None
-        #: Ids with consumers. Membership and counts; whoever lists them sorts.
+        #: Ids of the messages in flight. Sort them before iterating, because the order of a set is not
+        #: deterministic.
         self.in_flight: set[int] = set()
-        #: Ids that wait for their delay.
         self.delayed: SortedSet[int] = SortedSet()
-        #: Ids of the dead letters.
         self.dead: SortedSet[int] = SortedSet()
-        #: Bytes in all states, and those of the dead letters among them.
+        #: Accounted size of all messages, and the part of it that dead letters take.
         self.bytes = 0
         self.dead_bytes = 0
-        #: When the queue is to be looked at because something in it got too old or too much (`aging`); 0: never.
+        #: The time at which `aging` must next clean up this queue. 0 means never.
         self.due_ms = 0
-        #: When its last message left; means nothing while there are any.
+        #: The time at which the queue became empty. Meaningless while it has messages.
         self.empty_since_ms = 0
 
     def __len__(self) -> int:
@@ -217,11 +213,12 @@ class Queue:
 
     @property
     def shown_bytes(self) -> int:
-        """Bytes in all states, as `max_bytes` counts them."""
+        """The size of all messages in the unit of `max_bytes`, as the statistics report it."""
         return self.bytes
 
     def lacks(self, count: int, size: int) -> str | None:
-        """The setting that refuses so many more messages with so many bytes of payload; None: they fit in."""
+        """Returns the name of the limit that `count` more messages with `size` payload bytes would exceed, or None.
+        """
         settings = self.settings
         if self.ready + len(self.in_flight) + len(self.delayed) + count > settings.max_messages:
             return "max_messages"
@@ -230,7 +227,7 @@ class Queue:
         return None
 
     def expires_ms(self, message: Message) -> int:
-        """When a message of this queue is gone by its age; 0: never."""
+        """Returns the time at which a message of this queue expires. 0 means never."""
         if message.state == DEAD:
             ttl_ms = self.settings.dead_ttl_ms
         elif message.expires_ms:
@@ -251,8 +248,10 @@ class Queue:
         return lane
 
     def enter(self, message_id: int, message: Message, *, in_line: bool = False) -> None:
-        """Count a message in, by its state; a ready one takes its place in the order, unless it has to wait for its
-        group. `in_line`: it is its turn."""
+        """Registers a message in its new state.
+
+        A ready message joins its lane. A message in a message group is held up instead, unless `in_line` is true.
+        """
         state = message.state
         if message.details is not None and not in_line and self._enter_group(message_id, message) and state == READY:
             self.ready += 1
@@ -273,7 +272,7 @@ class Queue:
             self.dead.add(message_id)
 
     def _enter_group(self, message_id: int, message: Message) -> bool:
-        """Whether it has one."""
+        """Registers a message with its message group. Returns False if it has no message group."""
         group = message.group
         if not group:
             return False
@@ -281,31 +280,31 @@ class Queue:
         return True
 
     def _known_groups(self) -> MessageGroups:
-        """Its groups, a table that is made when the first comes."""
+        """Returns the table of message groups, and creates it on first use."""
         if self.groups is None:
             self.groups = MessageGroups()
         return self.groups
 
     def hold_up(self, ids: Sequence[int]) -> None:
-        """These wait in their groups, which are told of them later. They count as ready already."""
+        """Marks ready messages as held up during a restore. The caller adds them to their message groups later."""
         self.held_up += len(ids)
         self._known_groups().note_waiting(ids)
 
     @property
     def ids(self) -> DedupIds:
-        """Its `dedup_id`s, a table that is made when the first comes."""
+        """The table of reserved `dedup_id`s. It is created on first use."""
         if self.dedup is None:
             self.dedup = DedupIds()
         return self.dedup
 
     def let_in_line(self, message_id: int, message: Message) -> None:
-        """It is the turn of a message that was held up by its group."""
+        """Moves a held-up message into its lane, because it is now the active message of its message group."""
         self.ready -= 1
         self.held_up -= 1
         self.enter(message_id, message, in_line=True)
 
     def enter_new(self, ids: Sequence[int], messages: Sequence[Message]) -> int:
-        """The same for messages that have just been put in; gives how many of them are ready and in no group."""
+        """Like `enter`, for a batch of new messages. Returns how many are ready and have no message group."""
         ready, held_up, lane = 0, 0, None
         for message_id, message in zip(ids, messages, strict=True):
             details = message.details
@@ -327,8 +326,10 @@ class Queue:
         return ready
 
     def leave(self, message_id: int, message: Message) -> bool:
-        """Count a message out of its state; gives whether it was ready and had a place in the order. The order
-        forgets it by `Lane.pop` or `Lane.note_removed`."""
+        """Unregisters a message from its old state. Returns True if the message was in a lane.
+
+        The caller removes the id from the lane, with `Lane.pop` or `Lane.note_removed`.
+        """
         state, details = message.state, message.details
         is_held_up = (
             self.groups is not None

@@ -1,6 +1,6 @@
-"""How messages leave the order of their queues: with a consumer, back from one, as dead letters, or for good.
+"""The life cycle of a message: delivery, requeuing, dead-lettering and expiry.
 
-All of it is made of the few changes of `QueueContents`. Pure: time is an argument.
+The methods are built on the basic operations of `QueueContents`. Nothing here reads a clock: time is an argument.
 """
 
 
@@ -19,9 +19,9 @@ from mufakat_server.services.queue.replicated.messages import (
 )
 from mufakat_server.services.queue.replicated.state import Queue
 
-#: From this version of the log on, dead letters say how their last delivery ended.
+#: From this log version on, a dead letter records its last failure.
 FAILURES_SINCE = 7
-#: From this log version on, deliveries that end without an answer are counted.
+#: From this log version on, deliveries that end by a timeout or disconnect are counted in `Details.unanswered`.
 UNANSWERED_SINCE = 8
 
 
@@ -29,12 +29,12 @@ class QueueStore(QueueContents):
     """The queues with their messages."""
 
     def cancel(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Forget a message because its sender said so; not a dead one."""
+        """Removes a cancelled message, which must not be a dead letter."""
         self.remove(queue, message_id, message)
         queue.counters.purged += 1
 
     def oldest_dead(self, queue: Queue) -> tuple[int, Message]:
-        """The oldest dead letter of a queue that has one."""
+        """Returns the id and record of the oldest dead letter. The queue must have a dead letter."""
         message_id = queue.dead.first()
         assert message_id is not None, queue.name
         message = self.messages.get(message_id)
@@ -42,12 +42,13 @@ class QueueStore(QueueContents):
         return message_id, message
 
     def drop_oldest_dead(self, queue: Queue) -> None:
-        """Forget the oldest dead letter of a queue that has one."""
         self.drop(queue, *self.oldest_dead(queue))
 
     def take(self, queue: Queue) -> tuple[int, Message] | None:
-        """Pop the message that is next in order off its lane; the caller moves or drops it. None where there is none,
-        or where so many are too old that the entry has no time for the rest."""
+        """Pops the next message to deliver from its lane. The caller must then move or drop the message.
+
+        Returns None if no message is ready, or if this entry may not drop any more expired messages.
+        """
         if not queue.ready:
             return None
         for lane in queue.lanes:
@@ -59,7 +60,8 @@ class QueueStore(QueueContents):
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not may_expire or not self.is_expired(queue, message):
                     return message_id, message
-                # Expired, but there was more to do in this entry than it may, or it was not at the head.
+                # `aging` missed this expired message: it reached its limit per entry, or the message was not at the
+                # head.
                 self.drop(queue, message_id, message)
                 queue.counters.expired += 1
                 self.old_left -= 1
@@ -80,8 +82,11 @@ class QueueStore(QueueContents):
         is_late: bool = False,
         is_abandoned: bool = False,
     ) -> str:
-        """A delivery ended without an ack; gives what became of the message. `unseen`: it reached nobody, and
-        does not count. `reason` and `is_late` as in `Failure`. `is_abandoned`: its consumer disconnected."""
+        """Ends a delivery without an ack, and returns the name of the message's new state.
+
+        `unseen` means that the delivery reached no consumer and does not count. `is_abandoned` means that the
+        consumer disconnected. For `reason` and `is_late`, see `Failure`.
+        """
         settings = queue.settings
         deliveries = message.deliveries - unseen
         if message.is_cancelled:
@@ -101,7 +106,8 @@ class QueueStore(QueueContents):
         if not unseen and context.version >= UNANSWERED_SINCE:
             before, count = 0 if back.details is None else back.details.unanswered, 0
             if is_late or is_abandoned:
-                # One more crash of its consumer would make it a dead letter, whichever message causes that crash.
+                # Mark the final delivery as suspect, so that a crash caused by another message does not dead-letter
+                # this one.
                 is_last = deliveries + 1 == settings.max_deliveries
                 count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
             if count != before:
@@ -124,7 +130,7 @@ class QueueStore(QueueContents):
         reason: str = "",
         is_late: bool = False,
     ) -> None:
-        """Move a message to the dead letters, and on to the queue that is set for them if that takes it."""
+        """Makes a message a dead letter, in the `dead_letter_queue` if possible and otherwise in its own queue."""
         dead = message.moved(DEAD, 0, message.receipt, message.deliveries)
         if reason or context.version >= FAILURES_SINCE:
             dead = dead.failed(_failure(context, message, reason, is_late))
@@ -135,7 +141,7 @@ class QueueStore(QueueContents):
     def _bury_elsewhere(
         self, context: ApplyContext, queue: Queue, message_id: int, message: Message, dead: Message
     ) -> bool:
-        """Whether another queue is set for the dead letters of this one, and has taken the message."""
+        """Moves a message to the `dead_letter_queue`. Returns False if that queue is not set, missing or full."""
         to = self.queues.get(queue.settings.dead_letter_queue)
         if to is None or to is queue:
             return False
@@ -144,7 +150,7 @@ class QueueStore(QueueContents):
         details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
         if to.lacks(1, len(dead.payload) + details.counted_bytes):
             return False
-        # It has failed for a while by now, and is to live there as long as a new message.
+        # The message keeps its enqueue time. Add its age, so that it gets the full TTL in the new queue.
         ttl_ms = to.settings.message_ttl_ms
         if ttl_ms:
             ttl_ms += context.time_ms - dead.enqueued_ms
@@ -152,7 +158,7 @@ class QueueStore(QueueContents):
         return True
 
     def on_due(self, context: ApplyContext, message_id: int) -> None:
-        """The calendar popped a message: its visibility or delay ended, or its time to live."""
+        """Handles a deadline of a message: the end of its visibility timeout, its delay or its TTL."""
         message = self.messages.get(message_id)
         assert message is not None, message_id
         queue = self.queues[message.queue]
@@ -165,7 +171,7 @@ class QueueStore(QueueContents):
             queue.counters.expired += 1
 
     def end_delay(self, context: ApplyContext, queue: Queue, message_id: int, message: Message) -> None:
-        """Make a delayed message ready, or drop it if it has expired."""
+        """Makes a delayed message ready, or drops it if it has expired."""
         if self.is_expired(queue, message):
             self.remove(queue, message_id, message)
             queue.counters.expired += 1
@@ -175,7 +181,7 @@ class QueueStore(QueueContents):
 
 
 def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:
-    """How the present delivery of a message ends."""
+    """Returns the `Failure` for the current delivery of a message."""
     consumer = message.consumer
     if consumer is None:
         return Failure(context.time_ms, reason=reason, is_late=is_late)

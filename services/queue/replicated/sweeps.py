@@ -1,8 +1,8 @@
-"""Commands that go through a whole queue in bounded steps: redrive, purge, delete.
+"""Applies the commands that process a whole queue in limited steps (sweeps): redrive, purge and delete.
 
-The rule: one entry does as much as it may and says how far it came, and the route proposes the next with that. Only
-messages with an id below `before_id` are meant, which the first entry fixed: what is put in while a sweep is under
-way stays. Nothing is remembered between two entries, so a sweep that nobody goes on with is simply not finished.
+Each entry does one step and returns its progress, and the operation proposes the next step with that progress. The
+first entry fixes `before_id`, so messages that are enqueued during the sweep are not affected. The state machine
+keeps nothing between steps. If the caller stops, the sweep stays unfinished.
 """
 
 from itertools import islice, takewhile
@@ -24,14 +24,14 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 
-#: So many messages that are only looked at cost as much as one thing of a turn's work.
+#: Number of scanned messages that count as one unit of work for `context.spend`.
 LOOKED_AT_PER_WORK = 8
 
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 
 
 def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answer:
-    """Dead letters go to the back as if they were new, by rising id. `more`: some are left for the next entry."""
+    """Requeues dead letters at the end of the queue, in id order. The result has `more` if another step is needed."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
@@ -39,7 +39,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     ttl_ms = queue.settings.message_ttl_ms
     ids = [each for each in sorted(set(command.ids)) if each in queue.dead] if command.ids else queue.dead
     moved = list(islice(takewhile(before_id.__gt__, ids), _most(context)))
-    #: Of those in a group consumers hear when they come into line.
+    #: Number of messages without a message group. The others are announced when they become active.
     alone = 0
     for message_id in moved:
         dead = store.messages.get(message_id)
@@ -63,7 +63,7 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
 
 
 def purge(store: QueueStore, context: ApplyContext, command: Purge) -> Answer:
-    """Drop messages in the states that are named."""
+    """Runs one step of a purge."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
@@ -74,8 +74,11 @@ def purge(store: QueueStore, context: ApplyContext, command: Purge) -> Answer:
 
 
 def delete(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
-    """Drop everything, then the queue. What is with consumers is looked at by the first entry only: a delivery while
-    the queue is being deleted does not stop that. Messages that were put in meanwhile are a new queue's."""
+    """Runs one step of a delete. The last step deletes the queue.
+
+    Only the first step checks for messages in flight, so a later delivery does not stop the delete. Messages that
+    were enqueued in the meantime remain, in a queue with default settings.
+    """
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
@@ -103,8 +106,8 @@ def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
 def _drop(
     store: QueueStore, context: ApplyContext, queue: Queue, states: frozenset[int], before_id: int, after_id: int
 ) -> Answer:
-    """One step: the oldest dead letters, the others by a walk over the table of all messages. `after_id` is how
-    far that walk came."""
+    """Drops the oldest dead letters, and then scans the table of all messages from `after_id` for the other states.
+    """
     dropped, most = 0, _most(context)
     if DEAD in states:
         while _has_dead(queue, before_id) and dropped < most:
@@ -136,17 +139,17 @@ def _drop(
 
 
 def _most(context: ApplyContext) -> int:
-    """How many messages the entry may move or drop."""
+    """Returns the maximum number of messages that this entry may move or drop."""
     return SWEEP_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else min(SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX)
 
 
 def _has_dead(queue: Queue, before_id: int) -> bool:
-    """Whether there is a dead letter with a lower id."""
+    """Returns True if the queue has a dead letter with an id below `before_id`."""
     oldest = queue.dead.first()
     return oldest is not None and oldest < before_id
 
 
 def _count(queue: Queue, states: frozenset[int]) -> int:
-    """Messages of the queue in these states, dead letters aside."""
+    """Returns the number of messages in these states, not counting dead letters."""
     sizes = {READY: queue.ready, DELAYED: len(queue.delayed), IN_FLIGHT: len(queue.in_flight)}
     return sum(size for state, size in sizes.items() if state in states)

@@ -1,4 +1,4 @@
-"""What is answered about schedules."""
+"""Response structs of the schedule operations."""
 
 from msgspec import Raw, Struct
 
@@ -9,19 +9,19 @@ from mufakat_server.services.queue.schedules.state import Outcome
 
 
 class Scheduled(Answer, kw_only=True):
-    """When the next message comes, as the clock there shows it."""
+    """`next_due` is the time of the next message, in the time zone of the schedule."""
 
     next_due: Moment | None
 
 
 class Unscheduled(Answer, kw_only=True):
-    """`deleted` is false where there was no such schedule."""
+    """`deleted` is false if the schedule did not exist."""
 
     deleted: bool
 
 
 class Schedule(Struct, kw_only=True):
-    """As it was said, and how it stands."""
+    """The definition and the status of a schedule."""
 
     name: str
     queue: str
@@ -31,20 +31,20 @@ class Schedule(Struct, kw_only=True):
     ttl: float | None
     cron: str | None
     zone: str
-    #: Seconds.
+    #: Interval in seconds.
     every: float | None
     missed: Missed
     next_due: Moment | None
-    #: The last due time that came, and what became of it. `refused`: the queue has no room, and it is tried again.
+    #: The last due time and its outcome. `refused` means that the queue is full and the leader will retry.
     last_due: Moment | None
     last_outcome: Outcome | None
-    #: Messages that were put in, and due times for which there was no room at first.
+    #: Number of enqueued messages, and of due times whose first attempt found the queue full.
     fired_total: int
     refused_total: int
 
 
 class Schedules(Answer, kw_only=True):
-    """Schedules by name; `next` is the `after` of the next page, null at the end."""
+    """The schedules, sorted by name. Pass `next` as `after` to get the next page; it is null on the last page."""
 
     schedules: list[Schedule]
     next: str | None

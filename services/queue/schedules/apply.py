@@ -1,7 +1,7 @@
-"""What the commands of schedules do.
+"""Applies the schedule commands to the replicated state.
 
-The rule: a change of a schedule gives it a new revision, and a firing is such a change. So what two leaders worked
-out for one due time counts once, whoever says it first.
+Every change of a schedule, including a firing, gives it a new revision. A firing applies only to the revision for
+which it was computed. If two leaders fire the same due time, only the first has an effect.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ Answer = dict[str, Any]
 
 
 def schedule(store: QueueStore, room: Room, context: ApplyContext, command: Schedule) -> Answer:
-    """A schedule that is said again as it is stays as it is. Where only its message changes, its times go on."""
+    """Creates or replaces a schedule. If its timing is unchanged, the schedule keeps its progress."""
     schedules = store.schedules
     before = schedules.get(command.name)
     if before is not None and _times(before.said) == _times(command):
@@ -38,7 +38,7 @@ def schedule(store: QueueStore, room: Room, context: ApplyContext, command: Sche
 
 
 def _times(said: Schedule) -> tuple[str, str, int]:
-    """What says when it is due."""
+    """Returns the fields that determine the due times."""
     return said.cron, said.zone, said.every_ms
 
 
@@ -60,7 +60,8 @@ def unschedule(store: QueueStore, room: Room, context: ApplyContext, command: Un
 
 
 def fire(store: QueueStore, room: Room, context: ApplyContext, command: Fire) -> Answer:
-    """Put in a message for each due time, and remember that. Where there is no room, the time stays open."""
+    """Enqueues a message for each due time and records the progress. If the queue is full, the time is retried
+    later."""
     schedules = store.schedules
     for row in command.firings:
         firing = Firing(*row)
@@ -93,7 +94,6 @@ def _fired(
     return Scheduled(said, revision, firing.settled_ms, firing.next_ms, last_ms, outcome, fired, refused)
 
 
-#: What each command does.
 HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
     Schedule: schedule,
     Unschedule: unschedule,

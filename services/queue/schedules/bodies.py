@@ -1,4 +1,4 @@
-"""The requests about schedules as structs, and the commands that they become."""
+"""Request structs of the schedule operations, and their conversion to commands."""
 
 from typing import Annotated, ClassVar
 
@@ -12,7 +12,7 @@ from mufakat_server.services.queue.replicated.limits import DELAY_MS_MAX
 from mufakat_server.services.queue.schedules.commands import Missed, Schedule
 from mufakat_server.services.queue.schedules.due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
 
-#: Schedules in one page.
+#: Maximum number of schedules in one page.
 PAGE_MAX = 100
 EVERY_S_MIN = 1
 
@@ -21,7 +21,7 @@ Every = Annotated[float, Meta(ge=EVERY_S_MIN, le=DELAY_MS_MAX / 1000)]
 
 
 class ScheduleBody(Struct, forbid_unknown_fields=True):
-    """A message as in a push, and when it is to be put in."""
+    """A message, as in a push, and the times at which it is enqueued."""
 
     ONE_OF: ClassVar = (("cron", "every"),)
 
@@ -54,7 +54,7 @@ class SchedulesQuery(Struct, forbid_unknown_fields=True):
 
 
 def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_bytes_max: int) -> Schedule:
-    """Raises ApiError 400 naming the field, 413."""
+    """Builds a `Schedule`. Raises ApiError 400 for an invalid field and 413 for a payload that is too large."""
     for field, name in (("name", body.name), ("queue", body.queue)):
         check_name(name, field, name_bytes_max)
         check_spelling(name, field)
@@ -72,7 +72,7 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
 
 def _first_of(said: Schedule) -> int:
     try:
-        # An interval has no use for its zone, but shows its times there.
+        # Validate the zone even for an interval, because responses show the due times in that zone.
         moment_of(said.since_ms, said.zone)
         first_ms = due_times_of(said).after(said.since_ms)
     except BadCron as error:

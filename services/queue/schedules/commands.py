@@ -1,42 +1,42 @@
-"""What can be said of schedules: messages that are put in again and again. Pure data: the meaning is in `firing`, the
-rules are those of `commands`.
+"""Log commands for schedules, which enqueue a message repeatedly. The rules of `services.queue.replicated.commands`
+apply.
 
-The machine knows neither zones nor cron expressions, and cluster time is not the time of day. So whoever proposes
-works out the times, by the wall clock, in milliseconds since 1970.
+The state machine does not evaluate time zones or cron expressions, and cluster time is not the time of day. So the
+proposing node computes all due times from its wall clock, as Unix time in milliseconds.
 """
 
 from typing import ClassVar, Literal, NamedTuple
 
 from msgspec import Struct
 
-#: Which of the due times have a message that passed while nobody could put one in.
+#: Selects the missed due times that still produce a message, for example after an outage.
 Missed = Literal["none", "last", "all"]
 
 
 class Schedule(Struct, frozen=True):
-    """Put a message in at each due time. It takes the place of the schedule of that name."""
+    """Creates a schedule, or replaces the schedule with the same name."""
 
     OP: ClassVar[str] = "schedule"
     SINCE: ClassVar[int] = 7
     name: str
-    #: These are the fields of an `Enqueue`.
+    #: The fields of the message; see `Enqueue`.
     queue: str
     payload: bytes
     priority: int
     delay_ms: int
     ttl_ms: int
-    #: When it is due: a cron expression in a zone, or an interval. The machine only keeps them.
+    #: The timing: a cron expression in a time zone, or an interval. The state machine only stores these fields.
     cron: str
     zone: str
     every_ms: int
     missed: Missed
-    #: Due times are later than this, and that is the first of them.
+    #: The start of the schedule, and the first due time after the start.
     since_ms: int
     next_ms: int
 
 
 class Unschedule(Struct, frozen=True):
-    """Forget a schedule. The messages that it put in stay."""
+    """Deletes a schedule. Messages that it has already enqueued remain."""
 
     OP: ClassVar[str] = "unschedule"
     SINCE: ClassVar[int] = 7
@@ -44,27 +44,27 @@ class Unschedule(Struct, frozen=True):
 
 
 class Firing(NamedTuple):
-    """What has come for one schedule."""
+    """The due times that one schedule has reached, and its new progress."""
 
     name: str
-    #: Of the schedule for which this was worked out. It is another one after each change, this one included.
+    #: The revision for which this firing was computed. The firing is ignored if the schedule has changed since.
     revision: int
-    #: The due times that have a message now, oldest first.
+    #: The due times that produce a message now, oldest first.
     due: tuple[int, ...]
-    #: The last of the times that were missed and have none; 0: there are none.
+    #: The last missed due time that produces no message, or 0.
     missed_ms: int
-    #: All times up to this one are settled then,
+    #: After this firing, all due times up to this time are settled (fired or skipped).
     settled_ms: int
-    #: and this is when to look at it next; 0: never.
+    #: The time at which the leader next checks the schedule. 0 means never.
     next_ms: int
 
 
 class Fire(Struct, frozen=True):
-    """Due times of schedules have come."""
+    """Fires the schedules that are due."""
 
     OP: ClassVar[str] = "fire"
     SINCE: ClassVar[int] = 7
-    #: The fields of a `Firing` each.
+    #: Each firing is decoded as a plain sequence of the `Firing` fields.
     firings: tuple[Firing, ...]
-    #: When to try again where there is no room for a message.
+    #: The time of the retry if a queue is full.
     again_ms: int

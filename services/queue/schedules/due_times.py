@@ -1,10 +1,10 @@
-"""When a schedule is due: by a cron expression in a time zone, or again and again after the same time.
+"""Computes the due times of a schedule, from a cron expression in a time zone or from a fixed interval.
 
-Expressions mean what they mean to Debian's cron, also in the two nights in which clocks change. What is due at a time
-that does not exist is due at once when the clock has gone forward. What is due at a time that comes twice is due the
-first time. Only what is due each hour or more often goes on by the hours that really pass.
+Expressions behave as in Debian's cron, also for daylight saving time. A skipped time is due right after the clock
+moves forward. A time that occurs twice is due only the first time. Schedules that run hourly or more often follow
+the time that really passes.
 
-All times are milliseconds since 1970.
+All times are Unix time in milliseconds.
 """
 
 from bisect import bisect_right
@@ -19,40 +19,40 @@ from cronsim import CronSim, CronSimError
 from mufakat_server.common.clock import Moment
 from mufakat_server.services.queue.schedules.commands import Schedule
 
-#: Longest text of an expression.
+#: Maximum length of an expression.
 CRON_MAX = 256
-#: Seconds are no field here, as in cron.
+#: As in cron, there is no field for seconds.
 CRON_FIELDS = 5
-#: Zones that are kept: reading one takes longer than using it.
+#: Number of cached time zones. Loading a zone takes longer than using it.
 ZONES_KEPT = 256
-#: Expressions that `SharedTimes` keeps, and the latest due times that each of them remembers.
+#: Number of expressions that `SharedTimes` caches, and number of cached due times per expression.
 EXPRESSIONS_KEPT, DUE_TIMES_KEPT = 1024, 8
 
 
 class BadTimes(ValueError):
-    """Nobody here can say when that is due."""
+    """This node cannot compute the due times of a schedule."""
 
 
 class BadCron(BadTimes):
-    """The text is no cron expression, or none that ever comes."""
+    """The cron expression is invalid or never matches."""
 
 
 class BadZone(BadTimes):
-    """There is no such time zone here."""
+    """This node does not know the time zone."""
 
 
 class DueTimes(Protocol):
     """The due times of one schedule."""
 
     def after(self, time_ms: int) -> int | None:
-        """The next one after this time; None where there is none."""
+        """Returns the first due time after `time_ms`, or None if there is none."""
 
     def back_from(self, time_ms: int) -> Iterator[int]:
-        """Those up to this time, the last of them first."""
+        """Yields the due times up to and including `time_ms`, newest first."""
 
 
 class Cron:
-    """Raises: BadCron, BadZone."""
+    """The due times of a cron expression. The constructor raises BadCron or BadZone."""
 
     def __init__(self, expression: str, zone: str) -> None:
         self._expression = expression
@@ -63,7 +63,7 @@ class Cron:
             CronSim(expression, moment_of(0, zone))
         except CronSimError as error:
             raise BadCron(str(error).lower()) from None
-        #: Some time, and all due times behind it up to the last one in here.
+        #: Cache: a start time, followed by the consecutive due times after it.
         self._known: list[int] = [0]
 
     def after(self, time_ms: int) -> int | None:
@@ -71,14 +71,14 @@ class Cron:
         if known[0] <= time_ms < known[-1]:
             return known[bisect_right(known, time_ms)]
         found = CronSim(self._expression, self._moment(time_ms))
-        # In the hour that comes twice the first search may find a time of the first one.
+        # In the repeated hour at the end of daylight saving time, the first result may be from the first pass.
         due_ms = next((each for each in map(_ms, found) if each > time_ms), None)
         if due_ms is not None:
             self._remember(time_ms, due_ms)
         return due_ms
 
     def _remember(self, time_ms: int, due_ms: int) -> None:
-        """Keep that `due_ms` is the next due time after `time_ms`."""
+        """Caches that `due_ms` is the first due time after `time_ms`."""
         known = self._known
         if time_ms == known[-1]:
             known.append(due_ms)
@@ -89,8 +89,8 @@ class Cron:
             self._known = [time_ms, due_ms]
 
     def back_from(self, time_ms: int) -> Iterator[int]:
-        # It looks for what is before a moment by the clock there. In an hour that comes again, that leaves out some
-        # of what was due in the first one: so it begins that much later.
+        # CronSim searches backwards in local time. In the second pass of a repeated hour, it would miss some due
+        # times of the first pass. So start the search later, by the length of the repeated period.
         before = self._moment(time_ms + 1_000)
         again_ms = _ms(before) - _ms(before.replace(fold=0))
         found = map(_ms, CronSim(self._expression, self._moment(time_ms + 1_000 + again_ms), reverse=True))
@@ -101,8 +101,10 @@ class Cron:
 
 
 class Every:
-    """Again and again after `every_ms`, so that `since_ms` is one of the times. There are some before it, too: a
-    clock that was ahead may have said it."""
+    """Due times at an interval of `every_ms`, aligned to `since_ms`.
+
+    There are also due times before `since_ms`, because that value may come from a clock that was ahead.
+    """
 
     def __init__(self, every_ms: int, since_ms: int) -> None:
         self._every_ms, self._since_ms = every_ms, since_ms
@@ -115,23 +117,23 @@ class Every:
 
 
 def due_times_of(said: Schedule) -> DueTimes:
-    """Raises: BadCron, BadZone."""
+    """Returns the due times of a schedule. Raises BadCron or BadZone."""
     return Cron(said.cron, said.zone) if said.cron else Every(said.every_ms, said.since_ms)
 
 
 class SharedTimes:
-    """The due times of many schedules. A search takes some 50 us, so those with the same expression share it."""
+    """Shares one `Cron` between schedules with the same expression and zone, because a search takes about 50 us."""
 
     def __init__(self) -> None:
         self._cron = lru_cache(EXPRESSIONS_KEPT)(Cron)
 
     def of(self, said: Schedule) -> DueTimes:
-        """Raises: BadCron, BadZone."""
+        """Returns the due times of a schedule. Raises BadCron or BadZone."""
         return self._cron(said.cron, said.zone) if said.cron else Every(said.every_ms, said.since_ms)
 
 
 def moment_of(time_ms: int, zone: str) -> Moment:
-    """As people there write it, to the second. Raises: BadZone."""
+    """Converts Unix milliseconds to a datetime in `zone`, rounded down to the second. Raises BadZone."""
     return Moment.fromtimestamp(time_ms // 1000, _zone(zone))
 
 
@@ -140,7 +142,7 @@ def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name)
     except (LookupError, ValueError, OSError):
-        # An OSError where the name is that of a folder, such as "Europe".
+        # OSError is raised if the name is a directory, such as "Europe".
         raise BadZone(f"there is no time zone `{name}`") from None
 
 

@@ -1,4 +1,4 @@
-"""What can be asked about schedules: messages that are put in again and again."""
+"""API operations for schedules, which enqueue a message repeatedly."""
 
 from msgspec import Raw
 
@@ -21,10 +21,10 @@ _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 
 
 @queue.answers("queue.schedule", post("/queue/schedule"), refuses=(*WRITE, *LATER), example=_WEEKLY)
 async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept:
-    """Put a message in again and again.
+    """Enqueue a message on a schedule.
 
-    It takes the place of the schedule of that name. Where that is due at the same times, they go on; to say the same
-    again changes nothing.
+    This replaces the schedule with the same name. If the timing is the same, the due times continue unchanged. An
+    identical request changes nothing.
     """
     settings = call.context.settings
     command = bodies.schedule_of(
@@ -43,9 +43,9 @@ async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept
     "queue.unschedule", post("/queue/unschedule"), refuses=(*WRITE, *LATER), example={"name": "report"}
 )
 async def unschedule(call: Call, body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
-    """End a schedule.
+    """Delete a schedule.
 
-    Messages that it has put in stay.
+    Messages that it has already enqueued remain.
     """
     check_name(body.name, "name", call.context.settings.name_bytes_max, is_new=False)
     return done_of(await call.replicate(Unschedule(body.name)), Unscheduled)
@@ -87,11 +87,11 @@ def _shown(known: Known) -> Schedule:
 
 
 def _moment(time_ms: int, zone: str) -> Moment | None:
-    """None for 0, which is no time."""
+    """Converts a time to a datetime in `zone`. Returns None for 0."""
     if not time_ms:
         return None
     try:
         return moment_of(time_ms, zone)
     except BadZone:
-        # This node's zones are older than those of who was asked for the schedule.
+        # This node has an older time zone database than the node that accepted the schedule.
         return moment_of(time_ms, "UTC")

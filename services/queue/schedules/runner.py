@@ -1,11 +1,11 @@
-"""The leader's part of schedules: it waits for due times by the wall clock, and says in the log which have come.
+"""The leader tasks that fire schedules when the wall clock reaches their due times.
 
-The rule: nothing that counts is remembered here. What is settled stands in the replicated schedules. So a new leader
-goes on from there, and what two leaders say of one due time counts once.
+A due time is *settled* once it was fired or skipped. That progress is in the replicated state, so a new leader
+continues where the old leader stopped.
 
-Clocks differ, and people set them. Where a clock goes forward, the times between are missed ones. Where it goes back,
-schedules wait until it has come so far again, so that nothing fires twice. Where it goes back further than
-`CLOCK_WRONG_MS`, it was wrong before, and they go on from now.
+If the wall clock jumps forward, the skipped due times count as missed. If it jumps back, schedules wait until it
+catches up, so that nothing fires twice. After a jump back of more than `CLOCK_WRONG_MS`, the earlier time is
+assumed to be wrong, and schedules continue from the new time.
 """
 
 import asyncio
@@ -24,44 +24,48 @@ from mufakat_server.services.queue.schedules.due_times import BadTimes, DueTimes
 from mufakat_server.services.queue.schedules.state import Scheduled
 from mufakat_server.services.replicated.envelope import propose
 
-#: A due time that is older counts as missed: an election takes seconds, and most restarts do.
+#: A due time that is older than this counts as missed. Elections and most restarts take only seconds.
 MISSED_AFTER_MS = 60_000
-#: Missed times that are made up for at one time, where all are to be: the last ones.
+#: With `missed="all"`, at most this many of the most recent missed times produce a message.
 MADE_UP_MAX = 1_000
-#: When to try again where a queue has no room, or this node cannot say when a schedule is due.
+#: Retry delay if a queue is full or this node cannot compute the due times.
 AGAIN_MS = 10_000
-#: Where a schedule is settled so far ahead of the clock, that was done by a wrong one. Intervals know no time of day:
-#: they would only be silent for so long.
+#: If a schedule is settled this far ahead of the clock, an earlier clock was wrong. The limit is lower for
+#: intervals: they are not tied to a time of day, so waiting would only pause them.
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
-#: A clock that moves so far against the one of the leases was set.
+#: If the wall clock shifts by more than this against the lease clock, the wall clock was set.
 CLOCK_SET_MS = 1_000
-#: How often the leader looks at its clocks, and others whether they lead by now.
+#: Interval at which the leader reads its clocks and other nodes check for leadership.
 LOOK_S = 0.5
-#: Schedules that one entry fires, and messages that it puts in: some milliseconds each.
+#: Maximum number of schedules and of messages per entry. Each limit corresponds to a few milliseconds.
 FIRED_MAX, MESSAGES_MAX = 250, 500
-#: Entries that are on their way into the log at one time.
+#: Maximum number of concurrent proposals.
 UNDER_WAY_MAX = 4
-#: Schedules that are gone over at one time, and the pause behind them.
+#: Number of schedules in one batch of a review, and the pause after each batch.
 REVIEWED_MAX, REVIEW_PAUSE_S = 250, 0.01
 
 log = SparseLog(get_logger("services.queue.node.firing"))
 
 
 async def keep_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Runs as long as the node does."""
+    """Fires and reviews schedules while this node is the leader. Runs until the node stops."""
     await asyncio.gather(fire_schedules(context, node), review_schedules(context, node))
 
 
 class Keeping:
-    """Since when this node has fired the schedules without a break. What became due since then was not missed: if it
-    has no message yet, the node was busy."""
+    """Tracks since when this node has been firing schedules without interruption.
+
+    A due time in that period never counts as missed. If it has no message yet, the node was only busy.
+    """
 
     def __init__(self) -> None:
         self._since_ms = self._seen_ms = self._ahead_ms = 0
 
     def since(self, now_ms: int, clock_ms: int) -> int:
-        """To be called again and again by a node that leads. `now_ms` is of the wall clock, `clock_ms` of the one of
-        the leases, which nobody sets."""
+        """Returns the start of the uninterrupted period. The leader must call this regularly.
+
+        `now_ms` is the wall clock. `clock_ms` is the lease clock, which cannot be set.
+        """
         ahead_ms = now_ms - clock_ms
         if now_ms - self._seen_ms > MISSED_AFTER_MS or abs(ahead_ms - self._ahead_ms) > CLOCK_SET_MS:
             self._since_ms = now_ms
@@ -70,7 +74,7 @@ class Keeping:
 
 
 async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Wait for the next due time, and look at the clock on the way."""
+    """Fires schedules when they are due. Sleeps at most `LOOK_S`, because the wall clock can jump."""
     keeping, times = Keeping(), SharedTimes()
     while True:
         now_ms, next_ms = context.environment.wall_ms(), None
@@ -82,20 +86,22 @@ async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
         else:
             keeping = Keeping()
         until_s = LOOK_S if next_ms is None else (next_ms - now_ms) / 1000
-        # What is due still could not be proposed just now.
+        # If `until_s` is not positive, the proposal has failed. Pause before the retry.
         await asyncio.sleep(min(until_s, LOOK_S) if until_s > 0 else LOOK_S)
 
 
 async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTimes) -> bool:
-    """Say in the log what has come, `UNDER_WAY_MAX` entries at a time: each takes as long as the disks do. Returns
-    whether one of them was carried out."""
+    """Proposes firings for the schedules that are due. Returns True if at least one proposal succeeded.
+
+    Up to `UNDER_WAY_MAX` entries are proposed concurrently, because each entry waits for the disks.
+    """
     due = [*islice(store_of(node).schedules.due(now_ms), UNDER_WAY_MAX * FIRED_MAX)]
     under_way: list[asyncio.Task[bool]] = []
     while due and len(under_way) < UNDER_WAY_MAX:
         firings = tuple([each async for each in in_slices(what_has_come(due, now_ms, since_ms, times))])
         del due[: len(firings)]
         under_way.append(asyncio.create_task(_is_done(node, Fire(firings, now_ms + AGAIN_MS))))
-        # Others run between two entries.
+        # Let other tasks run between two entries.
         await asyncio.sleep(0)
     return any(await asyncio.gather(*under_way))
 
@@ -110,7 +116,7 @@ async def _is_done(node: RaftNode, command: Fire) -> bool:
 def what_has_come(
     due: Iterable[Scheduled], now_ms: int, since_ms: int, times: SharedTimes
 ) -> Iterator[Firing]:
-    """What one entry says of the first of these schedules. `since_ms`: see `Keeping`."""
+    """Yields firings for as many of these schedules as fit into one entry. `since_ms` comes from `Keeping.since`."""
     left = MESSAGES_MAX
     for schedule in islice(due, FIRED_MAX):
         firing = _firing_of(schedule, now_ms, since_ms, times, left)
@@ -121,15 +127,15 @@ def what_has_come(
 
 
 def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTimes, most: int) -> Firing:
-    """At most so many messages. If more are due, the schedule is due again at once."""
+    """Returns a firing with at most `most` messages. If more are due, the schedule is due again immediately."""
     said, settled_ms = schedule.said, max(schedule.settled_ms, now_ms)
     try:
         due_times = times.of(said)
     except BadTimes as error:
-        # Whoever took it knew more: a newer release, or newer time zones.
+        # The node that accepted the schedule had a newer release or a newer time zone database.
         log.warning("schedule waits: this node cannot say when it is due", schedule=said.name, error=str(error))
         return Firing(said.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + AGAIN_MS)
-    # Counted from when this node would have looked at the schedule if it had had nothing else to do.
+    # Count from the time at which an idle leader would have checked the schedule, so that a backlog is not missed.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
     missed = _missed(schedule, due_times, missed_ms)
     due = [*islice(_following(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
@@ -146,8 +152,7 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
 
 
 def _missed(schedule: Scheduled, times: DueTimes, until_ms: int) -> list[int]:
-    """The last due times up to `until_ms` that are not settled, as many as may be made up for, the last of them
-    first."""
+    """Returns the unsettled due times up to `until_ms`, newest first, as many as the `missed` policy can use."""
     first = times.after(schedule.settled_ms)
     if first is None or first > until_ms:
         return []
@@ -156,7 +161,7 @@ def _missed(schedule: Scheduled, times: DueTimes, until_ms: int) -> list[int]:
 
 
 def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
-    """The due times between these, the first of them first."""
+    """Yields the due times after `after_ms` and up to `until_ms`, oldest first."""
     due_ms = times.after(after_ms)
     while due_ms is not None and due_ms <= until_ms:
         yield due_ms
@@ -164,8 +169,10 @@ def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
 
 
 async def review_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Once this node leads, and when its clock was set, work out anew when schedules are next. Whoever did that
-    before may have had another clock, or other rules for a zone."""
+    """Recomputes the next due time of all schedules when this node becomes the leader or its wall clock is set.
+
+    The stored times may come from a different clock or from different time zone rules.
+    """
     known_ms: int | None = None
     while True:
         ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()
@@ -189,7 +196,7 @@ async def _review_all(context: NodeContext, node: RaftNode) -> None:
 
 
 def put_right(schedule: Scheduled, now_ms: int, times: SharedTimes) -> Firing | None:
-    """None: it is right."""
+    """Returns a firing without messages that corrects the times of a schedule, or None if they are correct."""
     wrong_ms = CLOCK_WRONG_FOR_INTERVALS_MS if schedule.said.every_ms else CLOCK_WRONG_MS
     settled_ms = now_ms if schedule.settled_ms > now_ms + wrong_ms else schedule.settled_ms
     with suppress(BadTimes):

@@ -1,7 +1,7 @@
-"""The schedules of the group: what each puts in, and how far its times are settled.
+"""Replicated state of the schedules: their definitions and their progress.
 
-The rule: a due time is settled once it has its message, or was passed over. Whoever leads goes on behind the settled
-ones. So what is known here is all that a new leader needs.
+A due time is *settled* once it was fired or skipped. A new leader needs only this state: it continues after the
+last settled time.
 """
 
 from collections.abc import Iterator
@@ -14,30 +14,30 @@ from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.schedules.commands import Schedule
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: Schedules of the group, and their bytes.
+#: Limits for the number and the total size of the schedules.
 SCHEDULES_MAX = 100_000
 SCHEDULES_BYTES_MAX = 128 << 20
-#: Bytes that one takes beside its texts and its payload. Measured.
+#: Measured bytes per schedule, in addition to its strings and its payload.
 SCHEDULE_OVERHEAD_BYTES = 850
 
-#: What became of the last due time.
+#: The outcome of the last due time.
 Outcome = Literal["fired", "missed", "refused"]
 
 
 class Scheduled(Struct, frozen=True):
-    """One schedule; the order of the fields is in snapshots, new ones go to the end."""
+    """The state of one schedule. Snapshots store the fields in this order, so add new fields at the end."""
 
     said: Schedule
-    #: Names this state of it, and no other one that there ever was.
+    #: Identifies this version of the schedule. A revision is never reused.
     revision: int
-    #: All due times up to this one are settled.
+    #: All due times up to this time are settled.
     settled_ms: int
-    #: When the leader is to look at it next; 0: never.
+    #: The time at which the leader next checks the schedule. 0 means never.
     next_ms: int
-    #: The last due time that came, and what became of it; 0 and None before the first.
+    #: The last due time and its outcome. They are 0 and None before the first due time.
     last_ms: int = 0
     outcome: Outcome | None = None
-    #: Messages that were put in, and due times at which there was no room for one.
+    #: Number of enqueued messages, and of due times that found the queue full.
     fired: int = 0
     refused: int = 0
 
@@ -49,7 +49,7 @@ class Scheduled(Struct, frozen=True):
 
 
 class Schedules:
-    """All schedules, by name and by the time at which they are next."""
+    """All schedules, indexed by name and by `next_ms`."""
 
     __slots__ = ("_by_name", "_last_revision", "_names", "_next", "bytes")
 
@@ -57,10 +57,10 @@ class Schedules:
         #: In order of creation.
         self._by_name: dict[str, Scheduled] = {}
         self._names: SortedSet[str] = SortedSet()
-        #: `(next_ms, name)` of those that have a next time.
+        #: `(next_ms, name)` of each schedule whose `next_ms` is not 0.
         self._next: SortedSet[tuple[int, str]] = SortedSet()
         self._last_revision = 0
-        #: What they count for against `SCHEDULES_BYTES_MAX`.
+        #: The size that counts towards `SCHEDULES_BYTES_MAX`.
         self.bytes = 0
 
     def __len__(self) -> int:
@@ -70,12 +70,11 @@ class Schedules:
         return self._by_name.get(name)
 
     def new_revision(self) -> int:
-        """A number that no schedule had before."""
         self._last_revision += 1
         return self._last_revision
 
     def put(self, schedule: Scheduled) -> None:
-        """It takes the place of the one of its name."""
+        """Adds a schedule, or replaces the schedule with the same name."""
         name = schedule.said.name
         before = self._by_name.get(name)
         if before is None:
@@ -85,14 +84,14 @@ class Schedules:
             if before.next_ms:
                 self._next.remove((before.next_ms, name))
             if before.said is not schedule.said:
-                # Else only its times have changed: most calls are of schedules that fire.
+                # Most calls come from a firing, which keeps the definition and so the size.
                 self.bytes += schedule.counted_bytes - before.counted_bytes
         self._by_name[name] = schedule
         if schedule.next_ms:
             self._next.add((schedule.next_ms, name))
 
     def remove(self, name: str) -> bool:
-        """Whether it was there."""
+        """Removes a schedule. Returns False if it did not exist."""
         schedule = self._by_name.pop(name, None)
         if schedule is None:
             return False
@@ -103,26 +102,29 @@ class Schedules:
         return True
 
     def next_ms(self) -> int | None:
-        """When the first of them is next; None where none is."""
+        """Returns the earliest `next_ms` of all schedules, or None."""
         first = self._next.first()
         return None if first is None else first[0]
 
     def due(self, now_ms: int) -> Iterator[Scheduled]:
-        """Those that are next by now, the first of them first. Nothing may be changed meanwhile."""
+        """Yields the schedules that are due at `now_ms`, earliest first. Do not change any during the iteration."""
         for next_ms, name in self._next:
             if next_ms > now_ms:
                 return
             yield self._by_name[name]
 
     def named(self, prefix: str, after: str) -> Iterator[Scheduled]:
-        """By name, from behind `after`. Nothing may be changed meanwhile."""
+        """Yields the schedules with this prefix that follow `after`, by name. Do not change any during the
+        iteration."""
         return (self._by_name[name] for name in self._names.begins_with(prefix, after))
 
     # Snapshots
 
     def records(self) -> Iterator[list[Any]]:
-        """`["schedules", last revision]` and `["schedule", fields of Scheduled...]` for each, as they are at the time
-        of the call. A group that never had one has no record."""
+        """Returns a point-in-time copy as snapshot records, or no records if there never was a schedule.
+
+        The records are `["schedules", last revision]`, and then `["schedule", fields...]` for each schedule.
+        """
         if not self._last_revision:
             return iter(())
         return self._records(self._last_revision, list(self._by_name.values()))
@@ -135,7 +137,7 @@ class Schedules:
             yield ["schedule", astuple(said), *fields]
 
     def reinstate(self, record: list[Any]) -> None:
-        """Take back what `records` gave."""
+        """Restores one snapshot record from `records`."""
         match record:
             case ["schedules", last_revision]:
                 self._last_revision = last_revision
