@@ -1,1 +1,1 @@
-"""The building blocks of operations: calls, answers and errors. This package does not depend on HTTP."""
+"""The building blocks of operations: calls, responses and errors. This package does not depend on HTTP."""

@@ -1,9 +1,8 @@
-"""Answers that many operations give, and how a machine's answer becomes one.
+"""Defines the base classes of responses, and converts state machine results to responses.
 
-The rule of the file: every answer has `ok`. With `ok` false it is an outcome that an operation is made to have,
-such as a lock that is held, and has a `reason`; it travels with 200. Trouble is no answer but a refusal
-(`services.api.errors`). A field that is `UNSET` is not sent. A field that an answer is given later has a
-default: an answer that was kept before an upgrade is given again after it.
+Every response has the field `ok`. An expected negative outcome, such as a lock that is in use, has `ok` false, a
+`reason` and status 200. Errors are raised instead (`services.api.errors`). Fields that are `UNSET` are not sent. A
+new field needs a default, because a response that was stored before an upgrade can be replayed after it.
 """
 
 from typing import Any, TypeVar
@@ -13,20 +12,20 @@ from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.services.api.errors import REFUSALS, refused
 
-#: What a refusal says that is told again.
+#: The `detail` of a replayed negative response.
 REPLAYED_REFUSAL = "This Idempotency-Key was refused before, and so it stays; use a new key to ask anew."
 
 
 class Answer(Struct, kw_only=True):
-    """It was done."""
+    """The operation succeeded."""
 
     ok: bool = True
-    #: True: this is what the same `Idempotency-Key` was answered before, and what holds of it now.
+    #: True if this is the stored response for the same `Idempotency-Key`, updated to the current state.
     replayed: bool | UnsetType = UNSET
 
 
 class NotDone(Struct, kw_only=True):
-    """It was not done, for a reason that is no trouble."""
+    """The operation had no effect. This is an expected outcome and not an error."""
 
     ok: bool = False
     reason: str
@@ -35,7 +34,7 @@ class NotDone(Struct, kw_only=True):
 
 
 class NotKept(Answer, kw_only=True):
-    """It was done under this `Idempotency-Key`, and the answer was too long to be kept."""
+    """An earlier request with this `Idempotency-Key` succeeded, but its response was too large to store."""
 
     answer: str
 
@@ -45,11 +44,7 @@ Failed = TypeVar("Failed")
 
 
 def to_answer(result: dict[str, Any], done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
-    """The machine's answer as one of these.
-
-    Raises:
-        ApiError: it is a refusal.
-    """
+    """Converts a state machine result to `done` or `failed`. Raises `ApiError` if the result is an error."""
     if result["ok"]:
         return done_of(result, done)
     check(result)
@@ -59,11 +54,7 @@ def to_answer(result: dict[str, Any], done: type[Done], failed: type[Failed]) ->
 
 
 def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
-    """The answer of a machine that has no outcome but to do it.
-
-    Raises:
-        ApiError: it is a refusal.
-    """
+    """Converts the result of a command that has no negative outcome. Raises `ApiError` if the result is an error."""
     if not result["ok"]:
         check(result)
         raise AssertionError(f"an outcome that nobody foresaw: {result}")
@@ -73,7 +64,7 @@ def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
 
 
 def check(result: dict[str, Any]) -> None:
-    """Raises: ApiError, where the machine's answer is a refusal."""
+    """Raises `ApiError` if the `reason` of a state machine result is in `REFUSALS`."""
     reason = result.get("reason")
     if reason in REFUSALS:
         facts = {name: value for name, value in result.items() if name not in ("ok", "reason", "detail")}

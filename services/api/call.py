@@ -1,16 +1,15 @@
-"""One request as an operation sees it: who asks at which node, under which key, and what to do if they go away.
+"""Defines `Call`, the view that an operation has of one request, independent of the protocol.
 
     result = await call.replicate(Release(...))
     machine = await call.linearizable()
 
-An operation does one of four things, and each says what happens when its caller vanishes in any await:
+Each protocol has a subclass (see `services.http`). If the client disconnects, the operation's coroutine is
+cancelled. The effect depends on what the operation is doing:
 
-    replicate      the command goes on, whoever waits for it
-    linearizable   a read of what is replicated; nothing is left behind
-    wait           the service's own (`services/*/node/`): the wait is withdrawn, until that is known
-    a local hit    no await at all
-
-Subclasses say how a caller speaks to the node (`services.http`). If it goes away, the coroutine is cancelled.
+    replicate      the command continues without the client
+    linearizable   the read ends and leaves nothing behind
+    a wait         the service cancels the wait, and retries until that is confirmed (`services/*/local/`)
+    a cache hit    cannot be cancelled, because it never awaits
 """
 
 import re
@@ -26,89 +25,83 @@ if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
     from mufakat_server.services.node.context import NodeContext
 
-#: Events that a caller may let come at one time.
+#: Maximum credit: the number of events that a client allows the node to send ahead.
 CREDIT_MAX = 1_000_000
 
 _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 
 
 class Call(ABC):
-    """See the module."""
+    """One request: its client, its idempotency key, and access to the Raft groups of this node."""
 
     __slots__ = ("context", "group", "on_undelivered", "undo")
 
-    #: Whether the caller stays connected when this call has ended.
+    #: True if the client stays connected after this call has ended.
     stays_connected: ClassVar[bool] = False
 
     def __init__(self, context: "NodeContext", group: str) -> None:
         self.context = context
-        #: The group of the operation that is asked; empty where every node has it.
+        #: The Raft group of the operation. Empty for an operation that every node serves.
         self.group = group
-        #: To be called where the answer does not reach its caller; None where that matters to nobody.
+        #: Called if the response cannot be delivered. None if there is nothing to undo.
         self.undo: Callable[[], None] | None = None
-        #: Told the answer to a command without an idempotency key that comes when this call has been cancelled.
+        #: Receives the result of a command without an idempotency key if it arrives after this call was cancelled.
         self.on_undelivered: Callable[[dict[str, Any]], None] | None = None
 
     @property
     @abstractmethod
     def given_key(self) -> str | None:
-        """What was given as idempotency key, whatever it is."""
+        """The idempotency key as the client sent it, not validated."""
 
     @property
     @abstractmethod
     def role(self) -> str | None:
-        """The role of the caller's token; None where there is none, or tokens are not in use."""
+        """The role of the client's access token. None if the client has no token or tokens are disabled."""
 
     @property
     @abstractmethod
     def asked_from(self) -> str | None:
-        """The address of the caller."""
+        """The address of the client."""
 
     @property
     def accept(self) -> str:
-        """Media types that the caller would rather have, as in an `Accept` header; empty: it did not say."""
+        """The media types that the client prefers, as in an `Accept` header. Empty if it has no preference."""
         return ""
 
     @abstractmethod
     def has_gone(self) -> bool:
-        """Whether the caller is known to have gone, also where the event loop has not come to hear of it."""
+        """Returns True if the client has disconnected, even if the event loop has not noticed that yet."""
 
     def is_behind_others(self) -> bool:
-        """Whether earlier commands of the caller wait for their turn to go into the log."""
+        """Returns True if earlier commands of this client are still waiting to be proposed."""
         return False
 
     async def wait_credit(self) -> int:
-        """How many events the caller lets come now, one at least. For an operation that goes on and must not take
-        more than it can tell."""
+        """Waits until the client accepts more events, and returns how many (at least 1). A streaming operation
+        calls this so that it does not take more items than it can send."""
         return CREDIT_MAX
 
     @property
     def kept_for_caller(self) -> dict[type, Any]:
-        """What operations keep of the caller for as long as it is connected, by class. By HTTP nobody is."""
+        """State that operations keep for the lifetime of the connection, by class. Plain HTTP keeps nothing."""
         return {}
 
     def when_gone(self, do: Callable[[], None]) -> None:
-        """Call `do` once the caller has gone, also where this call has ended by then.
+        """Registers `do` to run when the client disconnects, even if this call has ended by then.
 
         Raises:
-            ApiError: nobody knows when this one goes.
+            ApiError: the protocol has no lasting connection.
         """
         raise bad_request("Only a stream can ask this.")
 
     def check_own_hand(self) -> None:
-        """To be called by a GET that has an effect: a foreign page can make a visitor's browser ask it.
-
-        Raises:
-            ApiError: 403.
-        """
+        """Raises `ApiError` (403) if a browser sent this GET on behalf of another site. Every GET that has side
+        effects must call this, because any web page can make a visitor's browser send a GET."""
         return None
 
     @property
     def idempotency_key(self) -> str | None:
-        """The key under which this request may be sent again; None where it has none.
-
-        Raises:
-            ApiError: 400, it is not one.
+        """The validated idempotency key, or None if the request has none. Raises `ApiError` (400) if it is invalid.
         """
         key = self.given_key
         if key is not None and not _KEY.fullmatch(key):
@@ -116,48 +109,46 @@ class Call(ABC):
         return key
 
     def node(self, group: str = "") -> "RaftNode":
-        """This node's replica of the operation's group, or of another.
-
-        Raises:
-            ApiError: 503, its data here is damaged.
-        """
+        """Returns this node's replica of `group`, by default the group of the operation. Raises `ApiError` (503) if
+        the data of that replica is damaged."""
         return self.context.nodes[group or self.group]
 
     def replicate(
         self, command: Command, *, step: int = 0, group: str = ""
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        """To be awaited: the machine's answer to `command`, once a quorum holds it and this node has applied it.
-        Where one request takes several commands, `step` numbers them: each is kept under a key of its own.
+        """Proposes `command`. The coroutine returns its result after it is committed and this node has applied it.
+
+        If one request needs several commands, number them with `step`. Each step gets its own idempotency key.
 
         Raises:
             NotKnownToAll: see `services.replicated.envelope`.
             RaftError: see `RaftNode.propose`.
-            ApiError: 400, the idempotency key is not one.
+            ApiError: 400, the idempotency key is invalid.
         """
         return self.replicate_at(self.node(group), command, step=step)
 
     def replicate_at(
         self, node: "RaftNode", command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        """As `replicate`, by that replica. `asked` is what the client asked for, where this try is for less.
-
-        Raises: as `replicate`.
-        """
+        """Like `replicate`, but uses the given replica. If `command` is a modified form of the client's request
+        (for example with less wait time), pass the original as `asked`. The fingerprint is computed from the
+        original."""
         if self.given_key is None:
             return propose(node, command, on_undelivered=self.on_undelivered)
         key = self.idempotency_key
         if step:
-            # No key of a client is like it: those hold nothing that does not print.
+            # This cannot collide with a client's key, which has only printable characters.
             key = f"{key}\0{step}"
         return propose(node, command, key=key, fingerprint=fingerprint(asked or command))
 
     def replicate_anew(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
-        """As `replicate`, for a read that takes a command: without the request's idempotency key, since one that is
-        sent again wants the value of that moment, and values would outgrow the table of answers."""
+        """Like `replicate`, but ignores the idempotency key. Use it for reads that go through the log: a retry
+        should return the current value, and storing values would overfill the idempotency table."""
         return propose(self.node(), command)
 
     async def linearizable(self, group: str = "") -> Any:
-        """The service's machine, holding all that was acknowledged before this call. Read it without awaiting.
+        """Returns the service's state machine after it has applied all writes acknowledged before this call. Read
+        from it before the next `await`.
 
         Raises:
             RaftError: see `RaftNode.read_index`.

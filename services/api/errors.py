@@ -1,9 +1,9 @@
-"""What each `reason` of a refusal means to a client: its HTTP status and a sentence that says what to do.
+"""Maps the `reason` of each error response to its HTTP status and a message for the client.
 
-The rule of the file: a reason that is not in `REFUSALS` is the outcome of an operation, such as `locked` or `empty`,
-and travels with 200. What Raft raises keeps its meaning: not done is 503 or 429 and may be sent again; an unknown
-outcome is 504, and is never called a failure. Facts are further fields of the answer: each refusal has some of those
-that its row names.
+A reason that is not in `REFUSALS`, such as `locked` or `empty`, is a normal outcome and has status 200. A Raft
+error that means "not applied" becomes 503 or 429, and the client may retry. An unknown outcome becomes 504 and is
+never reported as a failure. "Facts" are the additional fields of an error response; each row declares the possible
+ones.
 """
 
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ from mufakat_server.raft import errors
 
 
 class CycleStep(Struct):
-    """An owner of a cycle, and whom it waits for."""
+    """One step of a deadlock cycle: `owner` waits for a lock, and `held_by` holds that lock or waits ahead of it."""
 
     owner: str
     waits_for_key: str
@@ -26,7 +26,7 @@ class CycleStep(Struct):
 
 class Cycle(Struct):
     cycle: list[CycleStep]
-    #: Not told by the rules of version 0 of the log.
+    #: Absent in log version 0.
     cycle_length: int | UnsetType = UNSET
 
 
@@ -60,7 +60,7 @@ class Membership(Struct):
 
 
 class Elsewhere(Struct):
-    """Where an operation is carried out that this node does not have."""
+    """Names the group and the addresses that serve an operation that this node does not serve."""
 
     operation: str | UnsetType = UNSET
     group: str | UnsetType = UNSET
@@ -70,16 +70,16 @@ class Elsewhere(Struct):
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """One row of the table."""
+    """Describes one kind of error response."""
 
     status: int
-    #: What the client is told, where there is nothing better to say.
+    #: The default message for the client.
     detail: str
-    #: When it is given, and what to do, for the docs.
+    #: The text for the API docs: when the error occurs, and what to do.
     when: str
-    #: Seconds for the `Retry-After` header; None where waiting alone does not help.
+    #: The value of the `Retry-After` header. None if waiting alone does not help.
     retry_after_s: int | None = None
-    #: What else the answer may hold.
+    #: A struct with the additional fields that the response may have.
     facts: type[Struct] | None = None
 
 
@@ -198,21 +198,21 @@ REFUSALS: dict[str, Refusal] = {
     ),
 }  # fmt: skip
 
-#: What any operation may be refused with, before it is carried out or because of a fault.
+#: Errors that any operation can return, either before it runs or because of an internal fault.
 ALWAYS = (
     "bad_request", "unauthenticated", "forbidden", "too_slow", "too_large", "unsupported_media_type", "overloaded",
     "internal",
 )  # fmt: skip
-#: What a linearizable read may be refused with besides.
+#: Additional errors of a linearizable read.
 READ = ("no_leader", "no_quorum", "storage_failed", "stopping", "outcome_unknown")
-#: What a replicated command may be refused with besides.
+#: Additional errors of a replicated command.
 WRITE = (*READ, "idempotency_key_reused", "quota")
-#: What a replicated command may be refused with besides that came later (`SINCE`, `FIELDS_SINCE`).
+#: Additional errors of a command that needs a newer log version (`SINCE`, `FIELDS_SINCE`).
 LATER = ("not_ready",)
 
 _REPLAYED = Annotated[bool, Meta(description="True: the same `Idempotency-Key` was refused before.")] | UnsetType
 
-#: Their text says more than the row.
+#: The messages of these errors are more specific than the default messages, so clients receive them instead.
 _TELLING = (errors.NotKnownToAll, errors.StillLoading)
 _REASON_BY_RAFT_ERROR: dict[type[errors.RaftError], str] = {
     errors.NoLeader: "no_leader",
@@ -229,7 +229,7 @@ _REASON_BY_RAFT_ERROR: dict[type[errors.RaftError], str] = {
 
 @cache
 def refusal_as(reason: str) -> type[Struct]:
-    """The answer of a refusal for this reason, as a struct: for descriptions."""
+    """Returns a struct that describes the error response for `reason`, for the OpenAPI document."""
     refusal = REFUSALS[reason]
     fields = (
         ("ok", bool, False),
@@ -248,23 +248,23 @@ def refusal_as(reason: str) -> type[Struct]:
 
 
 def refused(reason: str, detail: str | None = None, **facts: Any) -> ApiError:
-    """The error for a reason of the table; `facts` become further fields of the answer."""
+    """Returns the `ApiError` for a reason in `REFUSALS`. `facts` become additional fields of the response."""
     refusal = REFUSALS[reason]
     headers = None if refusal.retry_after_s is None else {"Retry-After": str(refusal.retry_after_s)}
     return ApiError(refusal.status, reason, detail or refusal.detail, facts=facts, headers=headers)
 
 
 def from_raft(error: Exception) -> ApiError | None:
-    """What a client is told where Raft raised `error`; None where it is not Raft's."""
+    """Converts a `RaftError` to an `ApiError`. Returns None for any other exception."""
     for kind in type(error).__mro__:
         reason = _REASON_BY_RAFT_ERROR.get(kind)
         if reason is not None:
             return refused(reason, sentence_of(error) if isinstance(error, _TELLING) else None)
-    # A kind of error without a row promises nothing, so neither may the answer.
+    # An unlisted Raft error gives no guarantee, so report an unknown outcome.
     return refused("outcome_unknown") if isinstance(error, errors.RaftError) else None
 
 
 def sentence_of(error: Exception) -> str:
-    """The text of an error of ours, which begins small and has no end, as a sentence."""
+    """Returns the message of an exception as a sentence, with a capital letter and a full stop."""
     text = str(error)
     return f"{text[:1].upper()}{text[1:]}."

@@ -1,21 +1,20 @@
-"""What an operation is: one description, from which routes, roles, hints, metric labels and docs are made.
+"""Defines `Operation`, the single description from which routes, roles, hints, metric labels and docs are derived.
 
     lock = Operations("lock")
 
     @lock.answers("lock.release", post("/lock/release"), refuses=WRITE, example={"key": "A", "client_id": "c1"})
     async def release(call: Call, body: ReleaseBody) -> Released | NotHeld | NotKept:
-        '''Give a lock back.
+        '''Release a lock.
 
-        What else there is to be known.
+        Further details for API users.
         '''
 
-The rule of the file: what an operation takes and what it answers is said once, by the types of its coroutine. The
-first paragraph of the docstring is the sentence that people read, the rest is the longer text. There are three
-kinds:
+The type annotations of the function declare the request body and the responses. The first paragraph of its
+docstring is the summary in the API docs, and the rest is the description. There are three kinds of operations:
 
     answers   a coroutine that returns one struct
-    events    an async generator of lists of events; an empty list says that nothing happened for a while
-    file      an async generator: first a `File`, then its bytes
+    events    an async generator of lists of events; an empty list means that nothing happened for a while
+    file      an async generator that yields a `File` and then the bytes of the file
 """
 
 import inspect
@@ -27,14 +26,14 @@ from typing import Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origi
 
 from msgspec import Raw, Struct
 
-#: Who may ask: everybody, also without a token; else who has a token of this role or a higher one.
+#: The lowest role that may call an operation. "public" needs no access token.
 Right = Literal["public", "reader", "client", "admin"]
 
 GET, POST = "GET", "POST"
 
 
 class Kind(Enum):
-    """How an operation answers."""
+    """The form of an operation's response."""
 
     ANSWER = "answer"
     EVENTS = "events"
@@ -42,18 +41,18 @@ class Kind(Enum):
 
 
 class Path(NamedTuple):
-    """How HTTP calls an operation."""
+    """The HTTP method and paths of an operation."""
 
     method: str
     path: str
-    #: Other paths of the same operation: the words of the other vocabulary.
+    #: Alternative paths of the same operation.
     aliases: tuple[str, ...] = ()
-    #: What other systems call it. Nobody is served there: it is for hints.
+    #: Paths that other systems use for this operation. They are not served; they only improve the hint in a 404.
     elsewhere: tuple[str, ...] = ()
 
 
 def get(path: str) -> Path:
-    """Looks and changes nothing; its body is a query."""
+    """Returns a GET route, for a read-only operation. The fields of the body are passed as query parameters."""
     return Path(GET, path)
 
 
@@ -61,33 +60,33 @@ def post(path: str, *aliases: str, elsewhere: tuple[str, ...] = ()) -> Path:
     return Path(POST, path, aliases, elsewhere)
 
 
-#: HTTP cannot say it: the stream alone does.
+#: Marks an operation that is available only on the WebSocket stream.
 BY_STREAM = Path("", "")
 
 
 def usual_right(method: str) -> Right:
-    """Who may ask where nothing else is said: who may look may GET, and who may change something may POST."""
+    """Returns the default role for an HTTP method."""
     return "reader" if method in ("GET", "HEAD") else "client"
 
 
 class Event(NamedTuple):
-    """One thing that happened, told by an operation that goes on."""
+    """One event of a streaming operation."""
 
     name: str
     data: Struct
-    #: Where a client that comes again goes on behind; empty where this is no place.
+    #: The cursor with which a client can resume after this event. Empty if it cannot resume here.
     position: str = ""
 
 
 class File(NamedTuple):
-    """What the bytes are that follow."""
+    """The name and content type of the bytes that follow."""
 
     name: str
     content_type: str
 
 
 class Text(NamedTuple):
-    """An answer that is no JSON."""
+    """A response that is not JSON."""
 
     content_type: str
     body: bytes
@@ -95,32 +94,32 @@ class Text(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """One row of the table."""
+    """The description of one operation."""
 
-    #: `group.verb`, the same wherever it is asked.
+    #: `group.verb`. The name is the same in all protocols.
     name: str
-    #: The group that carries it out; empty: every node does.
+    #: The Raft group that serves the operation. Empty if every node serves it.
     group: str
     at: Path
     right: Right
     kind: Kind
-    #: A struct: the fields of a body or of a query.
+    #: The struct with the fields of the request body or the query.
     body: type[Struct]
-    #: Structs that it may answer with. Of events: the data of each, by its name.
+    #: The possible response structs. For a streaming operation, `events` maps each event name to its struct.
     answers: tuple[type, ...]
     events: Mapping[str, type[Struct]]
-    #: What an answer is that is no JSON.
+    #: The media types of responses that are not JSON.
     media_types: tuple[str, ...]
-    #: Reasons of `services.api.errors.REFUSALS` with which it may refuse.
+    #: The error reasons that the operation can return (keys of `services.api.errors.REFUSALS`).
     refuses: tuple[str, ...]
-    #: A body that is in order.
+    #: An example of a valid request body.
     example: Mapping[str, Any]
-    #: One sentence, and what else there is to be known.
+    #: The one-sentence summary and the longer description.
     sentence: str
     text: str
-    #: Whether HEAD may be asked instead of GET.
+    #: True if the route also accepts HEAD.
     has_head: bool
-    #: Carries it out: takes a `Call` and a body.
+    #: The function that implements the operation. It takes a `Call` and a body.
     carry_out: Callable[[Any, Any], Any]
 
     @property
@@ -133,7 +132,7 @@ Going = TypeVar("Going", bound=Callable[..., AsyncIterator[Any]])
 
 
 class Operations:
-    """The operations of one group, in the order of the docs. `group` empty: those that every node has."""
+    """The operations of one Raft group, in the order of the docs. If `group` is empty, every node serves them."""
 
     def __init__(self, group: str = "") -> None:
         self._group = group
@@ -150,23 +149,23 @@ class Operations:
         refuses: Iterable[str] = (), right: Right | None = None, has_head: bool = True,
         media_types: Iterable[str] = (),
     ) -> Callable[[Answering], Answering]:  # fmt: skip
-        """The coroutine below is an operation with one answer. Without `right`, who may look may GET, and who may
-        change something may POST. `media_types` are those of a `Text`."""
+        """Registers a coroutine as an operation with one response. `right` defaults to `default_role` of the
+        method. Set `media_types` if the operation can return a `Text`."""
         return self._row(name, at, Kind.ANSWER, example, refuses, right, has_head=has_head, media_types=media_types)
 
     def events(
         self, name: str, at: Path, *, of: Mapping[str, type[Struct]], example: Mapping[str, Any],
         refuses: Iterable[str] = (),
     ) -> Callable[[Going], Going]:  # fmt: skip
-        """The generator below is an operation that goes on. Where HTTP can ask for it, its body has a field `since`:
-        the position behind which a client that comes again goes on."""
+        """Registers an async generator as a streaming operation. If the operation has an HTTP path, its body needs
+        the field `since`: the cursor after which a reconnecting client resumes."""
         return self._row(name, at, Kind.EVENTS, example, refuses, events=of)
 
     def file(
         self, name: str, at: Path, *, media_type: str, example: Mapping[str, Any], refuses: Iterable[str] = (),
         right: Right | None = None,
     ) -> Callable[[Going], Going]:  # fmt: skip
-        """The generator below is an operation that sends a file."""
+        """Registers an async generator as an operation that sends a file."""
         return self._row(name, at, Kind.FILE, example, refuses, right, media_types=(media_type,))
 
     def _row(
@@ -203,6 +202,6 @@ class Operations:
 
 
 def _members(annotation: Any) -> tuple[type, ...]:
-    """The structs of a union. `Raw` stands for one of the others that was encoded before."""
+    """Returns the structs of a union, without `Raw`, which is only a pre-encoded form of the other structs."""
     members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
     return tuple(member for member in members if member is not Raw)

@@ -1,4 +1,4 @@
-"""What a node says of the other nodes of its site."""
+"""Finds the addresses of other nodes, and of the groups that they host."""
 
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
@@ -15,13 +15,14 @@ if TYPE_CHECKING:
 
 
 def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
-    """Where clients reach each group. Nobody needs to say so of the groups that this node carries."""
+    """Returns the client addresses of each group. For this node's own groups, the default is the configured nodes."""
     members = tuple(settings.address_of(node) for node in settings.cluster)
     return {**dict.fromkeys(settings.groups, members), **settings.site}
 
 
 def members_of(context: NodeContext, statuses: Iterable["NodeStatus"]) -> dict[str, str | None]:
-    """Id to address of every member of this node's groups; before a group knows any, of the settings' nodes."""
+    """Maps the id of each member of this node's groups to its address. Uses the configured nodes if no group knows
+    its members yet."""
     settings = context.settings
     addresses = {node_id: settings.address_of(node_id) for node_id in settings.cluster}
     members: set[str] = set()
@@ -32,7 +33,7 @@ def members_of(context: NodeContext, statuses: Iterable["NodeStatus"]) -> dict[s
 
 
 def nodes_of(context: NodeContext) -> Mapping[str, str]:
-    """Where this node reaches each node of the site that it knows, by id; itself is among them."""
+    """Maps the id of each known node, including this one, to the address at which this node reaches it."""
     settings = context.settings
     members = members_of(context, [node.status() for node in context.nodes.values()])
     return {
@@ -43,7 +44,7 @@ def nodes_of(context: NodeContext) -> Mapping[str, str]:
 
 
 def elsewhere(context: NodeContext, operation: Operation, beginning: str) -> ApiError:
-    """The refusal of an operation of another group, with where it is carried out as far as this node knows."""
+    """Returns the 404 error for an operation of a group that this node does not host, with addresses if known."""
     carried = ", ".join(f"`{group}`" for group in context.settings.groups)
     addresses = context.settings.site.get(operation.group, ())
     where = f"ask {', '.join(addresses)}" if addresses else f"ask a node of `{operation.group}`"

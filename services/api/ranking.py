@@ -1,8 +1,8 @@
-"""Pages of a list in which those come first that have the most of something.
+"""Paginates lists that are sorted by a changing count, such as the number of waiters.
 
-The rule: such a page looks at all that there is, in slices, and others have their turn between them. So each row
-stands where it belonged when it was looked at. A page begins behind the place at which the one before ended, whatever
-has become of that: only what passes this place meanwhile may be missed or seen twice.
+Each page scans all items in small batches, and other tasks run between the batches. An item is therefore ranked by
+its count at the time it was read. A page starts after the cursor of the previous page, even if that item has
+changed. Only items that cross the cursor between two pages can be missed or listed twice.
 """
 
 import re
@@ -11,17 +11,17 @@ from collections.abc import Iterable
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.yielding import in_slices
 
-#: Where something stands: a number, the least first, then its name. Where the most comes first, numbers are negative.
+#: The sort key of an item: `(count, name)`, ascending. The count is negated to list the highest counts first.
 Place = tuple[int, str]
 
-#: Before all places.
+#: Sorts before all items.
 BEGINNING: Place = (-(1 << 63), "")
 
 _WRITTEN = re.compile(r"([0-9]{1,18})\.(.+)", re.DOTALL)
 
 
 async def first_behind(after: Place, slices: Iterable[list[Place]], count: int) -> list[Place]:
-    """The first `count` of all places behind `after`. Making a slice is to take less than a millisecond."""
+    """Returns the `count` smallest sort keys above `after`. Producing one batch should take less than 1 ms."""
     first: list[Place] = []
     async for places in in_slices(slices):
         first += [place for place in places if place > after]
@@ -31,12 +31,12 @@ async def first_behind(after: Place, slices: Iterable[list[Place]], count: int) 
 
 
 def written(place: Place) -> str:
-    """As `place_of` reads it."""
+    """Encodes a cursor as text. For example, `(-3, "jobs")` becomes "3.jobs"."""
     return f"{abs(place[0])}.{place[1]}"
 
 
 def place_of(text: str, *, is_most_first: bool = True) -> Place:
-    """Where the page begins whose `after` this is. Raises: ApiError 400 for what is no `next` of such a page."""
+    """Decodes the parameter `after`; "" selects the first page. Raises `ApiError` (400) for an invalid cursor."""
     if not text:
         return BEGINNING
     found = _WRITTEN.fullmatch(text)

@@ -6,7 +6,7 @@ from mufakat_server.services.node.damaged import DamagedGroup
 
 
 class GroupNodes(dict[str, RaftNode]):
-    """The replicas on this node by group. Asking for one that is damaged says so."""
+    """The replicas on this node by group. Looking up a group with damaged data raises `ApiError` (503)."""
 
     def __init__(self, damaged: dict[str, DamagedGroup]) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The lock service: commands (what can be said), machine (what it does), routes (how HTTP says it)."""
+"""The lock service: operations, the replicated state machine (`replicated`), and the state of one node (`local`)."""
 
-#: The group that carries this service.
+#: The Raft group that hosts this service.
 GROUP = "lock"

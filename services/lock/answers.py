@@ -1,4 +1,4 @@
-"""What the locks answer. Times are seconds from now, 0 where they have passed."""
+"""Defines the responses of the lock operations. Times are in seconds from now; a time in the past is 0."""
 
 from typing import Any, Literal
 
@@ -12,12 +12,12 @@ ModeName = Literal["exclusive", "shared"]
 class Holder(Struct):
     owner: str
     mode: ModeName
-    #: Through which it asked.
+    #: The node that received the owner's request.
     node: str
     token: int
-    #: None: held until released.
+    #: None if the lock is held until it is released.
     expires_in_s: float | None
-    #: Where it was asked for with slots: how many the lock has, and how many of them these are.
+    #: Only for a lock with slots: the total number of slots, and the number that this holder has.
     slots: int | UnsetType = UNSET
     take: int | UnsetType = UNSET
 
@@ -29,7 +29,8 @@ class CurrentHolder(Struct):
 
 
 class Granted(Answer, kw_only=True):
-    """`token` rises with every grant; `expires_in_s` is null where the lock is held until released."""
+    """The owner holds the lock. The fencing `token` increases with every grant. `expires_in_s` is null if the lock
+    is held until it is released."""
 
     token: int
     mode: ModeName
@@ -37,8 +38,9 @@ class Granted(Answer, kw_only=True):
 
 
 class NotGranted(NotDone, kw_only=True):
-    """Held by others: `locked`; waited in vain: `timeout`. The holder with the lowest token is `current`. Released
-    with `done` for that period: `done`. A granted request that is sent again once its lock has ended: `not_held`."""
+    """The lock was not granted. `locked`: the lock is in use. `timeout`: the wait timed out. `done`: the work of
+    this period is already done. `not_held`: this is a retry of a granted request, and its hold has ended. `current`
+    is the holder with the lowest token."""
 
     reason: Literal["locked", "timeout", "not_held", "done"]
     current: CurrentHolder | UnsetType | None = UNSET
@@ -56,51 +58,52 @@ class GrantedLock(Struct):
 
 
 class GrantedAll(Answer, kw_only=True):
-    """One row for each lock, in the order of the request. Each is renewed and released by itself."""
+    """All locks were granted. `locks` has the order of the request. Renew and release each lock separately."""
 
     locks: list[GrantedLock]
 
 
 class NoneGranted(NotGranted, kw_only=True):
-    """As of one lock: `key` is the first that was in the way."""
+    """No lock was granted. `key` is the first lock that blocked the request, and the other fields describe that
+    lock."""
 
     reason: Literal["locked", "timeout", "not_held"]
     key: str | UnsetType = UNSET
 
 
 class Released(Answer, kw_only=True):
-    """It is free, or the next in line has it."""
+    """The lock was released. It is now free, or the next waiter holds it."""
 
 
 class Free(NotDone, kw_only=True):
-    """Nobody holds it, or not the owner that was named."""
+    """The lock is not held, or the given owner does not hold it."""
 
     reason: Literal["not_held"]
 
 
 class NotHeld(NotDone, kw_only=True):
-    """The owner does not hold it, or not by that token."""
+    """The owner does not hold the lock, or holds it with a different token."""
 
     reason: Literal["not_held"]
     token: int | UnsetType = UNSET
 
 
 class NotValid(NotDone, kw_only=True):
-    """The hold of that token has ended, or never was, and nobody has taken over."""
+    """The hold with this token has ended or never existed, and the lock has no newer holder."""
 
     reason: Literal["not_held"]
     valid: bool
 
 
 class ForceReleased(Answer, kw_only=True):
-    """`released` shows up to 16 of the holds."""
+    """The lock was released. `released` lists up to 16 of the removed holders."""
 
     released: list[Holder]
     released_count: int
 
 
 class Valid(Answer, kw_only=True):
-    """The hold that the token names."""
+    """The token is valid. The fields describe its hold."""
 
     valid: bool
     key: str
@@ -118,14 +121,14 @@ class Waiter(Struct):
     mode: ModeName
     node: str
     deadline_in_s: float
-    #: As of a holder.
+    #: See `Holder`.
     slots: int | UnsetType = UNSET
     take: int | UnsetType = UNSET
 
 
 class Status(Answer, kw_only=True):
-    """Holders, lowest token first, and waiters in the order of the line, up to 1,000 of each. `done_period` is the
-    period of the last release with `done`, if there was one."""
+    """The state of one lock: up to 1,000 holders (lowest token first) and up to 1,000 waiters (in wait list order).
+    `done_period` is the period of the last release with `done`, if there was one."""
 
     key: str
     held: bool
@@ -146,15 +149,15 @@ class ListedLock(Struct):
 
 
 class Totals(Struct):
-    """Of all locks."""
+    """Counts for all locks, regardless of filters."""
 
     locks: int
-    #: Owners in all lines.
+    #: The number of waiters in all wait lists.
     waiting: int
 
 
 class Listed(Answer, kw_only=True):
-    """Held locks; `next` is the `after` of the next page, null at the end."""
+    """One page of held locks. Pass `next` as `after` to get the next page. `next` is null on the last page."""
 
     locks: list[ListedLock]
     next: str | None
@@ -164,7 +167,7 @@ class Listed(Answer, kw_only=True):
 class Node(Struct):
     kind: Literal["lock", "owner"]
     name: str
-    #: Of a lock, also those that are not shown.
+    #: Only for a lock. The counts include the holders and waiters that the graph omits.
     holder_count: int | UnsetType = UNSET
     queue_length: int | UnsetType = UNSET
 
@@ -174,13 +177,13 @@ class Edge(Struct):
     key: str
     relation: Literal["holds", "waits"]
     mode: ModeName
-    #: Of a hold.
+    #: Only for the relation `holds`.
     token: int | UnsetType = UNSET
     expires_in_s: float | UnsetType | None = UNSET
-    #: Of a place in line, the first is 1.
+    #: Only for the relation `waits`: the position in the wait list, starting at 1.
     place: int | UnsetType = UNSET
     deadline_in_s: float | UnsetType = UNSET
-    #: As of a holder.
+    #: See `Holder`.
     slots: int | UnsetType = UNSET
     take: int | UnsetType = UNSET
 
@@ -195,15 +198,16 @@ class Deadlock(Struct):
     ago_s: float
     owner: str
     key: str
-    #: Up to 16 steps of the `cycle_length`.
+    #: The first 16 steps of the cycle. `cycle_length` counts all steps.
     cycle: list[Step]
     cycle_length: int
 
 
 class Graph(Answer, kw_only=True):
-    """Locks and owners, and who `holds` or `waits` for what, of each lock the first 16 who hold it and in its line.
-    `left_out`: more is connected with what is shown. `next` is the `after` of the next page, null at the end.
-    `deadlocks` are the last 100 requests that were refused so, newest first."""
+    """The wait-for graph. Nodes are locks and owners. An edge means that an owner `holds` or `waits` for a lock;
+    each lock shows its first 16 holders and its first 16 waiters. `left_out` is true if connected parts of the
+    graph are omitted. Pass `next` as `after` to get the next page; it is null on the last page. `deadlocks` lists
+    the last 100 requests that were rejected as deadlocks, newest first."""
 
     nodes: list[Node]
     edges: list[Edge]
@@ -212,12 +216,12 @@ class Graph(Answer, kw_only=True):
     deadlocks: list[Deadlock]
 
 
-#: Fields of the machine's answers that hold cluster time, and what a client sees in their place.
+#: Maps result fields that contain cluster time to the fields that replace them in a response.
 _SECONDS_NAMES = {"expires_ms": "expires_in_s", "deadline_ms": "deadline_in_s"}
 
 
 def in_seconds(answer: dict[str, Any], now_ms: int) -> dict[str, Any]:
-    """A copy of a machine's answer in which every cluster time has become seconds from now."""
+    """Returns a copy of a state machine result in which each cluster time is converted to seconds from now."""
     worded = {}
     for name, value in answer.items():
         if name in _SECONDS_NAMES:

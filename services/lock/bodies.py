@@ -1,6 +1,6 @@
-"""What can be asked of the locks, and the commands that it becomes.
+"""Defines the request bodies of the lock operations, and converts them to commands.
 
-Times in requests are seconds; they become whole milliseconds, and a short time never becomes none.
+Requests give times in seconds, and commands in whole milliseconds. Invalid input raises `ApiError` with status 400.
 """
 
 from typing import Annotated, ClassVar, Literal
@@ -13,14 +13,14 @@ from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMan
 from mufakat_server.services.lock.replicated.limits import LOCKS_MAX
 from mufakat_server.services.node.context import NodeContext
 
-#: Longest ttl and longest wait, in seconds.
+#: Maximum ttl and maximum wait, in seconds.
 TTL_S_MAX = 30 * 24 * 3600
 WAIT_S_MAX = 3600
-#: Slots that a lock may have.
 SLOTS_MAX = 1000
-#: Rows that one list answers.
+#: Maximum number of locks in one page of a list.
 LIST_MAX = 1000
-#: Edges with which a page of the wait-for graph ends; its last lock may take it beyond.
+#: Maximum `limit` of edges in one page of the wait-for graph. The edges of the page's last lock may exceed the
+#: limit.
 EDGES_MAX = 1000
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_S_MAX)]
@@ -29,14 +29,14 @@ Token = Annotated[int, Meta(ge=1, le=(1 << 63) - 1)]
 
 
 class LockBody(Struct, forbid_unknown_fields=True, kw_only=True):
-    """A lock, by its name."""
+    """Identifies a lock by its key."""
 
     key: Name | None = None
     name: Name | None = None
 
 
 class OwnedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
-    """A lock, and who holds it or wants to."""
+    """Identifies a lock and its owner."""
 
     client_id: Name | None = None
     owner: Name | None = None
@@ -56,7 +56,7 @@ class AcquireBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
 
 
 class WantedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
-    """One of several locks."""
+    """One lock of a request for several locks."""
 
     key: NewName | None = None
     name: NewName | None = None
@@ -75,7 +75,7 @@ class AcquireManyBody(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class HoldBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
-    """An owner's hold of a lock. It has one of a key, whatever its mode: that may be said along."""
+    """Identifies an owner's hold of a lock. `mode` is accepted and ignored: an owner has only one hold per key."""
 
     token: Annotated[Token | None, Meta(description="only this very hold")] = None
     mode: Raw = field(default_factory=Raw)
@@ -111,7 +111,7 @@ class ListQuery(Struct, forbid_unknown_fields=True):
 
 
 class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
-    """All locks that somebody waits for, or what is around one lock or one owner."""
+    """Selects all locks that have waiters, or the part of the graph around one lock or one owner."""
 
     NOT_BOTH: ClassVar = (("key", "client_id"), ("after", "key"), ("after", "client_id"))
 
@@ -124,7 +124,6 @@ class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
-    """Raises: ApiError 400."""
     wait_ms = milliseconds(body.wait)
     key = key_of(body, context, is_new=True)
     check_spelling(key, "name" if body.key is None else "key")
@@ -145,7 +144,7 @@ def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
 
 
 def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | AcquireMany:
-    """One lock is asked for as ever. Raises: ApiError 400."""
+    """Returns a plain `Acquire` if the request has only one lock."""
     wait_ms = milliseconds(body.wait)
     locks = tuple((key_of(each, context, is_new=True), is_exclusive(each.mode)) for each in body.locks)
     for (key, _), each in zip(locks, body.locks, strict=True):
@@ -162,7 +161,7 @@ def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | Ac
 
 
 def slots_of(body: AcquireBody) -> int:
-    """How many the lock has. Raises: ApiError 400."""
+    """Validates `slots` and `take`. Returns the number of slots, or 0 for a lock without slots."""
     if body.take > (body.slots or 1):
         raise bad_request(f"The field `take` is {body.take}, and `slots` says that there are {body.slots or 1}.")
     if body.slots and not is_exclusive(body.mode):
@@ -171,7 +170,7 @@ def slots_of(body: AcquireBody) -> int:
 
 
 def period_of(body: AcquireBody, context: NodeContext) -> str:
-    """For what it is asked; "" where for nothing. Raises: ApiError 400."""
+    """Returns the validated period, or "" if the request has no period."""
     if body.period is None:
         return ""
     check_spelling(body.period, "period")
@@ -179,7 +178,7 @@ def period_of(body: AcquireBody, context: NodeContext) -> str:
 
 
 def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelease:
-    """Without an owner, everybody's hold of the key is taken. Raises: ApiError 400."""
+    """If the body names no owner, the command removes all holders of the lock."""
     key = key_of(body, context)
     if body.owner is None and body.client_id is None:
         return ForceRelease(key)
@@ -187,9 +186,7 @@ def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelea
 
 
 def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
-    """The lock or the owner that a graph is asked around, the other empty; both are where all is asked for.
-
-    Raises: ApiError 400."""
+    """Returns the `(key, owner)` at the centre of the graph. At most one is set; both are "" for the whole graph."""
     key = owner = ""
     if body.key is not None or body.name is not None:
         key = key_of(body, context)
@@ -203,17 +200,17 @@ def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
 
 
 def key_of(body: LockBody | GraphQuery, context: NodeContext, *, is_new: bool = False) -> str:
-    """The lock's name in either vocabulary. Raises: ApiError 400."""
+    """Returns the field `key` or its alias `name`."""
     return name_of(body, "key", context.settings.name_bytes_max, is_new=is_new)
 
 
 def owner_of(
     body: OwnedBody | AcquireManyBody | ForceReleaseBody | GraphQuery, context: NodeContext, *, is_new: bool = False
 ) -> str:
-    """The owner's name in either vocabulary. Raises: ApiError 400."""
+    """Returns the field `client_id` or its alias `owner`."""
     return name_of(body, "client_id", context.settings.name_bytes_max, is_new=is_new)
 
 
 def milliseconds(seconds: float) -> int:
-    """Whole milliseconds, none only for no seconds."""
+    """Rounds to whole milliseconds. A positive time becomes at least 1 ms."""
     return max(1, round(seconds * 1000)) if seconds else 0

@@ -1,8 +1,7 @@
-"""Pages of the list of locks.
+"""Builds the pages of the lock list.
 
-The rule: no page looks at all locks. One in the order of the keys ends after so many keys, whether anything was found
-among them or not. One that begins with the longest lines looks at all keys with a line, a slice at a time; see
-`services.api.ranking`.
+No page reads all locks. A page sorted by key stops after `LOOKED_AT_MAX` keys, even if no key matched the filter. A
+page sorted by wait list length reads all keys that have waiters, in small batches (see `services.api.ranking`).
 """
 
 from collections.abc import Iterator
@@ -17,13 +16,13 @@ from mufakat_server.services.lock.answers import Listed, ListedLock, Totals, in_
 from mufakat_server.services.lock.bodies import ListQuery
 from mufakat_server.services.lock.replicated.machine import LockMachine
 
-#: Keys that are looked at in one go, and for one page of a search.
+#: Number of keys that are read in one batch, and at most for one page of a search.
 TOGETHER = 500
 LOOKED_AT_MAX = 100_000
 
 
 async def page_of(call: Call, asked: ListQuery) -> Listed:
-    """Raises: ApiError 400 for an `after` that is none."""
+    """Returns the requested page. Raises `ApiError` (400) if `after` is not a valid cursor."""
     behind = None if asked.sort == "name" else place_of(asked.after)
     machine: LockMachine = await call.linearizable()
     if behind is None:
@@ -33,7 +32,7 @@ async def page_of(call: Call, asked: ListQuery) -> Listed:
         keys = [key for _, key in first[: asked.limit]]
         after = written(first[asked.limit - 1]) if len(first) > asked.limit else None
     now_ms = call.node().cluster_time_ms()
-    # One by one: a thousand of them take a while.
+    # Build the rows one at a time: building 1,000 at once would block the event loop.
     rows = (row for key in keys for row in machine.summaries([key]))
     totals = machine.statistics()
     return Listed(
@@ -44,7 +43,7 @@ async def page_of(call: Call, asked: ListQuery) -> Listed:
 
 
 async def _by_key(machine: LockMachine, asked: ListQuery) -> tuple[list[str], str | None]:
-    """The first keys that are asked for, and where to go on."""
+    """Returns the first matching keys, and the cursor of the next page (None on the last page)."""
     found: list[str] = []
     last, looked_at = asked.after, 0
     async for keys in in_slices(_keys(machine, asked)):
@@ -58,7 +57,7 @@ async def _by_key(machine: LockMachine, asked: ListQuery) -> tuple[list[str], st
 
 
 def _keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[str]]:
-    """All keys behind `after`, in slices. Between these, locks come and go."""
+    """Yields the keys that follow `after`, in batches. Locks may be added or removed between two batches."""
     after, count = asked.after, TOGETHER if asked.contains else asked.limit + 1
     while keys := machine.page(asked.prefix, after, count):
         yield keys
@@ -66,7 +65,7 @@ def _keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[str]]:
 
 
 def _places(machine: LockMachine, asked: ListQuery) -> Iterator[list[Place]]:
-    """Where each key with a line stands, in slices."""
+    """Yields the sort key of each matching lock that has waiters, in batches."""
     after = ""
     while lines := machine.lines(asked.prefix, after, TOGETHER):
         yield [(-length, key) for key, length in lines if asked.contains in key]

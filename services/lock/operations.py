@@ -1,7 +1,7 @@
-"""Everything that can be asked of the locks, in the order of the docs.
+"""Defines the operations of the lock service, in the order of the docs.
 
-The rule: an operation says one command or asks one question, and words the answer. Cluster times of the machine's
-answers become seconds from now here and nowhere else.
+Each operation proposes one command or makes one read, and converts the result to a response. The state machine
+reports cluster times; the operations convert them to seconds from now.
 """
 
 from typing import Any
@@ -57,7 +57,7 @@ lock = Operations(GROUP)
 
 
 def attach(context: NodeContext, node: RaftNode) -> None:
-    """Let the metrics of `context` read the locks that `node` replicates, at each scrape, and its clients wait there."""
+    """Sets up the local lock state of a node: waiting requests, recent deadlocks and metrics."""
     waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
     context.parts[Deadlocks] = Deadlocks(node)
     node.count_waiting = lambda: waits.waiting
@@ -72,7 +72,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     context.history.watch(("lock.held", "lock.waiting"), standing)
 
 
-# Commands
+# Writes
 
 
 @lock.answers(
@@ -82,7 +82,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     example=_EXAMPLE | {"wait": 5},
 )
 async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted | NotKept:
-    """Take a lock, or wait for it, first come, first served."""
+    """Acquire a lock, or wait for it in order of arrival."""
     context = call.context
     command = bodies.acquire_of(body, context)
     if command.wait_ms:
@@ -103,7 +103,7 @@ async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted 
     example={"locks": [{"key": "A"}, {"key": "B"}], "client_id": "client1", "wait": 5},
 )
 async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll | NoneGranted | NotKept:
-    """Take several locks in one moment, or none."""
+    """Acquire several locks atomically: all of them or none."""
     context = call.context
     command = bodies.acquire_many_of(body, context)
     if command.wait_ms:
@@ -121,7 +121,7 @@ async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll |
 
 
 def _failed(context: NodeContext, result: dict[str, Any]) -> dict[str, Any]:
-    """Count that locks were not granted, and say what to do about it."""
+    """Counts a failed acquire. If a limit caused the failure, adds advice for the client to the result."""
     context.metrics.served.locks_failed += 1
     if result["reason"] == "deadlock":
         context.metrics.lock_deadlocks_total.add()
@@ -135,7 +135,7 @@ def _failed(context: NodeContext, result: dict[str, Any]) -> dict[str, Any]:
     example=_EXAMPLE,
 )
 async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | NotKept:
-    """Give a lock back."""
+    """Release a lock."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
     result = await _of_hold(call, Release(key, owner, body.token, body.done))
     if result["ok"]:
@@ -145,15 +145,18 @@ async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | 
 
 @lock.answers("lock.renew", post("/lock/renew"), refuses=WRITE, example=_EXAMPLE | {"ttl": 30})
 async def renew(call: Call, body: bodies.RenewBody) -> Granted | NotHeld | NotKept:
-    """Let a hold end `ttl` seconds from now."""
+    """Renew a lock so that it expires `ttl` seconds from now."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
     result = await _of_hold(call, Renew(key, owner, bodies.milliseconds(body.ttl), body.token))
     return to_answer(in_seconds(result, _now_ms(call)), Granted, NotHeld)
 
 
 async def _of_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
-    """What became of a hold. `fc3f489` knows no tokens, so a log of version 0 takes none: this node looks whether it
-    fits, and only the same owner could take another hold of that lock in between."""
+    """Replicates a release or a renewal, and returns its result.
+
+    In log version 0, these commands have no token, so this node checks the token before it proposes the command.
+    The remaining race is small: only a new hold of the same owner could be mistaken for the checked one.
+    """
     node = call.node()
     machine = machine_of(node)
     if command.token is None or machine.version > VERSION_0:
@@ -168,9 +171,9 @@ async def _of_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
 
 @lock.answers("lock.force_release", post("/lock/force_release"), refuses=WRITE, right="admin", example={"key": "A"})
 async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceReleased | Free | NotKept:
-    """Take a lock from whoever holds it.
+    """Release a lock without the consent of its holders.
 
-    Who asked is put on record.
+    The node logs the address of the caller.
     """
     command = bodies.force_release_of(body, call.context)
     result = await call.replicate(command)
@@ -186,7 +189,7 @@ async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceRelea
     return to_answer(in_seconds(result, _now_ms(call)), ForceReleased, Free)
 
 
-# Questions
+# Reads
 
 
 @lock.answers(
@@ -197,7 +200,7 @@ async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceRelea
     example={"key": "A", "token": 7},
 )
 async def validate(call: Call, body: bodies.ValidateBody) -> Valid | NotValid:
-    """Find out whether a token still stands."""
+    """Check whether a fencing token is still valid."""
     key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
     result: dict[str, Any] = machine.validate(key, body.token)
@@ -208,7 +211,7 @@ async def validate(call: Call, body: bodies.ValidateBody) -> Valid | NotValid:
 
 @lock.answers("lock.status", get("/lock/status"), refuses=READ, example={"key": "A"})
 async def status(call: Call, body: bodies.LockBody) -> Status:
-    """Show who holds a lock and who waits for it."""
+    """Show the holders and waiters of a lock."""
     key = bodies.key_of(body, call.context)
     machine = await call.linearizable()
     return msgspec.convert(in_seconds(machine.status(key), _now_ms(call)), Status)
@@ -216,20 +219,20 @@ async def status(call: Call, body: bodies.LockBody) -> Status:
 
 @lock.answers("lock.list", get("/lock/list"), refuses=READ, example={"prefix": "job:"})
 async def list_locks(call: Call, body: bodies.ListQuery) -> Listed:
-    """List the locks that are held, or first those with the longest lines.
+    """List the held locks, by key or by number of waiters.
 
-    A page may have fewer rows than `limit`, or none, although more follow: a key whose lock has ended is left out,
-    and a search looks at 100,000 keys at most.
+    A page may have fewer rows than `limit`, or no rows, even if more pages follow. The reasons are that expired
+    locks are omitted, and that a search reads at most 100,000 keys per page.
     """
     return await listing.page_of(call, body)
 
 
 @lock.answers("lock.graph", get("/lock/graph"), refuses=READ, example={"client_id": "client1"})
 async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
-    """Show who waits for whom.
+    """Show the wait-for graph of owners and locks.
 
-    All locks with a line, or what is around one lock or one owner, the nearest first. Each node tells the deadlocks
-    that it has heard of itself since it started.
+    The graph has all locks with waiters, or the surroundings of one lock or one owner, nearest first. Each node
+    reports only the deadlocks that it has seen since it started.
     """
     key, owner = bodies.centre_of(body, call.context)
     machine = await call.linearizable()
@@ -243,5 +246,5 @@ async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
 
 
 def _now_ms(call: Call) -> int:
-    """Cluster time, as well as this node knows it: good for remaining times, never for decisions."""
+    """Returns this node's estimate of the cluster time. Use it to show remaining times, never for decisions."""
     return call.node().cluster_time_ms()

@@ -1,1 +1,1 @@
-"""What every group replicates around its own machine: the envelope, kept answers, limits, withdrawals."""
+"""The replicated state that all services have in common: command encoding, idempotency keys, limits and versions."""

@@ -1,9 +1,8 @@
-"""What this node has to take back for clients that have gone: each until its outcome is known.
+"""Replicates cancellations for disconnected clients, and retries each one until it is confirmed.
 
-A withdrawal is replicated like any other command, and like any other it may find no leader or have an unknown
-outcome. Then it is said again: to withdraw what is withdrawn already does nothing. Many go in one entry, so a change
-of leader under which thousands of clients leave costs a few entries. A node that stops says what is left before it
-leaves.
+A cancellation is a normal command, so it can fail without a leader or have an unknown outcome. Retrying is safe,
+because cancellations are idempotent. One entry holds many cancellations, so thousands of disconnects during a
+leader change need only a few entries. A node that stops proposes its pending cancellations before it leaves.
 """
 
 import asyncio
@@ -20,24 +19,24 @@ from mufakat_server.services.replicated.machine import machine_of
 
 Item = TypeVar("Item")
 
-#: What is withdrawn by one entry: with names of the longest legal length, half of what a command may have.
+#: Maximum number of items in one entry. With names of maximum length, they fill half of the maximum command size.
 WITHDRAWN_PER_ENTRY_MAX = 500
-#: What one node may have to withdraw. Beyond it the oldest is left to its own time, or to the leader.
+#: Maximum number of pending items. Above it, the oldest is dropped, and a timeout or the leader must clean up.
 WITHDRAWALS_MAX = 100_000
-#: Pause before a withdrawal is said again.
+#: Pause before a retry.
 RETRY_S = 0.2
 
 logger = get_logger("services.replicated.withdrawals")
 
 
 class Cancellations(Generic[Item]):
-    """The withdrawals of one kind at one node.
+    """The pending cancellations of one kind at one node.
 
     Args:
-        command_of: makes the command that withdraws these.
-        version0_of: makes the one that withdraws one of them where the group's log has version 0.
-        background: where tasks that outlive a request are kept.
-        size_of: how much an item counts against `WITHDRAWN_PER_ENTRY_MAX`. An item is never split over two entries.
+        command_of: builds the command that cancels several items.
+        version0_of: builds the command that cancels one item in log version 0.
+        background: runs the tasks that outlive a request.
+        size_of: how much an item counts against `CANCELLED_PER_ENTRY_MAX`. An item is never split over two entries.
     """
 
     def __init__(
@@ -53,17 +52,16 @@ class Cancellations(Generic[Item]):
         self._version0_of = version0_of
         self._background = background
         self._size_of = size_of
-        #: By name, in order of their arrival.
+        #: The pending items by name, in order of arrival.
         self._items: dict[Hashable, Item] = {}
         self._running: asyncio.Task[None] | None = None
         node.before_leaving.append(self.flush)
 
     def __len__(self) -> int:
-        """What is not known to be withdrawn yet."""
         return len(self._items)
 
     def add(self, name: Hashable, item: Item) -> None:
-        """Withdraw this, now and again until that is known. It takes the place of another of its name."""
+        """Schedules a cancellation. It replaces a pending cancellation with the same name."""
         self._items[name] = item
         if len(self._items) > WITHDRAWALS_MAX:
             del self._items[next(iter(self._items))]
@@ -71,15 +69,15 @@ class Cancellations(Generic[Item]):
             self._running = self._background.start("withdraw", self._run())
 
     def forget(self, name: Hashable) -> None:
-        """It has ended, or somebody has it after all."""
+        """Drops a pending cancellation that is no longer needed."""
         self._items.pop(name, None)
 
     def clear(self) -> None:
-        """What there is to withdraw is found out anew."""
+        """Drops all pending cancellations. The caller must determine again what needs to be cancelled."""
         self._items.clear()
 
     async def flush(self) -> None:
-        """Return when nothing is left, or the node takes no more."""
+        """Waits until all cancellations are confirmed, or the node accepts no more proposals."""
         while self._running is not None:
             await asyncio.wait({self._running})
 
@@ -87,11 +85,11 @@ class Cancellations(Generic[Item]):
         try:
             await self._withdraw_all()
         finally:
-            # Here and not when the loop says that this task is done: what is added in between would wait for ever.
+            # A done callback would run too late: an item added before the callback would never be proposed.
             self._running = None
 
     def _oldest(self, size_max: int) -> list[tuple[Hashable, Item]]:
-        """The oldest items that fit into one entry, with their names; at least one."""
+        """Returns `(name, item)` for the oldest items that fit into one entry, and at least one item."""
         batch: list[tuple[Hashable, Item]] = []
         size = 0
         for name, item in self._items.items():

@@ -25,17 +25,16 @@ from mufakat_server.services.replicated.versions import newest, since
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
 
-#: Fields of a command that differ when the same request is sent again: later, perhaps to another node, from another
-#: address.
+#: Command fields that can differ between retries of one request, for example because a retry uses another node.
 PER_TRY_FIELDS = frozenset({"waiter", "node", "boot", "consumer", "wall_ms", "began_ms", "since_ms", "next_ms"})
 
-#: What an entry says that several commands share, and the version of the log that it came with.
+#: The `op` of an entry that batches several commands, and the log version that introduced it.
 SHARED = "shared"
 SHARED_SINCE = 7
 
 
 class Command(Protocol):
-    """A frozen `msgspec.Struct` of msgpack-able fields, named on disk by `OP`."""
+    """A frozen `msgspec.Struct` whose fields msgpack can encode. `OP` identifies the command type on disk."""
 
     OP: ClassVar[str]
 
@@ -49,11 +48,12 @@ def propose(
     parting: bool = False,
     on_undelivered: Callable[[dict[str, Any]], None] | None = None,
 ) -> Coroutine[Any, Any, dict[str, Any]]:
-    """To be awaited: the answer of the machine to `command`, once it is replicated and applied here. `key` and
-    `fingerprint` are of the request that it is for; `parting` and `on_undelivered` as in `RaftNode.propose`.
+    """Proposes `command`. The coroutine returns the state machine's result after this node has applied the entry.
+
+    `key` and `fingerprint` identify the request for idempotency. See `RaftNode.propose` for the other arguments.
 
     Raises:
-        NotKnownToAll: not done, since a member of the group may not know such a command yet.
+        NotKnownToAll: the command was not proposed, because a member of the group may not support it yet.
         RaftError: see `RaftNode.propose`.
     """
     version = node.machine.version
@@ -68,8 +68,7 @@ def propose(
 def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:
-    """The bytes of one log entry. The last fields are written as far as they say what nodes of before those fields
-    would not read anyway."""
+    """Encodes a command as a log entry. Omits new trailing fields with default values, so older nodes can read it."""
     said: Any = command
     values = astuple(said)
     later_fields = getattr(said, "FIELDS_SINCE", None)
@@ -82,18 +81,20 @@ def encode_command(
 
 
 def join_commands(commands: Sequence[bytes]) -> bytes:
-    """The bytes of one log entry for these, which are of `encode_command`."""
+    """Combines several results of `encode_command` into one log entry."""
     return pack_known((SHARED, commands, None, None))
 
 
-#: `(op, fields, idempotency key, fingerprint)` of the bytes of one log entry.
+#: Decodes a log entry to `(op, fields, idempotency key, fingerprint)`.
 unpack_command = known_unpacker(tuple[str, list[Any], str | None, bytes | None])
 
 
 def fingerprint(command: Any) -> bytes:
-    """16 bytes that tell one request from another: what was asked, whichever node or vocabulary said it. A field that
-    its command was given later (`ADDED`) counts where it says something: an answer that was kept before an upgrade is
-    found after it."""
+    """Returns a 16-byte hash that detects the reuse of an idempotency key for a different request.
+
+    The hash omits fields that differ between retries. It also omits newer fields (`ADDED`) that have their default
+    value, so a response that was stored before an upgrade still matches afterwards.
+    """
     added: dict[str, Any] = getattr(command, "ADDED", {})
     asked = {
         name: value

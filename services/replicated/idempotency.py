@@ -1,14 +1,11 @@
-"""The answer to each `Idempotency-Key`, kept in the replicated state.
+"""Stores the response for each `Idempotency-Key` in the replicated state.
 
-    unknown ──carried out──> kept ──ten minutes, or too many──> unknown
-       │                      ^  └──its effect was taken back──> unknown
-       └──has to wait──> waiting ──decided──┘
+A request that waits first stores `{"waiting": True}`, and its final result replaces that later. The row stays
+linked to the waiter. If the request is cancelled, even after a grant, the row is removed and the key counts as
+unused. The general rule is that undoing an effect also removes its stored response.
 
-The rule of the file: what takes back an effect takes back its answer. So the answer to a request that may wait stays
-tied to its waiter: where that is withdrawn, even after it was granted, the key is unknown again.
-
-Answers are kept for ten minutes of cluster time from the first use of their keys. Where they would take more room
-than the bounds give, the oldest go early; `forgotten_early` counts them.
+A response is stored for ten minutes of cluster time from the first use of its key. If the table exceeds its limits,
+the oldest rows are evicted early; `forgotten_early` counts them.
 """
 
 from collections import OrderedDict
@@ -19,9 +16,9 @@ from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.services.replicated.limits import Limit, Limits
 
 KEEP_MS = 600_000
-#: What a row costs beside its key and its answer.
+#: Memory use of a row, without its key and its response.
 ROW_OVERHEAD_BYTES = 400
-#: Limits of every group.
+#: Every group has these limits.
 LIMITS = (
     Limit(
         "idempotency_keys_max", 100_000, 1, 10_000_000,
@@ -32,47 +29,46 @@ LIMITS = (
         "Bytes of kept answers with their keys, and 400 for each; beyond it the oldest go.",
     ),
 )  # fmt: skip
-#: A longer answer is not kept: whoever asks again is told so. The longest that there is, a popped item, fits.
+#: A larger response is replaced by `_TOO_LONG`. The largest real response, a popped item, fits.
 ANSWER_BYTES_MAX = 5 << 20
-#: Rows whose time is over that one entry forgets.
+#: Maximum number of expired rows that one entry removes.
 FORGOTTEN_PER_ENTRY_MAX = 64
-#: Rows that go before their time for one new: more than the longest answer may need. Only a limit that was lowered
-#: takes longer.
+#: Maximum number of rows evicted for one new row. This is enough for the largest response. Only a lowered limit can
+#: need more; later entries then continue.
 ROOM_PER_ENTRY_MAX = 20_000
-#: Refusals that say "not now": they are no answer to keep.
+#: Reasons of temporary rejections. These results are not stored, so a retry can succeed.
 NOT_DONE = frozenset({"quota", "overloaded"})
-#: What a machine decides about a waiter whose request was withdrawn.
+#: The reason in the result of a waiting request that was cancelled.
 CANCELLED = "cancelled"
-#: Stands for an answer that was too long. What the command did is done.
+#: Stored instead of a response that is too large. The command itself was applied.
 _TOO_LONG = {"ok": True, "answer": "not_kept"}
 
 
 class Row(NamedTuple):
-    """One key's answer, in the order of a snapshot."""
+    """The stored response of one key. Snapshots store the fields in this order."""
 
-    #: Tells one request from another.
+    #: A hash of the request, to detect reuse of the key for a different request.
     fingerprint: bytes
-    #: msgpack.
+    #: The result, encoded with msgpack.
     answer: bytes
-    #: Cluster time of the key's first use, milliseconds.
+    #: The cluster time of the key's first use.
     since_ms: int
-    #: Id of the waiter whose answer it is; None where the request cannot be withdrawn.
+    #: The id of the waiter that the response is linked to. None if the request cannot be cancelled.
     waiter: str | None = None
 
 
 class IdempotencyTable:
-    """Answers by key, oldest first."""
+    """The stored responses by idempotency key, oldest first."""
 
     def __init__(self, limits: Limits | None = None) -> None:
-        """`limits` are the group's, `LIMITS` among them; None: the defaults."""
+        """`limits` are the limits of the group, which include `LIMITS`. None selects the defaults."""
         self._limit = (Limits(LIMITS) if limits is None else limits).in_force
         self._rows: OrderedDict[str, Row] = OrderedDict()
-        #: Keys by the waiter that their answers are tied to.
+        #: The keys whose responses are linked to each waiter.
         self._waiters: dict[str, dict[str, None]] = {}
-        #: Sum over all rows, overhead included.
+        #: The total size of all rows, including overhead.
         self.bytes = 0
-        #: At this node since its start, not replicated: requests that were answered from the table, and answers that
-        #: had to go before their time.
+        #: Local counters since this node started: requests with a known key, and rows evicted before their expiry.
         self.hits = 0
         self.forgotten_early = 0
 
@@ -80,11 +76,11 @@ class IdempotencyTable:
         return len(self._rows)
 
     def __contains__(self, key: str | None) -> bool:
-        """Whether something is kept under the key, in time or not. Unlike `find`, this changes nothing."""
+        """Returns True if the key has a row, even an expired one. Unlike `find`, this never changes the table."""
         return key in self._rows
 
     def find(self, key: str, time_ms: int) -> Row | None:
-        """What is kept under the key; None where it is new, or was used too long ago."""
+        """Returns the row of the key, or None if the key is new or has expired. Removes an expired row."""
         row = self._rows.get(key)
         if row is None:
             return None
@@ -96,7 +92,7 @@ class IdempotencyTable:
     def keep(
         self, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None, time_ms: int
     ) -> None:
-        """Give this answer to whoever sends the key again. An answer that is too long is replaced by a word."""
+        """Stores the response for a key, and evicts the oldest rows if the table exceeds its limits."""
         self._put(key, Row(fingerprint, _packed(answer), time_ms, waiter))
         keys_max, bytes_max = self._limit["idempotency_keys_max"], self._limit["idempotency_bytes_max"]
         for _ in range(ROOM_PER_ENTRY_MAX):
@@ -106,11 +102,11 @@ class IdempotencyTable:
             self.forgotten_early += 1
 
     def used(self) -> dict[str, int]:
-        """How much of the limits is taken."""
+        """Returns the current usage of each limit."""
         return {"idempotency_keys_max": len(self._rows), "idempotency_bytes_max": self.bytes}
 
     def settle(self, waiter: str, answer: dict[str, Any]) -> None:
-        """The waiter has this answer from now on; where it was cancelled, its keys are unknown again."""
+        """Stores the final result for all keys of a waiter. Removes the keys if the waiter was cancelled."""
         keys = tuple(self._waiters.get(waiter, ()))
         if not keys:
             return
@@ -118,13 +114,12 @@ class IdempotencyTable:
             for key in keys:
                 self.forget(key)
             return
-        # Once: an owner that asks again and again under new keys ties them all to its place.
+        # Encode only once: an owner that retries with new keys can link many keys to one waiter.
         packed = _packed(answer)
         for key in keys:
             self._put(key, self._rows[key]._replace(answer=packed))
 
     def forget(self, key: str) -> None:
-        """What is kept under the key goes."""
         row = self._rows.pop(key)
         self.bytes -= _size(key, row)
         if row.waiter is not None:
@@ -134,7 +129,7 @@ class IdempotencyTable:
                 del self._waiters[row.waiter]
 
     def forget_old(self, time_ms: int) -> None:
-        """Take back the room of rows whose time is over, a bounded number at a time."""
+        """Removes a bounded number of expired rows."""
         for _ in range(FORGOTTEN_PER_ENTRY_MAX):
             if not self._rows:
                 return
@@ -144,23 +139,23 @@ class IdempotencyTable:
             self.forget(key)
 
     def snapshot(self) -> tuple[int, Iterator[list[Any]]]:
-        """The number of rows, and the rows."""
-        # No row ever changes its place, and the methods of a plain dict take a tenth of the time.
+        """Returns the number of rows and an iterator over them."""
+        # Rows are never reordered, so the plain dict methods give the right order. They are ten times faster.
         keys, rows = list(dict.keys(self._rows)), list(dict.values(self._rows))
         return len(rows), ([key, *row] for key, row in zip(keys, rows, strict=True))
 
     def restore(self, rows: Iterable[list[Any]]) -> None:
-        """Fill an empty table."""
+        """Fills an empty table from a snapshot."""
         for key, *fields in rows:
             self._put(key, Row(*fields))
 
     def take_over(self, table: "IdempotencyTable") -> None:
-        """Go on with all that another table holds, which is not to be used any more. However much that is, it takes
-        no time: this happens at an entry, while clients wait."""
+        """Adopts the rows of `table`, which must not be used afterwards. This takes constant time, because it runs
+        while an entry is applied and clients wait."""
         self._rows, self._waiters, self.bytes = table._rows, table._waiters, table.bytes
 
     def _put(self, key: str, row: Row) -> None:
-        """Set a row, in its old place where there is one."""
+        """Adds or replaces a row. A replaced row keeps its position."""
         before = self._rows.get(key)
         if before is not None:
             self.bytes -= _size(key, before)
@@ -183,6 +178,6 @@ def _size(key: str, row: Row) -> int:
 
 
 def answer_of(row: Row) -> dict[str, Any]:
-    """The answer that was kept."""
+    """Decodes the stored response."""
     kept: dict[str, Any] = unpack(row.answer)
     return kept

@@ -1,18 +1,18 @@
-"""Limits that the replicas of a group share: declared by the code, changed by an entry of the log.
+"""Implements replicated limits: numbers that the code declares and that a log entry can change.
 
-A machine that refuses, evicts or forgets by a limit does so as a function of the log, so every replica must know the
-same number at the same place of it. A setting of a node cannot be such a number. The rule of the file:
+A state machine uses limits to reject requests and evict data. All replicas must use the same value at the same log
+index, so a limit cannot be a setting of a node. The rules are:
 
-- A service declares its limits once, as `Limit` rows in its `limits.py`, and hands them to its machine.
-- `Limit.default` is *frozen*: it is the number of a group in which nobody ever set the limit, and nothing in the
-  log says which number that was. A version that would rather begin with another number needs another limit.
-- A name is never reused for something else. A limit that the code does not know any more stays declared.
-- `SetLimits` is a command of every group; `ReplicatedMachine` carries it out. What was set is in the snapshots.
-- A limit that is lowered below what is there takes nothing away. It refuses what would be new. (The cache evicts, as
-  it does at any bound: its lines are copies.)
+- A service declares its limits as `Limit` rows in its `limits.py`, and passes them to its state machine.
+- `Limit.default` must never change. It applies until the limit is set, and the log does not record it. A release
+  that wants a different default needs a new limit.
+- A name is never reused. A limit stays declared even if the code no longer uses it.
+- `ReplicatedMachine` applies the command `SetLimits` for every group. Snapshots contain the values that were set.
+- Lowering a limit below the current usage removes nothing; only new items are rejected. The exception is the cache,
+  which evicts as usual, because its data is only a copy.
 
-A limit in bytes counts what a thing costs in memory: its texts by `text_bytes`, its payload, and a named overhead for
-the objects and tables around them, which was measured and is frozen like the defaults.
+A limit in bytes counts the memory use of an item: its strings (`text_bytes`), its payload, and a constant overhead
+for objects and tables. The overheads were measured, and like the defaults they must never change.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,20 +24,20 @@ from msgspec import Struct
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """One number that all replicas of a group share."""
+    """The declaration of one replicated limit."""
 
     name: str
-    #: In force until the limit is set; frozen.
+    #: The value until the limit is set. It must never change.
     default: int
-    #: Legal range of what can be set.
+    #: The allowed range, inclusive.
     least: int
     most: int
-    #: One sentence for people.
+    #: A one-sentence description for users.
     what: str
 
 
 class SetLimits(Struct, frozen=True):
-    """Change limits of the group: `(name, number)` each, None for the default again."""
+    """Changes limits of the group. Each item is `(name, value)`; the value None restores the default."""
 
     OP: ClassVar[str] = "set_limits"
     SINCE: ClassVar[int] = 1
@@ -45,21 +45,21 @@ class SetLimits(Struct, frozen=True):
 
 
 class Limits:
-    """The limits of one group's machine."""
+    """The limits of one group's state machine."""
 
     __slots__ = ("_set", "declared", "in_force")
 
     def __init__(self, declared: Iterable[Limit]) -> None:
-        #: By name, in the order of the docs.
+        #: The declarations by name, in the order of the docs.
         self.declared: dict[str, Limit] = {}
-        #: The number that holds now, by name. Changed in place: a machine may keep the dict.
+        #: The current values by name. The dict is updated in place, so a state machine may keep a reference to it.
         self.in_force: dict[str, int] = {}
-        #: What was set. Replicated.
+        #: The values that were set explicitly. Replicated.
         self._set: dict[str, int] = {}
         self.declare(declared)
 
     def declare(self, limits: Iterable[Limit]) -> None:
-        """Add limits, before the first entry is applied."""
+        """Adds limits. Call this before the first entry is applied."""
         for limit in limits:
             assert limit.name not in self.declared, f"the limit {limit.name} is declared twice"
             assert limit.least <= limit.default <= limit.most, limit
@@ -67,11 +67,11 @@ class Limits:
             self.in_force[limit.name] = limit.default
 
     def set(self, changes: Iterable[tuple[str, int | None]]) -> dict[str, int]:
-        """Change some; gives the numbers of these in force. The legal range was checked before it was proposed: a
-        version with another range must not apply the entry otherwise.
+        """Changes limits and returns their new values. Ranges are checked before the proposal and not here, because
+        releases with different ranges must apply the entry in the same way.
 
         Raises:
-            KeyError: a name that this version does not know; nothing was changed.
+            KeyError: this release does not know one of the names. Nothing was changed.
         """
         known = [(self.declared[name], value) for name, value in changes]
         for limit, value in known:
@@ -83,11 +83,11 @@ class Limits:
         return {limit.name: self.in_force[limit.name] for limit, _ in known}
 
     def make_room(self, used: Mapping[str, int]) -> None:
-        """Raise those that are below what is there to twice as much, so that none of it has to go."""
+        """Sets each exceeded limit to twice its current usage, so that no existing data is evicted."""
         self.set((name, 2 * value) for name, value in used.items() if value > self.in_force[name])
 
     def described(self, used: Mapping[str, int]) -> dict[str, dict[str, Any]]:
-        """All that is to be known of each, by name; `used` says how much of it is taken, where that is a number."""
+        """Returns the declaration, value and usage of each limit, by name. Limits absent from `used` report None."""
         return {
             name: {
                 "value": self.in_force[name],
@@ -103,11 +103,12 @@ class Limits:
     # Snapshots
 
     def row(self) -> list[list[Any]]:
-        """`[name, number]` of what was set, by name."""
+        """Returns the snapshot record: `[name, value]` for each limit that was set, sorted by name."""
         return [[name, self._set[name]] for name in sorted(self._set)]
 
     def restore(self, row: Iterable[list[Any]]) -> None:
-        """Raises ValueError where a newer version set a limit that this one cannot keep."""
+        """Restores the result of `row`. Raises `ValueError` if a newer release has set a limit that is unknown
+        here."""
         try:
             self.set((name, number) for name, number in row)
         except KeyError as error:
@@ -115,6 +116,6 @@ class Limits:
 
 
 def text_bytes(text: str) -> int:
-    """What the characters of a text take at most. A single one beyond ASCII may make each take four bytes. Not
-    `sys.getsizeof`: replicas may run different Pythons."""
+    """Returns an upper bound for the memory of a string's characters. One non-ASCII character can make every
+    character take four bytes. `sys.getsizeof` is unsuitable, because replicas may run different Python versions."""
     return len(text) if text.isascii() else 4 * len(text)

@@ -1,8 +1,8 @@
-"""The machine around a service's own, which every group replicates.
+"""Wraps the state machine of a service with the features that every Raft group needs.
 
-`ReplicatedMachine` decodes the command of an entry (`services.replicated.envelope`), gives the first answer again
-for a repeated `Idempotency-Key`, and frames snapshots. The table of answers is replicated state like any other: it
-survives failovers, restarts and snapshots. An answer that is given again says so: `"replayed": true`.
+`ReplicatedMachine` decodes commands (`services.replicated.envelope`), encodes snapshots, and returns the stored
+response for a repeated `Idempotency-Key`, marked with `"replayed": true`. Stored responses are replicated state, so
+they survive failovers, restarts and snapshots.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -20,63 +20,67 @@ if TYPE_CHECKING:
 
 #: One record of a snapshot.
 Row = list[Any]
-#: A snapshot's chunks are closed once they hold this many bytes.
+#: A snapshot chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: Begins a backup of a group of version 0: nothing in the state says so, as `fc3f489` has to read its snapshots.
+#: The first chunk of a backup of a group with log version 0. The snapshot itself cannot contain the version,
+#: because release `fc3f489` must be able to read it.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
-#: Told when the group's version has risen, with the new one.
+#: Topic of the event that reports a new log version.
 RAISED_TOPIC = "version.raised"
-#: Commands of every group, which no service's machine sees.
+#: `ReplicatedMachine` applies these commands itself. The state machine of the service never sees them.
 _COMMANDS = (SetLimits, RaiseVersion)
 
 
 class ServiceMachine(Protocol):
-    """What a service replicates; see `raft.state_machine.StateMachine` for the rules of `apply`."""
+    """The state machine of one service. See `raft.state_machine.StateMachine` for the rules of `apply`."""
 
     @property
     def COMMANDS(self) -> tuple[type[Command], ...]: ...
-    #: What the machine is bounded by. Read `in_force` at each use; `ReplicatedMachine` changes and keeps them.
+    #: Read `limits.in_force` at each use. `ReplicatedMachine` updates the values and saves them in snapshots.
     limits: Limits
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]: ...
 
     def may_share(self, command: Any) -> bool:
-        """Whether a command may share its entry with others, as things stand where it is proposed: it is to take
-        little time, since an entry is carried out in one go."""
+        """Returns True if the command may be batched with others in one entry, judged by the proposing node's
+        state. Such a command must be cheap, because an entry is applied without interruption."""
 
     def kept(self, answer: dict[str, Any]) -> dict[str, Any]:
-        """What of an answer has to be remembered so that `repeat` can give it again."""
+        """Returns the part of a result that must be stored so that `repeat` can rebuild it."""
 
     def repeat(
         self, context: ApplyContext, command: Any, kept: dict[str, Any]
     ) -> dict[str, Any] | None:
-        """The command comes again, with the same `Idempotency-Key`: carry nothing out, but say what was answered and
-        what holds of it now. None: of what was answered nothing is known any more, so the command is carried out.
-        Time has reached the entry's before."""
+        """Handles a retry with the same `Idempotency-Key`, without applying the command again.
+
+        Returns the stored result, updated to the current state. Returns None if the stored result no longer
+        applies; the command is then applied as a new one. `advance` has already been called for this entry.
+        """
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Let cluster time reach the entry's. Where a command follows, its client waits: do little besides."""
+        """Advances to the cluster time of the entry. If a `command` follows, do little work: its client is waiting.
+        """
 
     def next_due_ms(self) -> int | None: ...
 
     def used(self) -> dict[str, int]:
-        """How much of its limits is taken, by their names, where that is one number."""
+        """Returns the current usage by limit name, for the limits whose usage is a single number."""
 
     def snapshot(self) -> Iterator[list[Any]]: ...
 
     def restore(self, records: Iterable[list[Any]]) -> None:
-        """Fill an empty machine with what `snapshot` gave."""
+        """Fills an empty state machine with the records of `snapshot`."""
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """After a restore from a backup: give none of the next `count` numbers, and none below `floor`."""
+        """Skips the next `count` numbers (such as tokens) and all below `floor`. Called after restoring a backup."""
 
 
 class Version0Machine(ServiceMachine, Protocol):
-    """The same by the rules of version 0."""
+    """The state machine of a service with the rules of log version 0."""
 
     def hand_over(self, context: ApplyContext, to: Any) -> None:
-        """Let `to`, an empty machine of today, go on with all that is here. What these rules would have kept stays,
-        also beyond a limit of today."""
+        """Moves all state into `to`, an empty state machine with the current rules. Data that version 0 would have
+        kept stays, even if it exceeds a current limit."""
 
 
 class Version0Rules(NamedTuple):
@@ -89,10 +93,10 @@ class Version0Rules(NamedTuple):
 
 
 class ReplicatedMachine:
-    """Implements `raft.state_machine.StateMachine` around the machine of one service.
+    """Implements `raft.state_machine.StateMachine` around the state machine of one service.
 
     Args:
-        known: which version of the log this release knows, and the commands of `make_inner` are of.
+        known: the highest log version that this release and the commands of `make_inner` support.
         version0: the rules of log version 0; None if no log of this group begins with that version.
         begins: the version that the group's log began with.
     """
@@ -108,12 +112,11 @@ class ReplicatedMachine:
         self._make_inner = make_inner
         self._version0 = version0
         self.known = known
-        #: The version that the group's log began with.
         self.begins = begins
-        #: What all members of the group know (`services.replicated.versions`). Replicated; it only rises.
+        #: The log version, which all members support (`services.replicated.versions`). Replicated; never decreases.
         self.version = begins
-        #: The service's machine. Another object after a snapshot was restored, and so is the table: look both up at
-        #: each use.
+        #: The state machine of the service. A restore replaces it and `idempotency`, so do not keep references to
+        #: them.
         self.inner: ServiceMachine
         self.idempotency: IdempotencyTable
         self.idempotency, self.inner = self._made(begins)
@@ -124,11 +127,11 @@ class ReplicatedMachine:
 
     @property
     def limits(self) -> Limits:
-        """The group's limits, the service's own among them."""
+        """All limits of the group, including those of the service."""
         return self.inner.limits
 
     def used(self) -> dict[str, int]:
-        """How much of the limits is taken; see `ServiceMachine.used`."""
+        """Returns the current usage of each limit. See `ServiceMachine.used`."""
         return {**self.inner.used(), **self.idempotency.used()}
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
@@ -160,7 +163,7 @@ class ReplicatedMachine:
         return answer
 
     def _apply_each(self, context: ApplyContext, commands: list[bytes]) -> list[dict[str, Any]]:
-        """Carry out the commands that share an entry; their answers."""
+        """Applies the commands of a batched entry and returns their results."""
         answers = []
         for part, command in enumerate(commands):
             context.part = part
@@ -170,8 +173,8 @@ class ReplicatedMachine:
     def _repeat(
         self, context: ApplyContext, command: Any, key: str, fingerprint: bytes
     ) -> dict[str, Any] | None:
-        """The answer to a key that was used before; None where it is new."""
-        # Time first: it may decide the very wait that this request repeats.
+        """Returns the result for a key that was used before, or None if the command must be applied."""
+        # Advance the time first: that may decide the waiting request that this command repeats.
         if not context.part:
             self.inner.advance(context, None if type(command) in _COMMANDS else command)
             self._settle(context)
@@ -192,10 +195,10 @@ class ReplicatedMachine:
     def _keep(
         self, context: ApplyContext, command: Any, key: str, fingerprint: bytes, answer: dict[str, Any]
     ) -> None:
-        """This is the answer to the key from now on."""
+        """Stores the result as the response for the key."""
         waiter = answer.get("waiter") or getattr(command, "waiter", "") or None
         if answer.get("reason") in NOT_DONE or (answer.get("waiting") and waiter is None):
-            # Nothing was done, and another try may fare better: the key is still unused.
+            # Nothing was done and a retry may succeed, so leave the key unused.
             return
         kept = self.inner.kept(answer)
         self.idempotency.keep(key, fingerprint, kept, waiter=waiter, time_ms=context.time_ms)
@@ -213,11 +216,11 @@ class ReplicatedMachine:
         return self._encode(self.version, self.limits.row(), tables)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Build the restored machine beside the present one, which serves until it is whole. May run on another
-        thread, as long as nothing is applied meanwhile.
+        """Builds the restored state separately, and replaces the current state when it is complete. This may run on
+        another thread if no entry is applied in the meantime.
 
         Raises:
-            UnknownVersion: the group's version is above what is known here.
+            UnknownVersion: the snapshot has a newer log version than this release supports.
         """
         records = (unpack(record) for chunk in chunks for record in unpack(chunk))
         count, version = next(records), self.begins
@@ -232,12 +235,12 @@ class ReplicatedMachine:
         self.idempotency, self.inner, self.version = idempotency, inner, version
 
     def begin_version0(self) -> None:
-        """Before the first entry: the log of the group that this replica joins began with version 0."""
+        """Switches to log version 0. Call this before the first entry if the group's log began with that version."""
         self.begins = self.version = VERSION_0
         self.idempotency, self.inner = self._made(VERSION_0)
 
     def leave_version0(self, context: ApplyContext | None = None) -> None:
-        """Go on by the rules of today, with all that is there. `context`: of the entry that says so, if one does."""
+        """Moves all state from version 0 to the current rules. `context` is the entry that causes this, if any."""
         if self.version != VERSION_0:
             return
         before, answers = self.inner, self.idempotency
@@ -248,7 +251,7 @@ class ReplicatedMachine:
         self.limits.make_room(self.idempotency.used())
 
     def _made(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:
-        """An empty state of that version."""
+        """Returns an empty idempotency table and an empty state machine for a log version."""
         make_inner = self._make_inner
         make_table: Callable[[Limits], IdempotencyTable] = IdempotencyTable
         if version == VERSION_0:
@@ -259,7 +262,7 @@ class ReplicatedMachine:
         return make_table(inner.limits), inner
 
     def _change(self, context: ApplyContext, command: Any) -> dict[str, Any]:
-        """Carry out a command of every group."""
+        """Applies `SetLimits` or `RaiseVersion`."""
         self.advance(context)
         if type(command) is SetLimits:
             return self._set_limits(context, command)
@@ -285,7 +288,7 @@ class ReplicatedMachine:
         return version
 
     def _settle(self, context: ApplyContext) -> None:
-        """What became of waiters is the answer to repeat from now on, or takes it back."""
+        """Updates or removes the stored responses of the waiters that this entry has decided."""
         for waiter, answer in context.decided:
             self.idempotency.settle(waiter, answer)
         context.decided.clear()
@@ -294,11 +297,12 @@ class ReplicatedMachine:
     def _encode(
         version: int, limits: Row, tables: tuple[tuple[int, Iterator[Row]], Iterator[Row]]
     ) -> Iterator[bytes]:
-        """Chunks of about `CHUNK_BYTES`, each a list of packed records: one at a time, so that the bytes are
-        counted and not guessed, and no step of the iterator takes long.
+        """Yields chunks of about `CHUNK_BYTES`. Each chunk is a list of packed records. The records are packed one
+        at a time, so the size is exact and each step of the iterator is short.
 
-        The records: `{"version": version}` where it was raised; the limits that were set, as one list, where any was;
-        the number of kept answers; these; the machine's own."""
+        The order is: `{"version": version}` if the version was raised, the list of limits if any were set, the
+        number of stored responses, the stored responses, and the records of the service.
+        """
         (count, saved), inner = tables
         chunk = [pack({"version": version})] if version > FIRST_VERSION else []
         chunk += [pack(limits), pack(count)] if limits else [pack(count)]
@@ -316,7 +320,7 @@ class ReplicatedMachine:
 
 
 def machine_of(node: "RaftNode") -> ReplicatedMachine:
-    """The machine of a node's replica: all groups have one of this kind."""
+    """Returns the state machine of a replica. Every group uses a `ReplicatedMachine`."""
     machine = node.machine
     assert isinstance(machine, ReplicatedMachine)
     return machine

@@ -1,14 +1,14 @@
-"""Which kinds of entries this release knows, and which of them may be proposed in a group (`raft.versions`).
+"""Defines the log versions, which decide the commands that a group may use (see also `raft.versions`).
 
-A node stops at an entry that it does not know: it must not guess. So that nodes of two releases can run beside each
-other, what is new waits until all members of the group know it. The rule of the file:
+A node stops when it meets an entry that it does not understand. To let two releases run in one cluster, a new
+feature is used only after all members of the group support it. The rules are:
 
-- `KNOWN` rises by one with each release that adds a kind of command, or a field to one. A command that is new says
-  `SINCE`, the version that it came with. A field that is new says so in `FIELDS_SINCE`, by its name, stands at the
-  end and in `ADDED`: while it holds its default it is not written, and every node can read the command.
-- What a command does never changes. What is to be done in another way is another command.
-- A number is never used for two things: once a release has it, the next thing has the next number.
-- Commands go to the log through `services.replicated.envelope`, which looks at all this.
+- `KNOWN` increases by one with each release that adds a command or a field. A new command declares its version in
+  `SINCE`. A new field goes at the end, with its version in `FIELDS_SINCE` and its default in `ADDED`. The field is
+  not written while it has its default, so every node can still read the command.
+- The effect of a command never changes. Different behaviour needs a new command.
+- A version number is never reused. Once a release has a number, the next change gets the next number.
+- All commands are proposed through `services.replicated.envelope`, which checks their versions.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,38 +20,40 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.state_machine import VERSION_0
 
-#: What this release knows.
+#: The highest log version that this release supports. Each version added:
 #:
-#:     0   the commands of `fc3f489`, carried out by its rules (`earliest.py` of each service), and `RaiseVersion`
-#:     1   today's rules, and all commands of the releases before there were versions
-#:     2   `beside` of the cache's `Fill`, `seen` of the queues' `GiveBack`
-#:     3   `ids` of the queues' `Redrive`, `consumer` and `node` of their `Dequeue`
-#:     4   `due_ms` of the queues' `GiveBack`, `exact` of the cache's `Invalidate`
-#:     5   the end of version 0: who knows less would not notice it
-#:     6   the cache's `Commit`
-#:     7   the queues' `Cancel`, `AckThen`, `Schedule`, `Unschedule`, `Fire`, `Move`, `MoveOn` and `CancelMove`,
-#:         groups, `dedup_id` and headers of what is put in, `several` and `wall_ms` of their `Dequeue`, `reason` of
-#:         their `Nack` and `Reject`, new settings, labels, `begins` of their `Configure` and `EnqueueBatch`, and dead
-#:         letters that say how they failed; the locks' `AcquireMany`, `period`, `slots` and `take` of their
-#:         `Acquire`, `done` of their `Release`; entries that several commands share
-#:     8   `sender`, `number`, `scripts` and `absent_since` of the cache's `Commit`, and its `Barrier`; an entry does
-#:         a bounded amount of work; the queues' `ReachDate`, `ChangeDelay` and dates of new messages, their rules for
-#:         redriven and moved messages (`REQUEUE_SINCE`) and for delays in FIFO queues (`FIFO_SINCE`), suspect
-#:         deliveries (`UNANSWERED_SINCE`); the locks' rules `PASSING_SINCE` and `WITHDRAWN_TOGETHER_SINCE`
+#:     0   the commands and rules of release `fc3f489` (`services.version0`), and `RaiseVersion`
+#:     1   the current rules, and all commands of the releases that had no log versions
+#:     2   cache: `Fill.beside`. Queue: `GiveBack.seen`
+#:     3   queue: `Redrive.ids`, `Dequeue.consumer`, `Dequeue.node`
+#:     4   queue: `GiveBack.due_ms`. Cache: `Invalidate.exact`
+#:     5   the upgrade from version 0, which a release that supports less than 5 would not notice
+#:     6   cache: `Commit`
+#:     7   entries that batch several commands
+#:         queue: `Cancel`, `AckThen`, `Schedule`, `Unschedule`, `Fire`, `Move`, `MoveOn`, `CancelMove`; message
+#:         groups, `dedup_id` and headers; `several` and `wall_ms` of `Dequeue`; `reason` of `Nack` and `Reject`;
+#:             new
+#:         settings; labels; `begins` of `Configure` and `EnqueueBatch`; failure details in dead letters
+#:         lock: `AcquireMany`; `period`, `slots` and `take` of `Acquire`; `Release.done`
+#:     8   bounded work per entry
+#:         cache: `Barrier`; `sender`, `number`, `scripts` and `absent_since` of `Commit`
+#:         queue: `ReachDate`, `ChangeDelay`, dates of new messages; the rules for redriven and moved messages
+#:         (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`) and suspect deliveries (`UNANSWERED_SINCE`)
+#:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`
 KNOWN = 8
 #: From this version on, one entry does a bounded amount of work, and the entries after it do the rest. Entries of
 #: earlier versions keep their effect.
 BOUNDED_SINCE = 8
-#: A log of version 0 is raised to this one at least.
+#: A log of version 0 is raised to at least this version.
 AFTER_VERSION_0 = 5
 
 
 class UnknownCommand(ValueError):
-    """The log holds a command that this version does not know: the node must not guess and stops."""
+    """The log contains a command that this release does not support. The node must stop."""
 
 
 class UnknownVersion(UnknownCommand):
-    """The group's version is above what this release knows: commands may follow that it does not know."""
+    """The group's log version is newer than this release supports, so unknown commands may follow."""
 
     def __init__(self, where: str, version: int, known: int) -> None:
         super().__init__(
@@ -61,14 +63,14 @@ class UnknownVersion(UnknownCommand):
 
 
 class RaiseVersion(Struct, frozen=True):
-    """From here on the log may hold what came with this version, and with those before it. All members said that they
-    know it. A version that is reached already changes nothing."""
+    """Raises the log version, after all members have confirmed that they support it. Later entries may use the
+    features of this version. The command has no effect if the log already has this version or a higher one."""
 
     OP: ClassVar[str] = "raise_version"
     version: int
 
 
-#: How the bytes of such an entry begin.
+#: The first bytes of an encoded `RaiseVersion`.
 _RAISING = pack([RaiseVersion.OP, (), None, None])[: 1 + len(pack(RaiseVersion.OP))]
 
 
@@ -79,12 +81,12 @@ class _Newest(dict[type[Any], int]):
         return version
 
 
-#: The version that a class of commands, or the last of its fields, came with.
+#: Maps a command class to the log version that introduced the class or its newest field.
 newest = _Newest()
 
 
 def since(command: Any) -> int:
-    """The version that a command came with, all that its fields say included."""
+    """Returns the lowest log version that supports this command with its current field values."""
     version: int = getattr(command, "SINCE", VERSION_0)
     for name, added in getattr(command, "FIELDS_SINCE", {}).items():
         if getattr(command, name) != command.ADDED[name]:
@@ -93,10 +95,10 @@ def since(command: Any) -> int:
 
 
 def check_entries(entries: Iterable[Entry], known: int) -> None:
-    """Check that nothing in a log raises the version beyond what is known, before the first entry is carried out.
+    """Checks that no entry raises the log version above `known`. Call this before the first entry is applied.
 
     Raises:
-        UnknownVersion: an entry does. Whether or not it is committed: whoever wrote it here knew more.
+        UnknownVersion: such an entry exists. Even an uncommitted one shows that a newer release wrote this log.
     """
     for entry in entries:
         if entry.kind is EntryKind.COMMAND and entry.data.startswith(_RAISING):
@@ -106,11 +108,7 @@ def check_entries(entries: Iterable[Entry], known: int) -> None:
 
 
 def check_snapshot(chunks: Iterator[bytes], known: int) -> None:
-    """Check that a snapshot is of a version that is known, by its first record, before anything of it is restored.
-
-    Raises:
-        UnknownVersion: it is not.
-    """
+    """Reads the first record of a snapshot, and raises `UnknownVersion` if its log version is above `known`."""
     first = unpack(unpack(next(chunks))[0])
     if isinstance(first, dict) and first["version"] > known:
         raise UnknownVersion("the snapshot has", first["version"], known)

@@ -1,9 +1,9 @@
-"""Which data `fc3f489` alone has written, so that its log begins with version 0 (`services.replicated.versions`).
+"""Detects data directories that only release `fc3f489` has written. Their logs begin with version 0.
 
-That release leaves no word of it, and `a6f0564`, which carried out the same logs by later rules, leaves none in a
-group's folder either, unless all members of the group have met. But it makes the file PROCESS of the data directory
-before it opens anything, and so does each later release. The rule of the file: whoever is about to make PROCESS first
-calls `mark_version0_logs`, which writes the version beside each log.
+`fc3f489` writes no version marker. `a6f0564` applies the same logs with later rules, and also leaves no marker in a
+group's folder until all members have met. But `a6f0564` and all later releases create the file PROCESS in the data
+directory before they open anything. So any code that creates PROCESS must first call `mark_version0_logs`, which
+writes the version next to each log.
 """
 
 from pathlib import Path
@@ -18,13 +18,13 @@ from mufakat_server.raft.storage.recovery import segment_sequences
 
 
 def mark_version0_logs(data_dir: Path, *, files: Files | None = None) -> None:
-    """In a data directory without PROCESS: write down that the logs in it begin with version 0.
+    """Marks the logs of a data directory without PROCESS as beginning with version 0.
 
     Raises:
-        OSError: the disk does not do as asked; it is safe to call again.
+        OSError: a disk operation failed. It is safe to call the function again.
     """
     files = files if files is not None else RealFiles()
-    # Another folder, such as lost+found at the root of a volume, may not be ours to read.
+    # Open only the folders of groups. Other folders, such as lost+found, may not be readable.
     names = files.names(data_dir)
     for name in GROUPS:
         if name in names and _is_unmarked(files, data_dir / name):
@@ -39,20 +39,20 @@ def beginning_of(
     is_noted: bool = True,
     files: Files | None = None,
 ) -> int:
-    """The version that the log in a group's folder began with.
+    """Returns the version that the log in a group's folder began with.
 
     Args:
-        snapshot: what the log starts from.
-        fresh: the folder held no log when it was opened.
-        is_noted: the data directory has PROCESS.
+        snapshot: the snapshot that the log starts from.
+        fresh: True if the folder had no log when it was opened.
+        is_noted: True if the data directory has the file PROCESS.
 
     Raises:
-        CorruptStorage: the file that says it cannot be read.
-        OSError: the disk does not do as asked.
+        CorruptStorage: the file with the version is damaged.
+        OSError: a disk operation failed.
     """
     files = files if files is not None else RealFiles()
     if snapshot is not None and is_restored(snapshot.configuration.life):
-        # A later release has restored it, and perhaps no node has run on it yet.
+        # Only later releases can restore a backup. PROCESS may be missing because no node has run here yet.
         return FIRST_VERSION
     if not is_noted and _is_unmarked(files, directory):
         return VERSION_0
@@ -60,7 +60,7 @@ def beginning_of(
 
 
 def _is_unmarked(files: Files, directory: Path) -> bool:
-    """Whether there is a log here without any file that only later releases write."""
+    """Returns True if the folder has a log, but none of the files that only later releases write."""
     try:
         names = files.names(directory)
     except NotADirectoryError:

@@ -1,7 +1,7 @@
-"""How commands with an `Idempotency-Key` were carried out by the rules of version 0 of the log, those of `fc3f489`.
+"""Implements idempotency keys with the rules of log version 0 (release `fc3f489`).
 
-A key was looked up before time went on, and only entries with a key forgot old ones, all at once. Answers were kept
-whole and bounded by their number alone. See `services.replicated.versions`; each service has an `earliest.py`, too.
+That release looks up a key before it advances the time. Only entries with a key remove expired rows, and they
+remove all of them at once. Responses of any size are stored; only their number is limited.
 """
 
 from collections.abc import Callable
@@ -20,12 +20,12 @@ from mufakat_server.services.replicated.idempotency import (
 from mufakat_server.services.replicated.machine import ServiceMachine
 
 KEYS_MAX = 100_000
-#: The key is that of another request.
+#: The result if the key was used for a different request.
 REUSED = {"ok": False, "reason": "idempotency_key_reused"}
 
 
 class Version0Table(IdempotencyTable):
-    """Answers by key, oldest first."""
+    """The stored responses by idempotency key, oldest first."""
 
     def find(self, key: str, time_ms: int) -> Row | None:
         while self._rows:
@@ -36,7 +36,7 @@ class Version0Table(IdempotencyTable):
         return self._rows.get(key)
 
     def forget_old(self, time_ms: int) -> None:
-        """Only entries with a key forget."""
+        """Does nothing. In version 0, `find` removes the expired rows."""
 
     def keep(
         self, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None, time_ms: int
@@ -46,7 +46,7 @@ class Version0Table(IdempotencyTable):
             self.forget(next(iter(self._rows)))
 
     def settle(self, waiter: str, answer: dict[str, Any]) -> None:
-        """The wait was decided. Nothing ties the answer to it from then on."""
+        """Stores the final result of a waiter, and unlinks its keys. A later cancellation does not remove them."""
         for key in self._waiters.pop(waiter, ()):
             row = self._rows[key]._replace(waiter=None)
             self._put(key, row)
@@ -65,10 +65,10 @@ def apply_once(
     key: str,
     fingerprint: bytes,
 ) -> dict[str, Any]:
-    """Carry out a command with a key, or give the answer that an earlier one had.
+    """Applies a command that has an idempotency key, or returns the stored response for that key.
 
     Args:
-        settle: lets the table know what became of waiters.
+        settle: updates the table with the results of decided waiters.
     """
     row = table.find(key, context.time_ms)
     if row is None:

@@ -1,11 +1,11 @@
-"""The locks by the rules of version 0 of the log, which `fc3f489` carried out; see `services.replicated.versions`.
+"""Implements the lock state machine with the rules of log version 0 (release `fc3f489`).
 
-What was different then:
+The differences from the current rules are:
 
-- Each request has a place of its own in a line, also where its owner waits there already. Once one is granted, the
-  others of its owner in that line are answered with it.
-- A hold that waited for belongs to its one request, until its owner asks for it again.
-- An entry ends all that is due, however much that is.
+- Each request is a separate waiter, even if its owner already waits for the key. When one request is granted, the
+  owner's other requests that the hold covers get the same result.
+- Cancelling the one request that waited for a hold ends the hold, unless the owner has requested it again.
+- One entry sweeps everything that has expired, without a bound.
 """
 
 from collections.abc import Iterator
@@ -22,14 +22,14 @@ from mufakat_server.services.lock.replicated.tables import LockTables
 from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted
 from mufakat_server.services.lock.replicated.waiters import new_place, refuse_deadlock
 
-#: Layout of the snapshot records, and the fields of a hold and of a waiter in them.
+#: The format version of the snapshot records, and the number of fields of a hold and of a waiter in them.
 SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
-#: What `fc3f489` left out of its answers.
+#: Result fields that `fc3f489` does not have.
 LATER = frozenset({"cycle_length", "more"})
 
 
 class Version0Tables(LockTables):
-    """The same tables, but for owners who may have several places in one line."""
+    """Lock tables in which an owner can have several waiters for one key."""
 
     __slots__ = ()
 
@@ -37,7 +37,7 @@ class Version0Tables(LockTables):
         return place.id
 
     def place_of(self, key: str, owner: str) -> Waiter | None:
-        """The first of them."""
+        """Returns the owner's first waiter for the key, or None."""
         return next((place for place in self.waits.get(owner, {}).values() if place.key == key), None)
 
     def snapshot(self) -> Iterator[list[Any]]:
@@ -55,22 +55,22 @@ def _as_then(record: list[Any]) -> list[Any]:
 
 
 class Version0LockMachine(LockMachine):
-    """The locks by the earliest rules."""
+    """The lock state machine of log version 0."""
 
     def __init__(self) -> None:
         super().__init__()
         self._tables = Version0Tables()
-        # That release had no such limit. A copy will do: no log of version 0 has an entry that sets limits.
+        # `fc3f489` has no `bytes_max`. Copying the limits is safe, because a version 0 log never changes them.
         self._limit = {**self._limit, "bytes_max": maxsize}
-        #: Requests that were sent again under their `Idempotency-Key`, by the one that waits: they are told as well.
-        #: Not replicated; who asked is here or nowhere.
+        #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
+        #: This is not replicated: it matters only on the node at which the client waits.
         self._again: dict[str, list[str]] = {}
 
     def _sweep(self, context: ApplyContext, swept_max: int) -> None:
         tables = self._tables
         moved: dict[str, Lock] = {}
         late: list[Waiter] = []
-        # Waiters go first: one whose deadline passed before this entry is not granted by it.
+        # Remove waiters first. This entry must not grant a waiter whose deadline has passed.
         while (waiter := tables.first_late()) is not None:
             late.append(waiter)
             moved[waiter.key] = tables.remove_waiter(waiter)
@@ -83,11 +83,11 @@ class Version0LockMachine(LockMachine):
             self._tell_late(context, waiter, waiter.listeners)
 
     def kept(self, answer: Answer) -> Answer:
-        """As `fc3f489` keeps it."""
+        """Returns the result in the form that `fc3f489` stores."""
         return {name: value for name, value in answer.items() if name not in LATER}
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
-        """Who asks again while its request waits is told what becomes of that."""
+        """Returns the stored result. If the original request still waits, the retry gets its outcome, too."""
         waiter = kept.pop("waiter", None)
         if waiter in self._tables.waiters:
             self._again.setdefault(waiter, []).append(command.waiter)
@@ -111,7 +111,7 @@ class Version0LockMachine(LockMachine):
         place = new_place(context, command)
         if tables.is_engaged(place.owner) and not self._stands_before(place):
             search = Search(tables.locks, tables.waits, context.time_ms)
-            # That release looked at as much as there was.
+            # `fc3f489` has no step limit.
             search.steps_max = maxsize
             cycle = search.find_cycle(place)
             if cycle is not None:
@@ -120,7 +120,8 @@ class Version0LockMachine(LockMachine):
         return {"waiting": True}
 
     def _stands_before(self, waiter: Waiter) -> bool:
-        """Whether the owner waits in this line already, for as much: then it waits for nobody new."""
+        """Returns True if the owner already waits for this key in the same or a stronger mode. The new waiter then
+        adds no edge to the wait-for graph."""
         earlier = self._tables.waits.get(waiter.owner, {}).values()
         return any(each.key == waiter.key and (each.exclusive or not waiter.exclusive) for each in earlier)
 
@@ -150,11 +151,11 @@ class Version0LockMachine(LockMachine):
             self._tell(context, waiter, waiter.listeners, cancelled())
         return {"ok": True, "dropped": len(dropped), "more": False}
 
-    # Steps that commands share
+    # Steps that several commands use
 
     def _grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
         hold = super()._grant(context, waiter)
-        # The same owner's other requests in this line are what a client that lost an answer sent again.
+        # Also grant the owner's other requests for this key. They are retries after a lost response.
         for again in list(self._tables.waits.get(waiter.owner, {}).values()):
             if again.key == waiter.key and (hold.exclusive or not again.exclusive):
                 self._tables.remove_waiter(again)
@@ -163,7 +164,7 @@ class Version0LockMachine(LockMachine):
         return hold
 
     def _tell(self, context: ApplyContext, place: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """A place has one request, and those that were sent again are told with it."""
+        """Emits the result for the waiter's only request and for its retries."""
         for id in (place.id, *self._again.pop(place.id, ())):
             context.events.append((TOLD_TOPIC, Told(id, place.key, place.owner, answer)))
         context.decided.append((place.id, answer))
@@ -172,12 +173,12 @@ class Version0LockMachine(LockMachine):
         return waiter in self._tables.waiters
 
     def hand_over(self, context: ApplyContext, to: LockMachine) -> None:
-        """Let `to` go on with all of it, by the rules of today. What is held stays, also beyond a limit of today."""
+        """Moves all state into `to`, which has the current rules. Holds stay even if they exceed a current limit."""
         waiting = list(self._tables.waiters.values())
         for waiter in waiting:
             self._tables.remove_waiter(waiter)
             for id in self._again.pop(waiter.id, ()):
-                # Who hears this asks anew, and joins the place.
+                # This event makes the node propose the retry again, so that it joins the waiter.
                 context.events.append((TOLD_TOPIC, Told(id, waiter.key, waiter.owner, cancelled())))
         tables = to.take_over(self._tables)
         for waiter in waiting:

@@ -1,11 +1,11 @@
-"""What the release `fc3f489` leaves in a cluster's folder, read as today's commands need it.
+"""Reads the pid files that release `fc3f489` leaves in a cluster's folder.
 
-    cluster.json               {"mode", "topology", "port_offset"}: exists from its `up` to its `down`. It has no id
-                               and no settings: those came from the environment of each command
-    separated/node1/pid.json   {"pid", "started"}: the node's process. `stop` deletes it, a node that dies leaves it
+    cluster.json               {"mode", "topology", "port_offset"}. Exists from `up` to `down`. It has no cluster id
+                               and no settings, because each command read those from its environment.
+    separated/node1/pid.json   {"pid", "started"} of the node's process. `stop` deletes the file; a crash leaves it.
 
-Its nodes do not hold the file PROCESS, and do not say of which cluster they are. The rule of the file: whether a node
-runs is asked here, so that nobody takes one of that release for stopped.
+Nodes of that release do not lock the file PROCESS and do not report their cluster. Code that checks whether a node
+runs must also use this module, or it would treat such a node as stopped.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ PID_NAME = "pid.json"
 
 
 class _Noted(msgspec.Struct):
-    """pid.json."""
+    """The contents of pid.json."""
 
     pid: int
     started: str
@@ -36,7 +36,7 @@ def recorded_process(data_dir: Path) -> tuple[int, str, bool] | None:
 
 
 def forget(data_dir: Path) -> None:
-    """Its process has ended, or was stopped. Raises OSError."""
+    """Deletes pid.json after the process has exited or was stopped. Raises `OSError`."""
     if _noted(data_dir) is not None:
         (data_dir.parent / PID_NAME).unlink(missing_ok=True)
 
@@ -48,6 +48,6 @@ def _noted(data_dir: Path) -> _Noted | None:
 
 
 def _mark_as_noted(pid: int) -> str | None:
-    """When a process started, as that release wrote it: without /proc (macOS) in the zone and the language of whoever
-    called."""
+    """Returns the start time of a process in the format of `fc3f489`. Without /proc (macOS), that format depends on
+    the caller's time zone and locale."""
     return start_mark(pid) if os.path.isdir("/proc/self") else mark_from_ps(pid, os.environ)

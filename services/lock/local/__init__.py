@@ -1,1 +1,1 @@
-"""What a node keeps for its own clients: the requests that wait at it. Nothing in here is replicated."""
+"""Lock state that is local to one node and not replicated, such as the requests that wait at this node."""

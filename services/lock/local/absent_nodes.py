@@ -1,9 +1,9 @@
-"""Requests that wait at a node which is gone: its clients' connections died with it, so nothing may be granted to
-them.
+"""Removes the waiting requests of nodes that have stopped or are unreachable.
 
-A node ends those of its own earlier boots when it starts. While it is away, the leader ends them, once it has not
-heard from the node for `waiter_gone_ms`. A node that was only cut off for so long tells its clients' requests to ask
-anew (`services.lock.local.waiting`): they lose their places in line and nothing else.
+The clients of a stopped node have lost their connections, so their requests must not get a lock. When a node
+starts, it removes the requests of its own earlier boots. While a node is down, the leader removes its requests
+after `waiter_gone_ms` without contact. If the node was only partitioned, it proposes the requests again
+(`services.lock.local.waiting`), so its clients lose only their positions in the wait lists.
 """
 
 import asyncio
@@ -15,25 +15,26 @@ from mufakat_server.services.lock.replicated.commands import DropWaiters
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
-#: How often a leader looks whose node is silent.
+#: Interval at which the leader checks for silent nodes.
 LOOK_S = 0.5
-#: Pause between tries while no leader can be reached.
+#: Pause between retries while no leader is reachable.
 RETRY_S = 0.5
 
 
 async def clear_lines(context: NodeContext, node: RaftNode) -> None:
-    """Runs as long as the node does."""
+    """Removes the requests of this node's earlier boots, then those of absent nodes. Runs until the node stops."""
     await _drop_own(node, DropWaiters(context.node_id, context.boot))
     while True:
         await asyncio.sleep(LOOK_S)
         for absent in absent_nodes(node, context.settings.waiter_gone_ms):
-            # Where it fails, look again before the next try: the node may be back by then.
+            # After a failure, check again before retrying: the node may be back by then.
             with suppress(RaftError):
                 await _drop(node, DropWaiters(absent))
 
 
 def absent_nodes(node: RaftNode, gone_ms: int) -> list[str]:
-    """Leader: the nodes at which requests wait, and that are no members or have been silent for `gone_ms`."""
+    """Returns the nodes that have waiting requests, and that are not members or have been silent for `gone_ms`.
+    Only the leader knows this; other nodes return an empty list."""
     if not node.leads:
         return []
     waited_at = sorted({name for name, _ in node.machine.inner.boots} - {node.id})
@@ -42,7 +43,7 @@ def absent_nodes(node: RaftNode, gone_ms: int) -> list[str]:
 
 
 async def _drop_own(node: RaftNode, command: DropWaiters) -> None:
-    """Until it is known to be done. To say it again does no harm: those boots do not come back."""
+    """Retries the command until it succeeds. A duplicate is harmless, because earlier boots never come back."""
     while True:
         try:
             return await _drop(node, command)
@@ -51,6 +52,6 @@ async def _drop_own(node: RaftNode, command: DropWaiters) -> None:
 
 
 async def _drop(node: RaftNode, command: DropWaiters) -> None:
-    """As many entries as it takes. Raises: RaftError."""
+    """Proposes the command repeatedly until no matching request is left. Raises `RaftError`."""
     while (await propose(node, command))["more"]:
         pass

@@ -1,7 +1,6 @@
-"""The last deadlocks that this node heard of, for who looks at the wait-for graph.
+"""Remembers recent deadlocks for the response of `lock.graph`.
 
-They are no part of what is replicated: a node forgets them when it stops, and never hears of those that it took over
-in a snapshot.
+The list is not replicated. A node loses it on restart, and misses deadlocks in entries that a snapshot replaced.
 """
 
 from collections import deque
@@ -10,19 +9,18 @@ from typing import Any
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.lock.replicated.graph import DEADLOCK_TOPIC, Deadlock
 
-#: Deadlocks that a node remembers.
 REMEMBERED_MAX = 100
 
 
 class Deadlocks:
-    """The requests that were refused as deadlocks while this node applied the log."""
+    """The last requests that were rejected as deadlocks while this node applied the log."""
 
     def __init__(self, node: RaftNode) -> None:
         self._last: deque[Deadlock] = deque(maxlen=REMEMBERED_MAX)
         node.subscribe(DEADLOCK_TOPIC, self._last.appendleft)
 
     def told(self, now_ms: int) -> list[dict[str, Any]]:
-        """The newest first; `now_ms` is cluster time."""
+        """Returns the deadlocks, newest first. `now_ms` is cluster time."""
         return [
             {
                 "ago_s": max(0, now_ms - each.time_ms) / 1000,

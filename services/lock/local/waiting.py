@@ -1,12 +1,15 @@
-"""Requests that wait for a lock at this node.
+"""Tracks the requests that wait for a lock at this node.
 
-    asked ──in line──> waiting ──told──> answered
-      │ ^───told that it is cancelled, or its outcome unknown, as in a snapshot: as long as there is time──┘
-      └──the client has gone, its time is over, the node stops──> withdrawn
+A request that cannot be granted at once joins the lock's wait list. Then one of these things happens:
 
-The rule of the file: a request is told under its own id, by its own node's apply. Whatever ends it without an answer
-to its client is withdrawn until that is known (`services.replicated.cancellations`), and a lock that is granted to a
-request that is not here any more is given back. To ask again is safe: the machine knows the id.
+- An entry decides the request. When this node applies the entry, an event with the request's id delivers the
+  result.
+- The request is dropped from the wait list, or its outcome is unknown (for example after a snapshot). If there is
+  time left, the node proposes the request again. This is safe, because the state machine recognizes the id.
+- The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
+  until the cancellation is confirmed (`services.replicated.cancellations`).
+
+If a lock is granted to a request that no longer waits at this node, the node releases the lock again.
 """
 
 import asyncio
@@ -31,16 +34,16 @@ from mufakat_server.services.replicated.envelope import propose
 from mufakat_server.services.replicated.idempotency import CANCELLED
 from mufakat_server.services.replicated.machine import machine_of
 
-#: Pause before a request whose outcome is unknown is asked again.
+#: Pause before the node retries a request whose outcome is unknown.
 RETRY_S = 0.1
-#: A wait is ended by the replicated machine; this node gives it so much longer before it speaks up.
+#: The state machine times out a wait. If it has not done so this long after the deadline, the outcome is unknown.
 WAIT_GRACE_S = 2.0
 
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
 
 class Withdrawn(NamedTuple):
-    """A request to withdraw. All its keys go into one entry, so a retry never finds a part of its holds."""
+    """A request to cancel. All its keys go into one entry, so a retry never finds only some of its holds."""
 
     keys: tuple[str, ...]
     owner: str
@@ -48,17 +51,17 @@ class Withdrawn(NamedTuple):
 
 
 def _cancel_all(requests: tuple[Withdrawn, ...]) -> CancelWaits:
-    """Names every key: one hold may have ended already, and before version 8 of the log only named holds end."""
+    """Lists every key: one hold may have ended already, and before log version 8 only the listed holds end."""
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
 
 
 def _cancel_one(request: Withdrawn) -> CancelWait:
-    """For a log of version 0, in which each request has one key."""
+    """Builds the command for log version 0, in which each request has one key."""
     return CancelWait(request.keys[0], request.owner, request.waiter)
 
 
 class Wait:
-    """One request: known here for as long as its client may still be answered, between two tries as well."""
+    """One waiting request. The object exists until the client gets a response, also between two attempts."""
 
     __slots__ = ("command", "outcome")
 
@@ -66,7 +69,7 @@ class Wait:
         self.begin(command)
 
     def begin(self, command: Acquire | AcquireMany) -> None:
-        """Another try: what the one before was told does not count."""
+        """Starts a new attempt, and discards the outcome of the previous attempt."""
         self.command = command
         self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
@@ -75,22 +78,23 @@ class Wait:
             self.outcome.set_result(answer)
 
     def fail(self, error: RaftError) -> bool:
-        """False where it has been told already, and its client will be."""
+        """Fails the request. Returns False if the request already has an outcome, which its client will receive."""
         if self.outcome.done():
             return False
         self.outcome.set_exception(error)
-        # A request that is not in line yet may hear of an error from its proposal, and nobody asks here.
+        # Mark the exception as retrieved. If the proposal itself fails, no task awaits this future.
         self.outcome.exception()
         return True
 
     def check_not_failed(self) -> None:
-        """Raises: RaftError, with which it was failed."""
+        """Raises the `RaftError` that was passed to `fail`, if there is one."""
         if self.outcome.done():
             self.outcome.result()
 
     @property
     def told(self) -> dict[str, Any]:
-        """What was told beside a try that found no answer: that it is granted, or else nothing that counts."""
+        """Returns the grant if its event arrived although the proposal failed. Otherwise returns
+        `CANCELLED_ANSWER`."""
         outcome = self.outcome
         if outcome.done() and not outcome.cancelled() and not outcome.exception() and outcome.result()["ok"]:
             return outcome.result()
@@ -101,8 +105,8 @@ class LockWaits:
     """All requests that wait for locks at one node.
 
     Args:
-        prefix: begins the ids of this node's requests in this boot.
-        background: where tasks that outlive a request are kept.
+        prefix: the prefix of the ids of the requests that this node receives during this boot.
+        background: runs the tasks that outlive a request.
     """
 
     def __init__(self, node: RaftNode, prefix: str, background: Background) -> None:
@@ -120,25 +124,25 @@ class LockWaits:
 
     @property
     def machine(self) -> LockMachine:
-        """The locks; another object after a snapshot was installed."""
+        """The lock state machine. Installing a snapshot replaces this object."""
         machine: LockMachine = self._node.machine.inner
         return machine
 
     @property
     def waiting(self) -> int:
-        """Requests whose clients wait for an answer."""
+        """The number of requests whose clients wait for a response."""
         return len(self._waits)
 
     @property
     def withdrawing(self) -> int:
-        """Requests whose clients have gone and which are not known to be withdrawn yet."""
+        """The number of cancellations that are not confirmed yet."""
         return len(self._withdrawals)
 
     async def acquire(self, call: Call, command: Acquire | AcquireMany) -> dict[str, Any]:
-        """The decision about a request that may wait.
+        """Proposes a request that may wait, and returns its final result.
 
         Raises:
-            RaftError: see `RaftNode.propose`. It is withdrawn then, unless it was certainly not done.
+            RaftError: see `RaftNode.propose`. The request is then cancelled, unless it was certainly not applied.
         """
         try:
             answer = await self._acquire(call, command)
@@ -149,7 +153,7 @@ class LockWaits:
         return answer
 
     async def _acquire(self, call: Call, asked: Acquire | AcquireMany) -> dict[str, Any]:
-        """Ask until there is a decision or the client's time is over."""
+        """Proposes the request until it is decided or the client's wait time is over."""
         wait = self._waits[asked.waiter] = Wait(asked)
         try:
             return await self._ask_until_decided(call, wait, asked)
@@ -170,7 +174,7 @@ class LockWaits:
             except NotDone:
                 if unknown is None:
                     raise
-                # This try was not carried out, but one before it may have been, or may be in this pause.
+                # This attempt was not applied, but an earlier one may have been, or may be during the pause.
                 if not wait.told["ok"]:
                     if self._node.closed is not None:
                         raise unknown from None
@@ -190,20 +194,21 @@ class LockWaits:
             wait.begin(replace(asked, wait_ms=left_ms))
 
     async def _ask(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> dict[str, Any]:
-        """One try: what the client `asked`, with what is left of its time."""
+        """Makes one attempt. `asked` is the client's original command; `wait.command` has the remaining wait time."""
         answer: dict[str, Any] = await call.replicate_at(self._node, wait.command, asked)
         if answer.get("replayed") and self._was_withdrawn(wait.command, answer):
             answer = await propose(self._node, wait.command)
         if answer.get("waiting"):
             return await self._decision(wait)
-        # Where this node has closed meanwhile, the request is withdrawn: what it was granted is on its way back.
+        # If this node has closed in the meantime, it is cancelling the request and any grant. Do not report
+        # success.
         wait.check_not_failed()
         answer.pop("waiter", None)
         return answer
 
     def _was_withdrawn(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
-        """By the rules of version 0, a request is told again that it was granted the lock, also if an earlier try has
-        given that back."""
+        """Returns True if a replayed result reports a grant that has ended. Log version 0 replays a grant even
+        after an earlier attempt was cancelled and released the lock."""
         if machine_of(self._node).version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]
@@ -223,13 +228,14 @@ class LockWaits:
         if wait is not None:
             wait.tell(told.answer)
         elif told.answer["ok"] and told.waiter.startswith(self._prefix):
-            # Its client had gone before it came into line, or was granted the lock at once.
+            # The client disconnected before its request joined the wait list or was granted at once. Undo the
+            # grant.
             keys = tuple(each["key"] for each in told.answer.get("locks", ())) or (told.key,)
             self._withdrawals.add(told.waiter, Withdrawn(keys, told.owner, told.waiter))
 
     def _on_restored(self, _: Any) -> None:
-        """A snapshot stands for the entries that decided some waits: nobody tells of these any more. One of them may
-        have been granted."""
+        """Fails the requests that a snapshot removed from the wait lists. The snapshot replaces the entries that
+        decided them, so no event will arrive. The outcome is unknown: such a request may have been granted."""
         machine = self.machine
         for wait in self._waits.values():
             command = wait.command
@@ -237,8 +243,8 @@ class LockWaits:
                 wait.fail(OutcomeUnknown("the outcome is in a snapshot"))
 
     def _refuse_all(self, error: RaftError) -> None:
-        """This node takes no part: withdraw everything as soon as it can be said, and tell the clients. One that was
-        told of its grant in this very turn keeps it."""
+        """Fails and cancels all waiting requests, because this node no longer takes part in the group. A request
+        whose grant has already arrived keeps its lock."""
         for wait in self._waits.values():
             self._refuse(wait, error)
 
@@ -247,7 +253,7 @@ class LockWaits:
             self._withdraw(wait.command)
 
     def _on_leaderless(self, error: RaftError) -> None:
-        """The same, a few at a time: this node may be about to take part in an election."""
+        """Fails and cancels all waiting requests, a few at a time, so that the work does not delay an election."""
         self._background.start("refuse waits", self._refuse_in_turns(error))
 
     async def _refuse_in_turns(self, error: RaftError) -> None:

@@ -1,1 +1,1 @@
-"""What the log of the group decides: commands, the machine, and the tables that it changes."""
+"""The replicated part of the lock service: commands, the state machine and its tables."""

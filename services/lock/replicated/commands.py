@@ -1,8 +1,7 @@
-"""What can be said to the lock machine: one struct per log entry.
+"""Defines the commands of the lock state machine.
 
-`OP` and the order of the fields are on disk: an OP is never renamed or given a second meaning, and a new field
-goes to the end with a default. Times are whole milliseconds of cluster time spans. Names were checked by the
-route before they came here.
+`OP` and the order of the fields are stored on disk. Never rename or reuse an `OP`, and add new fields at the end,
+with a default. Durations are whole milliseconds of cluster time. The operations have already validated all names.
 """
 
 from typing import Any, ClassVar
@@ -11,8 +10,8 @@ from msgspec import Struct
 
 
 class Acquire(Struct, frozen=True):
-    """Take `key` for `owner`, exclusively or shared, and wait in line for it if `wait_ms` says so. With `period`,
-    only if the work was not done for that yet. With `slots`, the lock is shared by so many and no more."""
+    """Acquires `key` for `owner`. If the lock is in use and `wait_ms` is positive, the request joins the wait list.
+    """
 
     OP: ClassVar[str] = "acquire"
     ADDED: ClassVar[dict[str, Any]] = {"period": "", "slots": 0, "take": 1}
@@ -20,38 +19,37 @@ class Acquire(Struct, frozen=True):
 
     key: str
     owner: str
-    #: False asks for the shared mode.
+    #: False requests the shared mode.
     exclusive: bool = True
-    #: Milliseconds from the grant on after which the hold ends by itself; None: held until released.
+    #: The hold expires this long after the grant. None: the lock is held until it is released.
     ttl_ms: int | None = None
-    #: How long the request may stand in line, milliseconds; 0 answers at once.
+    #: Maximum time in the wait list. 0: the request fails at once if the lock is in use.
     wait_ms: int = 0
-    #: Unique id under which the late answer is announced; "" where `wait_ms` is 0.
+    #: Unique request id, used in the event that reports the outcome. "" if `wait_ms` is 0.
     waiter: str = ""
-    #: Node through which the client asked, and that node's boot id.
+    #: The node that received the request, and that node's boot id.
     node: str = ""
     boot: str = ""
-    #: A text such as a date; "": the lock alone is asked for.
+    #: Optional label such as a date. The lock is not granted if the work of this period is already done.
     period: str = ""
-    #: How many the lock has, where it is asked for some of them; else 0. Never with `exclusive`.
+    #: Makes the lock a semaphore with this many slots. 0: a normal lock. Never combined with `exclusive`.
     slots: int = 0
-    #: So many of them.
+    #: The number of slots to acquire.
     take: int = 1
 
     @property
     def keys(self) -> tuple[str, ...]:
-        """As of `AcquireMany`."""
         return (self.key,)
 
 
 class AcquireMany(Struct, frozen=True):
-    """Take all these locks for `owner` in one moment, or none, and wait in all their lines if `wait_ms` says so. What
-    the fields mean is as in `Acquire`."""
+    """Acquires several locks atomically for `owner`. A request that waits joins the wait lists of all its locks.
+    The other fields are as in `Acquire`."""
 
     OP: ClassVar[str] = "acquire_many"
     SINCE: ClassVar[int] = 7
 
-    #: `(key, exclusive)` each; no key twice.
+    #: `(key, exclusive)` pairs with distinct keys.
     locks: tuple[tuple[str, bool], ...]
     owner: str
     ttl_ms: int | None = None
@@ -62,7 +60,7 @@ class AcquireMany(Struct, frozen=True):
 
     @property
     def key(self) -> str:
-        """The first of them, by which the request is found."""
+        """The first key, which is used to look up the request."""
         return self.locks[0][0]
 
     @property
@@ -75,8 +73,8 @@ class AcquireMany(Struct, frozen=True):
 
 
 class Release(Struct, frozen=True):
-    """Give back what `owner` holds of `key`; with `token`, only that very hold. With `done`, nobody else gets the
-    lock for the period of that hold."""
+    """Releases the hold of `owner` on `key`. With `token`, the hold must have that token. `done` marks the hold's
+    period as done, so the lock is not granted for that period again."""
 
     OP: ClassVar[str] = "release"
     ADDED: ClassVar[dict[str, Any]] = {"token": None, "done": False}
@@ -89,7 +87,7 @@ class Release(Struct, frozen=True):
 
 
 class Renew(Struct, frozen=True):
-    """Let the hold of `owner` on `key` end `ttl_ms` from now; with `token`, only that very hold."""
+    """Makes the hold of `owner` on `key` expire `ttl_ms` from now. With `token`, the hold must have that token."""
 
     OP: ClassVar[str] = "renew"
     ADDED: ClassVar[dict[str, Any]] = {"token": None}
@@ -102,7 +100,7 @@ class Renew(Struct, frozen=True):
 
 
 class ForceRelease(Struct, frozen=True):
-    """Take `key` away from `owner`, or from everybody who holds it where `owner` is None."""
+    """Removes the hold of `owner` on `key`, or all holds on `key` if `owner` is None."""
 
     OP: ClassVar[str] = "force_release"
 
@@ -111,8 +109,8 @@ class ForceRelease(Struct, frozen=True):
 
 
 class CancelWait(Struct, frozen=True):
-    """The client behind a waiting `Acquire` has gone: leave the line, and give back what that very request was
-    granted in the meantime, where nobody else knows of it. For an `AcquireMany`, `key` is any of its keys."""
+    """Cancels a waiting request whose client has disconnected. If the request was granted in the meantime and no
+    other request knows of the hold, the hold ends. For an `AcquireMany`, `key` is any of its keys."""
 
     OP: ClassVar[str] = "cancel_wait"
 
@@ -122,7 +120,7 @@ class CancelWait(Struct, frozen=True):
 
 
 class CancelWaits(Struct, frozen=True):
-    """Many clients have gone: each of `waits` is the fields of a `CancelWait` in its order."""
+    """Cancels several requests. Each item of `waits` is `(key, owner, waiter)`, as in `CancelWait`."""
 
     OP: ClassVar[str] = "cancel_waits"
     SINCE: ClassVar[int] = 1
@@ -131,11 +129,11 @@ class CancelWaits(Struct, frozen=True):
 
 
 class DropWaiters(Struct, frozen=True):
-    """End waits that came through earlier boots of `node`: its clients' connections died with them. At most
-    `DROPPED_PER_ENTRY_MAX` requests go; the answer says whether there are more."""
+    """Removes the waiting requests that came through earlier boots of `node`, whose connections are lost. One entry
+    removes at most `DROPPED_PER_ENTRY_MAX` requests; `more` in the result is true if others remain."""
 
     OP: ClassVar[str] = "drop_waiters"
 
     node: str
-    #: Boot id whose waiters stay; "" drops all of that node's.
+    #: The requests of this boot id stay. "" drops all requests of the node.
     boot_kept: str = ""

@@ -1,16 +1,16 @@
-"""The wait-for graph: owners are the nodes, and a place in line is an edge to everyone it waits behind.
+"""Detects deadlocks by searching the wait-for graph for cycles.
 
-An owner waits for the holders and for the earlier places that it conflicts with. Granting, releasing and giving up
-only take edges away, so a cycle can only be closed by an owner that joins a line: a check at that moment keeps the
-graph free of cycles. A request that would close one passes others in line (`passing`), or is refused. An owner stands
-for one thread of work, and has one place in a line however often it asks, so no request is let in unchecked on behalf
-of another that may go first.
+The nodes of the graph are owners. A waiter has an edge to each holder and each earlier waiter that it conflicts
+with. Grants, releases and cancellations only remove edges, so only a new waiter can close a cycle. One check at
+that moment therefore keeps the graph acyclic. A request that would close a cycle either overtakes other waiters
+(`reordering`) or is rejected. An owner represents one thread of work, and all its requests for a key use one
+waiter. So no request can skip the check by relying on another request that may be cancelled first.
 
-Of a lock with slots, any holder may make room. There a cycle is not enough: somebody on it may go on once another one
-has released. So it is looked at as well whether the owner would wait for ever.
+On a lock with slots (a semaphore), any holder can free a slot. A cycle through such a lock is not always a
+deadlock, so the search also checks whether the owner would really wait forever.
 
-The search is bounded. Where it would have to look at more than `STEPS_MAX` holders and places, the owner is refused:
-letting it in could close a cycle that nobody has seen.
+The search visits at most `STEPS_MAX` holders and waiters. If it needs more, the request is rejected, because it
+might close an undetected cycle.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -20,30 +20,30 @@ from mufakat_server.common.large_dict import TextDict
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Holders and places that one search looks at: a full line behind as many readers as a key may have, and as much
-#: again.
+#: Maximum number of holders and waiters that one search visits. This is twice the default maximum for one lock
+#: (10,000 shared holders and 10,000 waiters).
 STEPS_MAX = 40_000
-#: Holds and places that `may_be_waited_for` looks at.
+#: Maximum number of holds and waiters that `may_be_waited_for` visits.
 LOOKED_BACK_MAX = 1_000
-#: Steps of a cycle that are shown.
+#: Maximum number of steps of a cycle that a result lists.
 CYCLE_SHOWN_MAX = 16
 
-#: How far each line was looked at: (key, whether for a place that nobody may stand beside) -> `arrived_index` of the
-#: place that looked.
+#: Records how far a search has scanned each wait list. Maps `(key, _conflicts_with_all(waiter))` to the
+#: `arrived_index` of the waiter for which the list was scanned.
 Looked = dict[tuple[str, bool], int]
 
 
-#: What listeners hear of owners that may not wait: a `Deadlock` each.
+#: Topic of the `Deadlock` events.
 DEADLOCK_TOPIC = "lock.deadlock"
 
 
 class Deadlock(NamedTuple):
-    """An owner that was refused, because its waiting would have closed a cycle."""
+    """A request that was rejected because waiting would have closed a cycle."""
 
     time_ms: int
     owner: str
     key: str
-    #: Its first steps, as `shown` words them.
+    #: The first steps of the cycle, in the format of `describe_cycle`.
     cycle: list[dict[str, str]]
     cycle_length: int
 
@@ -53,30 +53,30 @@ class Deadlock(NamedTuple):
 
 
 class GraphTooLarge(Exception):
-    """Whether there is a cycle cannot be said within `STEPS_MAX`."""
+    """The search reached its step limit before it could find or rule out a cycle."""
 
 
 class Search:
-    """One owner's question whether it may join a line: `cycle` holds the answer, `steps` what it cost."""
+    """One search for a cycle, made before an owner joins a wait list."""
 
     def __init__(self, locks: TextDict[Lock], waits: Mapping[str, Mapping[str, Waiter]], now_ms: int) -> None:
         self._locks = locks
         self._waits = waits
-        #: Holds and places that have ended by then do not count, whether they were swept or not.
+        #: The search ignores holds and requests that have expired by this time, even if they are not swept yet.
         self._now_ms = now_ms
         self._looked: Looked = {}
-        #: Whether somebody was met that waits for one of several to make room.
+        #: True if the search has met a waiter for slots, which any one of several holders can unblock.
         self._has_choice = False
-        #: Holders and places looked at.
+        #: The number of holders and waiters visited so far.
         self.steps = 0
         self.steps_max = STEPS_MAX
 
     def find_cycle(self, request: Waiter) -> list[Waiter] | None:
-        """The places along the cycle that `request` would close by joining its line, its own first; each waits for
-        the owner of the next, and the last for the owner of the first. None where it may join.
+        """Returns the cycle that `request` would close by joining its wait list, or None if the request may wait.
 
-        Takes time in proportion to the holders and places that can be reached, not to the edges between them; where a
-        cycle leads over a lock with slots, once for each owner that can go on behind another.
+        The cycle begins with `request`. Each waiter waits for the owner of the next, and the last waits for the
+        requester. The cost is linear in the number of reachable holders and waiters, not in the number of edges. If
+        the cycle includes a lock with slots, that cost repeats for each round of `_waits_forever`.
 
         Raises: GraphTooLarge.
         """
@@ -84,7 +84,7 @@ class Search:
         return None if self._has_choice and cycle and not self._is_for_ever(request) else cycle
 
     def _way_back(self, request: Waiter) -> list[Waiter] | None:
-        #: The place by which an owner was reached.
+        #: Maps each visited owner to the waiter through which the search reached it.
         reached: dict[str, Waiter] = {}
         pending = [place for place in request.places() if place.key in self._locks]
         waits, now_ms = self._waits, self._now_ms
@@ -100,7 +100,7 @@ class Search:
                 reached[owner] = waiter
                 for place in waits.get(owner, {}).values():
                     if alone and place.key == key and place.arrived_index < waiter.arrived_index:
-                        # This look has given all who are in its way. Most who stand in a long line wait for no more.
+                        # The current scan already covers this waiter's blockers. This is common in long lists.
                         continue
                     left = place if place.deadline_ms > now_ms else place.at(now_ms)
                     if left is not None:
@@ -108,8 +108,8 @@ class Search:
         return None
 
     def _blockers(self, lock: Lock, waiter: Waiter) -> Iterator[Hold | Waiter]:
-        """Who stands in the way of `waiter`, except those that an earlier look at this line has given already. Each
-        step is written out, as a search may have thousands."""
+        """Yields the holders and waiters that block `waiter`, unless an earlier scan of this list has yielded them.
+        Hot path: `spend` is inlined, because a search can have thousands of steps."""
         alone, arrived_index = _is_alone(waiter), waiter.arrived_index
         looked, now_ms, steps_max = self._looked, self._now_ms, self.steps_max
         seen = max(looked.get((waiter.key, True), 0), looked.get((waiter.key, alone), 0))
@@ -132,13 +132,13 @@ class Search:
             place = ahead if ahead.deadline_ms > now_ms else ahead.at(now_ms)
             if place is None or place.arrived_index < seen:
                 continue
-            # Who waits for several locks keeps all behind it waiting, whatever they ask for.
+            # A waiter for several locks blocks all waiters behind it, regardless of their mode.
             if alone or place.exclusive or place.slots or place.also:
                 yield place
 
     def _is_for_ever(self, request: Waiter) -> bool:
-        """Whether the owner's turn would not come, though everybody releases as soon as it can. Who waits for nobody
-        that is left can, again and again."""
+        """Returns True if the requester would never get its lock, even if each owner released as soon as it could.
+        Each round removes the owners that no remaining owner blocks, until nothing changes."""
         lines = self._lines(request)
         left = {place.owner for line in lines.values() for place in line}
         while True:
@@ -148,7 +148,7 @@ class Search:
             left = held_up
 
     def _lines(self, request: Waiter) -> dict[str, list[Waiter]]:
-        """The lines on which the request depends, by their keys, itself in its own."""
+        """Returns the wait lists that the request depends on, by key. The request is appended to its own lists."""
         lines: dict[str, list[Waiter]] = {}
         pending = [*request.keys]
         while pending:
@@ -167,7 +167,7 @@ class Search:
         return lines
 
     def _held_up(self, key: str, line: list[Waiter], left: set[str]) -> Iterator[str]:
-        """The owners in a line whose turn does not come as long as those that are `left` release nothing."""
+        """Yields the owners in a wait list that stay blocked as long as the owners in `left` release nothing."""
         kept, lock = Lock(), self._locks.get(key)
         for hold in [] if lock is None else lock.holds():
             self.spend(1)
@@ -183,21 +183,23 @@ class Search:
                 is_behind, is_behind_one_alone = True, is_behind_one_alone or alone or bool(place.also)
 
     def spend(self, steps: int) -> None:
-        """Count work against the limit. Raises: GraphTooLarge."""
+        """Counts steps against the limit. Raises `GraphTooLarge` if the limit is exceeded."""
         self.steps += steps
         if self.steps > self.steps_max:
             raise GraphTooLarge
 
 
 def _is_alone(waiter: Waiter) -> bool:
-    """Whether nobody may stand beside it without being asked for the same slots."""
+    """Returns True if the waiter is exclusive or wants slots. The search assumes that it conflicts with everyone."""
     return waiter.exclusive or waiter.slots > 0
 
 
 def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
-    """Whether an owner who is in the way of `request` may wait for its owner, by itself or through others. This goes
-    the way back, which is short for most owners, however long the line is that they join. True where there is more to
-    look at than `LOOKED_BACK_MAX`."""
+    """Returns True if an owner that blocks `request` may itself wait for the requester, directly or indirectly.
+
+    This cheap check follows the edges backward from the requester. That path is usually short, even if the
+    requester joins a long wait list. Also returns True if the check needs more than `LOOKED_BACK_MAX` steps.
+    """
     keys, reached, pending, steps = set(request.keys), {request.owner}, [request.owner], 0
     while pending:
         owner = pending.pop()
@@ -226,8 +228,8 @@ def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
 
 
 def shown(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[dict[str, str]]:
-    """One `{"owner", "waits_for_key", "held_by"}` for each of the first owners along a cycle; `held_by` is the next
-    owner, who holds that key or stands ahead in its line."""
+    """Returns `{"owner", "waits_for_key", "held_by"}` for each of the first steps of a cycle. `held_by` is the next
+    owner in the cycle, which holds the key or is ahead in its wait list."""
     following = [*cycle[1 : steps_max + 1], cycle[0]]
     return [
         {"owner": waiter.owner, "waits_for_key": waiter.key, "held_by": after.owner}
@@ -236,7 +238,7 @@ def shown(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[dict[st
 
 
 def path_to(reached: Mapping[str, Waiter], last: Waiter, request: Waiter) -> list[Waiter]:
-    """The places from the requester's to `last`. `reached` has the place through which each owner was reached."""
+    """Returns the waiters from the requester to `last`. `reached` maps each owner to the waiter that led to it."""
     path = [last]
     while path[-1].owner != request.owner:
         path.append(reached[path[-1].owner])

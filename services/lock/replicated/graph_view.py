@@ -1,10 +1,10 @@
-"""The wait-for graph as people look at it: which owners hold and wait for which locks.
+"""Builds the wait-for graph that `lock.graph` shows to users.
 
-Edges run between owners and locks, so there are as many as holds and places in line. From owner to owner there would
-be their product.
+Edges connect owners with locks, so there is one edge per hold or waiter. Edges between owners would need one edge
+per pair of a waiter and a holder.
 
-The rule of the file: what one look costs is bounded, however many locks there are, and who looks is told if that left
-something out. Like the answers of `queries`, these change nothing and hold cluster time.
+The cost of one query is bounded, regardless of the number of locks. `left_out` in the result reports that the bound
+omitted something. As in `queries`, the functions are read-only and return times as cluster time.
 """
 
 from collections import deque
@@ -16,15 +16,15 @@ from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Holders, and owners in line, that are shown of one lock, besides the owner that led to it.
+#: Maximum number of holders, and of waiters, shown per lock. The owner that led to the lock is shown in addition.
 SHOWN_PER_LOCK_MAX = 16
-#: Holds and places that one look may pass by, shown or not: some milliseconds.
+#: Maximum number of holds and waiters that one query visits, shown or not. This takes a few milliseconds.
 PASSED_MAX = 20_000
 
 
 def page(tables: LockTables, after: str, edges_max: int) -> Answer:
-    """The locks that somebody waits for, in the order of their keys, from behind `after` to the one with which there
-    are `edges_max` edges; `next` is the `after` of the next page."""
+    """Returns the locks that have waiters, in key order, starting after the key `after`. The page ends with the
+    lock that brings it to `edges_max` edges. `next` in the result is the cursor of the next page."""
     drawing = Drawing(tables, edges_max)
     last = after
     for key in tables.lined.after(after):
@@ -36,8 +36,8 @@ def page(tables: LockTables, after: str, edges_max: int) -> Answer:
 
 
 def around(tables: LockTables, key: str, owner: str, edges_max: int) -> Answer:
-    """What is connected with a lock or an owner, the nearest first, to the lock with which there are `edges_max`
-    edges: all that `owner` holds, and of the others' locks those that somebody waits for."""
+    """Returns the part of the graph that is connected to a lock or an owner, nearest first, up to about `edges_max`
+    edges. It includes all locks that `owner` holds, but other owners' locks only if they have waiters."""
     drawing = Drawing(tables, edges_max)
     pending = deque([owner] if owner else drawing.add(key))
     while pending:
@@ -51,17 +51,17 @@ def around(tables: LockTables, key: str, owner: str, edges_max: int) -> Answer:
 
 
 class Drawing:
-    """Locks with their edges, one added after the other."""
+    """Collects the nodes and edges of a result, one lock at a time."""
 
     def __init__(self, tables: LockTables, edges_max: int) -> None:
         self._tables = tables
         self._edges_max = edges_max
         self._locks: dict[str, Answer] = {}
-        #: In the order in which they were found.
+        #: In order of discovery.
         self._owners: dict[str, Answer] = {}
         self._edges: list[Answer] = []
         self._passed = 0
-        #: Whether something is missing that belongs to what was added.
+        #: True if the result omits something that is connected to an added lock or owner.
         self.left_out = False
 
     @property
@@ -73,8 +73,8 @@ class Drawing:
         return {"ok": True, "nodes": nodes, "edges": self._edges, "left_out": self.left_out, "next": following}
 
     def locks_of(self, owner: str, *, all_held: bool) -> Iterator[str]:
-        """Keys that are not added yet: what the owner waits for, then what it holds; without `all_held`, only where
-        somebody waits."""
+        """Yields the owner's keys that are not added yet: first the keys it waits for, then the keys it holds.
+        Unless `all_held` is set, held keys without waiters are skipped."""
         tables = self._tables
         held = tables.held_by(owner)
         keys: Iterable[str] = (tables.holds[token].key for token in held)
@@ -89,7 +89,7 @@ class Drawing:
                 yield key
 
     def _is_at(self, owner: str, key: str, *, all_held: bool) -> bool:
-        """Whether the owner waits for the key, or holds it and that is to be shown."""
+        """Returns True if the owner waits for the key, or has a hold on it that the graph should show."""
         tables = self._tables
         place = tables.place_of(key, owner)
         if place is not None and place.at(tables.time_ms) is not None:
@@ -99,7 +99,7 @@ class Drawing:
         return hold is not None and not tables.has_expired(hold)
 
     def add(self, key: str, reached_by: str = "") -> list[str]:
-        """Add a lock with its edges, if it has any; gives the owners that it is the first to lead to."""
+        """Adds a lock and its edges, if the lock is in use. Returns the owners that are new to the graph."""
         tables = self._tables
         lock = tables.locks.get(key)
         if lock is not None and tables.is_behind:
@@ -119,7 +119,7 @@ class Drawing:
         return list(found)
 
     def _places(self, lock: Lock, key: str, reached_by: str) -> Iterator[tuple[int, Waiter]]:
-        """The first in line with their places, and who led here wherever it stands."""
+        """Yields `(position, waiter)` for the first waiters, and for the owner `reached_by` at any position."""
         line: Mapping[str, Waiter] = lock.queue or {}
         yield from islice(enumerate(line.values(), 1), SHOWN_PER_LOCK_MAX)
         own = self._tables.place_of(key, reached_by)
@@ -131,7 +131,7 @@ class Drawing:
 
 
 def _holds(lock: Lock, reached_by: str) -> list[Hold]:
-    """The holders with the lowest tokens, and who led here."""
+    """Returns the holds with the lowest tokens, and the hold of the owner `reached_by`."""
     if lock.first is None:
         return []
     shown = [lock.first, *islice((lock.more or {}).values(), SHOWN_PER_LOCK_MAX - 1)]

@@ -1,15 +1,15 @@
-"""Every limit of the lock machine, in one place.
+"""Defines the limits of the lock state machine.
 
-The rule of the file: what decides answers is the same on every node of the group. `LIMITS` are replicated (see
-`services.replicated.limits`) and can be changed; a constant cannot.
+A number that affects results must be equal on all nodes of the group. The values in `LIMITS` are replicated and can
+be changed at run time (see `services.replicated.limits`). The constants must never change.
 """
 
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
 from mufakat_server.services.replicated.limits import Limit, text_bytes
 
-#: Bytes that a hold with a ttl takes beside its texts: record, lock, expiry and their places in the tables. Measured.
+#: Measured memory use of a hold with a ttl, without its strings: the record, lock, expiry and index entries.
 HOLD_OVERHEAD_BYTES = 512
-#: The same of a place in line, of each request in it, and of each that a hold still knows.
+#: The same overhead for a waiter, and for each request that a waiter or a hold records.
 WAITER_OVERHEAD_BYTES = 640
 LISTENER_OVERHEAD_BYTES = 240
 
@@ -40,15 +40,15 @@ LIMITS = (
         "320 for a period that is done.",
     ),
 )  # fmt: skip
-#: Locks that one request may ask for together.
+#: Maximum number of locks in one `AcquireMany`.
 LOCKS_MAX = 32
-#: The share of `bytes_max` that periods may take which are known to be done: names that are used once must not keep
-#: others from taking locks. Beyond it, no lock of a new name is given for a period.
+#: The fraction of `bytes_max` that done periods may use, so that keys that are used only once cannot crowd out
+#: locks. Above this quota, a request with a period is rejected unless its key already has a done period.
 PERIODS_SHARE = 1 / 4
 
 
 def hold_bytes(hold: Hold) -> int:
-    """What a hold counts for against `bytes_max`."""
+    """Returns the bytes that a hold counts against `bytes_max`."""
     key, owner = hold.key, hold.owner
     if key.isascii() and owner.isascii():
         size = HOLD_OVERHEAD_BYTES + len(key) + len(owner)
@@ -62,7 +62,7 @@ def hold_bytes(hold: Hold) -> int:
 
 
 def waiter_bytes(waiter: Waiter) -> int:
-    """What a place in line counts for against `bytes_max`."""
+    """Returns the bytes that a waiter counts against `bytes_max`."""
     size = WAITER_OVERHEAD_BYTES + text_bytes(waiter.key) + text_bytes(waiter.owner) + text_bytes(waiter.period)
     if waiter.also:
         size += sum(WAITER_OVERHEAD_BYTES + text_bytes(key) for key, _ in waiter.also)

@@ -1,29 +1,29 @@
-"""The lock machine: who gets which key, who waits for it, and what the next one in line is told.
+"""Implements the lock state machine, which decides which owners hold each key and which owners wait.
 
-A pure function of the log over `LockTables`. The rules, each with a test of its own:
+The state (`LockTables`) is a pure function of the log. A hold is one grant of a key to an owner. A waiter is an
+owner's entry in the wait list of a key. Each of these rules has its own test:
 
-- A request waits behind every earlier one that it conflicts with. A key with a line therefore admits nobody
-  past the line, readers included. The exception is a request that passes others to resolve a cycle (`passing`).
-- An owner has one place in a line. If it asks again while it waits, the new request joins its place, and all requests
-  in the place are answered together. A request that is withdrawn leaves the place, and takes back the hold that the
-  place was granted if it was the last that could know of it: what was answered to somebody stands.
-- A holder that asks again for what its hold covers is answered with the same token, and its ttl starts anew if
-  one is given. An exclusive hold covers both modes; a shared hold does not cover an exclusive request: such a
-  request conflicts with the owner's own hold, so it is `locked`, or a `deadlock` where it would wait.
-- A hold and a place in line are for one period, or for none, and for so many slots. An owner who asks for another
-  period beside it, or for other slots, conflicts with itself as well.
-- Whoever asks for slots conflicts with all who ask otherwise, also with another number of slots: it waits until they
-  have gone. So two who do not agree about the number never have more of them together than either says, and neither
-  keeps the other out for ever.
-- Once a period is done, nobody gets the lock for it, and whoever waits for that is told so in the same entry. That
-  stands until another one is done. Who holds the lock meanwhile, shared, keeps it.
-- Every grant has a token of its own, above all tokens before it, shared grants of one moment included: a token
-  names one hold and nothing else. A log index would not do: one entry may grant a key, take it and grant it again.
-- Time is cluster time. A hold has ended from `expires_ms` on, and a waiter is not granted from `deadline_ms` on,
-  whichever of the two the same entry brought to light first.
-- A ttl runs from the grant, not from the request.
-- What an entry does is bounded. Where more has ended than one entry may sweep, later ones go on, and until then it
-  counts for nobody: a command moves the line of its key first (`_lock`), as if the sweep had come by.
+- A request waits behind every earlier request that it conflicts with. While a key has waiters, even a shared
+  request cannot skip the wait list. The only exception resolves a cycle (`reordering`).
+- An owner has at most one waiter per key. Its further requests join that waiter, and all are granted together. A
+  cancelled request leaves the waiter. If the waiter was already granted, cancelling its last request ends the hold.
+  A hold that a client certainly knows about is never undone.
+- If a holder requests what its hold already covers, it gets the same token, and a given ttl starts again. An
+  exclusive hold covers both modes. A shared hold does not cover an exclusive request: that request conflicts with
+  the owner's own hold, so the result is `locked`, or `deadlock` if the request would wait.
+- Each hold and waiter has one period (or none) and one number of slots. An owner that requests a different period
+  or different slots also conflicts with itself.
+- A request for slots conflicts with all requests that have no slots or a different total. So clients that disagree
+  about the total never exceed either total, and neither client starves the other.
+- After a period is done, the lock is not granted for that period, and its waiters get the result `done`. This lasts
+  until another period is done. Current shared holders keep the lock.
+- Every grant, even a shared one, gets a unique token that is higher than all earlier tokens. The log index cannot
+  serve as the token, because one entry may grant a key, remove the hold and grant the key again.
+- All times are cluster time. A hold has ended from `expires_ms` on. A waiter is not granted from `deadline_ms` on,
+  even if the same entry finds that the blocking hold expired earlier.
+- A ttl starts at the grant, not at the request.
+- The work per entry is bounded. If more has expired than one entry may sweep, later entries continue. Until then,
+  expired items have no effect, because each command first cleans up its own key (`_lock`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -55,27 +55,28 @@ from mufakat_server.services.lock.replicated.waiters import full, new_place, ref
 from mufakat_server.services.replicated.idempotency import CANCELLED
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: Requests that one `DropWaiters` ends.
+#: Maximum number of requests that one `DropWaiters` removes.
 DROPPED_PER_ENTRY_MAX = 1_000
-#: From this version of the log on, a withdrawal that names one key of a request ends its holds of all keys.
+#: From this log version on, cancelling a request by one of its keys ends its holds on all keys.
 WITHDRAWN_TOGETHER_SINCE = 8
-#: Who waits in a line that may move in an entry with others: eight times as many take little of a node's turn.
+#: Maximum wait list length for which a command may be batched. Even eight times this many waiters take only a small
+#: part of a turn of the Raft driver.
 SHORT_LINE = 100
 DONE_WITHOUT_PERIOD = "The field `done` needs a lock that was acquired with a `period`; release this one without it."
 
 
 @dataclass(frozen=True, slots=True)
 class LockStatistics:
-    """How much there is, for the gauges."""
+    """The current counts, for metrics."""
 
-    #: Also those that are kept for who waits for several.
+    #: Includes locks that have no holder but are reserved for a waiter that needs several locks.
     locks_held: int
     holds: int
     waiters: int
 
 
 class LockMachine(SeveralLocks):
-    """The inner machine of the `lock` group; see the module's docstring for its rules."""
+    """The state machine of the `lock` group. The module docstring lists its rules."""
 
     COMMANDS: tuple[type, ...] = (
         Acquire, AcquireMany, Release, Renew, ForceRelease, CancelWait, CancelWaits, DropWaiters
@@ -95,37 +96,36 @@ class LockMachine(SeveralLocks):
         }
 
     def apply(self, context: ApplyContext, command: Any) -> Answer:
-        """Carry out one command and return its answer.
+        """Applies one command and returns its result.
 
-        Expiry times in answers are cluster time (`expires_ms`); the route turns them into seconds from now.
-        An acquire that has to wait is answered `{"waiting": True}` and decided later by an event. It has `waiter`
-        where it waits in the place of an earlier request, whose id that is, or was granted what that one was.
+        Expiry times in results are cluster time (`expires_ms`). An acquire that must wait returns `{"waiting":
+        True}`, and an event reports its outcome later. If a request joins the waiter or the grant of an earlier
+        request, the field `waiter` of the result has the id of that earlier request.
         """
         if not context.part:
             self.advance(context, command)
         return self._handlers[type(command)](context, command)
 
     def may_share(self, command: Any) -> bool:
-        """Where no long line can move. Who may stand in line has an entry of its own: it tells the places in a line
-        from each other (`graph`)."""
+        """Allows batching if the command cannot advance a long wait list. A request that may wait needs its own
+        entry, because `graph` distinguishes waiters by their log index."""
         if type(command) not in (Acquire, Release, Renew) or (type(command) is Acquire and command.wait_ms):
             return False
         lock = self._tables.locks.get(command.key)
         return lock is None or lock.queue is None or len(lock.queue) <= SHORT_LINE
 
     def kept(self, answer: Answer) -> Answer:
-        """All but to whose place it is tied."""
+        """Returns the result without the field `waiter`."""
         return {name: value for name, value in answer.items() if name != "waiter"}
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer | None:
-        """What became of an earlier request, told to one who asks again; see
-        `services.replicated.machine.ServiceMachine`."""
+        """Returns the current result for a retried request. See `services.replicated.machine.ServiceMachine`."""
         if isinstance(command, AcquireMany):
             return self._repeat_many(context, command, kept)
         if kept.get("waiting"):
             place = self._place(context, command.key, command.owner)
-            # One that is shared by now, because its exclusive requests have gone, must not be made exclusive again:
-            # who stands behind it may not wait for it, and nobody looked for a cycle.
+            # The waiter may be shared now because its exclusive requests have left. Do not make it exclusive again
+            # here: the waiters behind it would get new edges without a check for cycles.
             if place is None or (command.exclusive and not place.exclusive):
                 return None
             return self._join(context, command, place)
@@ -137,7 +137,7 @@ class LockMachine(SeveralLocks):
         if hold is None or self._tables.has_expired(hold):
             return {**_not_held(), "token": kept.get("token", 0)}
         if isinstance(command, Acquire) and command.exclusive and not hold.exclusive:
-            # Granted to the shared requests that were left in its place: not what this one asks for.
+            # The lock was granted to the waiter's remaining shared requests, but this request is exclusive.
             return None
         if isinstance(command, Acquire) and hold.unheard and command.waiter not in hold.unheard:
             unheard = self._unheard_with(hold, command.waiter)
@@ -145,24 +145,21 @@ class LockMachine(SeveralLocks):
         return granted(hold)
 
     def next_due_ms(self) -> int | None:
-        """Cluster time of the next expiry or deadline; None where nothing is pending."""
+        """Returns the cluster time of the next expiry or deadline, or None if there is none."""
         return self._tables.next_due_ms()
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """See `LockTables.snapshot`."""
         return self._tables.snapshot()
 
     def restore(self, records: Iterable[list[Any]]) -> None:
-        """See `LockTables.restore`."""
         self._tables.restore(records)
 
     def take_over(self, tables: LockTables) -> LockTables:
-        """Go on with what is in these; gives the tables that are used from now on."""
+        """Adopts the contents of `tables`. Returns the tables that this state machine uses from now on."""
         self._tables = LockTables.of(tables)
         return self._tables
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """See `LockTables.skip_numbers`."""
         self._tables.skip_numbers(count, floor)
 
     # Commands
@@ -195,7 +192,7 @@ class LockMachine(SeveralLocks):
         waiter = command.waiter
         answer = granted(tables.add_hold(command, waiter, (waiter,) if waiter else ()))
         if waiter:
-            # Its node hears of it beside the answer: there may be nobody to be answered by now.
+            # Also emit an event, so that the node can undo the grant if the client has disconnected.
             context.events.append((TOLD_TOPIC, Told(waiter, command.key, command.owner, answer)))
         return answer
 
@@ -204,7 +201,8 @@ class LockMachine(SeveralLocks):
         hold = lock.hold_of(command.owner)
         is_other = place is not None and (place.also or _what_for(place) != _what_for(command))
         if is_other or (hold and _is_for_other(hold, command)):
-            # Readers of two periods do not exclude each other, so the search would not find this.
+            # The owner conflicts with itself. The search would miss this for shared requests with different
+            # periods.
             return refuse_deadlock(context, [new_place(context, command)])
         if place is not None and (place.exclusive or not command.exclusive):
             return self._join(context, command, place)
@@ -224,7 +222,7 @@ class LockMachine(SeveralLocks):
         return {"ok": True}
 
     def _end_period(self, context: ApplyContext, hold: Hold, lock: Lock) -> None:
-        """The work is done. Who waits to do the same goes before the line moves."""
+        """Marks the hold's period as done. Waiters for that period are removed before the wait list advances."""
         tables = self._tables
         tables.bytes += tables.periods.add(hold.key, hold.period, context.time_ms)
         if context.version >= BOUNDED_SINCE:
@@ -273,7 +271,7 @@ class LockMachine(SeveralLocks):
         return {"ok": True, "cancelled": len(cancelled) - cancelled.count(None)}
 
     def _cancel(self, context: ApplyContext, key: str, owner: str, waiter: str) -> str | None:
-        """Withdraw one request; says what ended with it: "waiting" or "granted", None where nothing did."""
+        """Cancels one request. Returns "waiting" if a waiter ended, "granted" if a hold ended, and otherwise None."""
         self._lock(context, key)
         place = self._place(context, key, owner)
         if place is not None:
@@ -297,8 +295,8 @@ class LockMachine(SeveralLocks):
         return "granted"
 
     def _granted_with(self, hold: Hold, waiter: str) -> list[Hold]:
-        """The holds of one grant that the request `waiter` can still take back. One grant has consecutive tokens, so
-        the cost does not depend on how many locks the owner holds."""
+        """Returns the holds of one grant that the request `waiter` can still undo. One grant has consecutive
+        tokens, so the cost does not depend on how many locks the owner holds."""
         tables = self._tables
         held = tables.held_by(hold.owner)
         near = range(hold.token - LOCKS_MAX + 1, hold.token + LOCKS_MAX)
@@ -306,8 +304,8 @@ class LockMachine(SeveralLocks):
         return [each for each in holds if each.waiter == hold.waiter and waiter in each.unheard]
 
     def _undo(self, hold: Hold, waiter: str) -> bool:
-        """Remove a request from a hold. Returns True if it was the last one: the hold has ended, and the caller
-        serves its lock."""
+        """Removes a request from a hold. Returns True if it was the last request: then the hold has ended, and the
+        caller must call `_serve` for the lock."""
         unheard = tuple(id for id in hold.unheard if id != waiter)
         if unheard:
             self._tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
@@ -323,7 +321,7 @@ class LockMachine(SeveralLocks):
         places_max = STEPS_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else maxsize
         for waiter in self._tables.waiters.values() if gone_boots else ():
             listeners = waiter.listeners
-            # All places may have to be passed by: nothing is made for those that stay.
+            # This loop may visit every waiter, so skip the common case without allocating.
             if len(listeners) == 1 and listeners[0].node != node:
                 continue
             gone = tuple(each for each in listeners if each.node == node and each.boot != boot_kept)
@@ -337,7 +335,7 @@ class LockMachine(SeveralLocks):
         for waiter, gone in dropped:
             self._leave(waiter, gone)
         for key in dict.fromkeys(waiter.key for waiter, _ in dropped):
-            # It is gone where another line that moved took somebody along who waited for both.
+            # The lock no longer exists if serving an earlier key removed a waiter that needed both locks.
             if (lock := self._tables.locks.get(key)) is not None:
                 self._serve(context, key, lock)
         for waiter, gone in dropped:
@@ -345,59 +343,59 @@ class LockMachine(SeveralLocks):
         more = any(boot in self._tables.boots for boot in gone_boots)
         return {"ok": True, "dropped": count, "more": more}
 
-    # Questions; none of them changes anything
+    # Read-only queries
 
     def statistics(self) -> LockStatistics:
         tables = self._tables
         return LockStatistics(locks_held=len(tables.locks), holds=tables.hold_count, waiters=len(tables.waiters))
 
     def used(self) -> dict[str, int]:
-        """How much of the limits is taken."""
+        """Returns the current usage of each limit."""
         tables = self._tables
         return {"holds_max": tables.hold_count, "waiters_max": len(tables.waiters), "bytes_max": tables.bytes}
 
     def page(self, prefix: str, after: str, count: int) -> list[str]:
-        """The first `count` keys in order that begin with `prefix` and come after `after`. One whose holds have ended
-        may be among them as long as no entry has swept it, and one that is kept for who waits for several."""
+        """Returns the first `count` keys that begin with `prefix` and sort after `after`. The list may include keys
+        without a holder: the holds have expired but are not swept yet, or the key is reserved for a waiter."""
         return self._tables.page(prefix, after, count)
 
     def lines(self, prefix: str, after: str, count: int) -> list[tuple[str, int]]:
-        """The same of the keys that somebody waits for, each with the length of its line."""
+        """Like `page`, but returns `(key, wait list length)`, and only for keys that have waiters."""
         locks = self._tables.locks
         keys = islice(self._tables.lined.begins_with(prefix, after), count)
         return [(key, locks[key].queue_length) for key in keys]
 
     def is_waiting(self, key: str, owner: str, waiter: str) -> bool:
-        """Whether this request stands in line."""
+        """Returns True if the request with the id `waiter` is in the wait list of `key`."""
         place = self._tables.place_of(key, owner)
         return place is not None and any(listener.id == waiter for listener in place.listeners)
 
     @property
     def boots(self) -> Iterable[tuple[str, str]]:
-        """The boots of nodes, `(node, boot)`, at which requests wait."""
+        """The `(node, boot)` pairs that have waiting requests."""
         return self._tables.boots.keys()
 
     def status(self, key: str) -> Answer:
-        """Holders and line of one key; see `queries.status`. `done_period`: the last that was done, if any was."""
+        """Returns `queries.status` for the key, with the last done period as `done_period` if there is one."""
         status = queries.status(key, self._seen(key))
         period = self._tables.periods.last(key, self._tables.time_ms)
         return {**status, "done_period": period} if period else status
 
     def summaries(self, keys: Iterable[str]) -> list[Answer]:
-        """One row for each of `keys` that is held; see `queries.summary`."""
+        """Returns a `queries.summary` for each of `keys` that is held."""
         locks = ((key, self._seen(key)) for key in keys)
         return [queries.summary(key, lock) for key, lock in locks if lock is not None and lock.first is not None]
 
     def waited_for(self, after: str, edges_max: int) -> Answer:
-        """A page of the wait-for graph; see `drawing.page`."""
+        """Returns a page of the wait-for graph. See `graph_view.page`."""
         return graph_view.page(self._tables, after, edges_max)
 
     def around(self, key: str, owner: str, edges_max: int) -> Answer:
-        """The wait-for graph around a lock or an owner; see `drawing.around`."""
+        """Returns the wait-for graph around a lock or an owner. See `graph_view.around`."""
         return graph_view.around(self._tables, key, owner, edges_max)
 
     def validate(self, key: str, token: int) -> Answer:
-        """Whether `token` belongs to a hold of `key` that has not ended; see `queries.verdict`."""
+        """Checks whether `token` belongs to a current hold of `key`. See `queries.verdict`."""
         hold = self._tables.holds.get(token)
         if hold is not None and self._tables.has_expired(hold):
             hold = None
@@ -405,7 +403,7 @@ class LockMachine(SeveralLocks):
 
 
 def whole(kept: Answer) -> Answer:
-    """A kept answer with what `fc3f489` left out of its own."""
+    """Adds the fields that release `fc3f489` did not store to a stored result."""
     if "cycle" in kept:
         kept.setdefault("cycle_length", len(kept["cycle"]))
     if "dropped" in kept:
@@ -418,20 +416,20 @@ def _not_held() -> Answer:
 
 
 def _what_for(asked: Acquire | Waiter) -> tuple[str, int, int]:
-    """What all requests of one place in line say alike."""
+    """Returns the fields that must be equal in all requests of one waiter."""
     return asked.period, asked.slots, asked.take
 
 
 def _is_for_other(hold: Hold, command: Acquire) -> bool:
-    """Whether the owner holds the lock for another period than it asks for now, or for other or fewer slots."""
+    """Returns True if the command has a different period or slot total than the hold, or takes more slots."""
     if command.period not in ("", hold.period):
         return True
     return not hold.exclusive and (command.slots != hold.slots or command.take > hold.take)
 
 
 def _advice(lock: Lock, hold: Hold | None, command: Acquire) -> str:
-    """What somebody can do who is refused, where that is more than to wait: whose own hold is in the way, or who has
-    another number of slots in mind than others."""
+    """Returns advice for a rejected request if waiting would not help: the owner's own hold blocks the request, or
+    the holders use a different number of slots. Otherwise returns ""."""
     if hold is None:
         return queries.on_slots(lock, command.slots)
     if command.period not in ("", hold.period):

@@ -1,9 +1,9 @@
-"""Several locks for one owner: all of them in one moment, or none.
+"""Implements `AcquireMany`, which grants several locks to one owner atomically.
 
-A request that has to wait stands in the lines of all its locks from one entry on. So all lines have the same order,
-two such requests never wait for each other, and a later request passes only to resolve a cycle (`passing`). It is
-granted by the entry by which it stands first in each line and conflicts with no holder. From then on each hold is
-renewed and released by itself. If the request is withdrawn, all its holds end in one entry.
+A request that must wait joins the wait lists of all its locks in one log entry. All wait lists therefore have the
+same order, and two such requests never wait for each other. A later request overtakes only to resolve a cycle
+(`reordering`). The request is granted when it is first in every list and conflicts with no holder. After that, each
+hold is renewed and released separately. If the request is cancelled, all its holds end in one entry.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -17,13 +17,13 @@ OWN_LOCK = "You hold one of these locks yourself; release it before you ask for 
 
 
 class SeveralLocks(Waiters):
-    """What `AcquireMany` does."""
+    """The part of `LockMachine` that applies `AcquireMany`."""
 
     def _acquire_many(self, context: ApplyContext, command: AcquireMany) -> Answer:
         tables, asked = self._tables, new_place(context, command)
         places = asked.places()
         for each in places:
-            # All lines first: one that moves may grant something in another.
+            # Clean up all keys before reading any: advancing one wait list may grant another of the locks.
             self._lock(context, each.key)
         locks = [tables.locks.get(each.key) for each in places]
         held = [self._hold_in(lock, asked.owner) for lock in locks if lock is not None]
@@ -51,7 +51,8 @@ class SeveralLocks(Waiters):
         return answer
 
     def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
-        """An owner that has one of the locks, or waits for one of them in another way, is in its own way."""
+        """Adds the request to all its wait lists. It is a deadlock if the owner holds one of the locks, or already
+        waits for one of them with a different set of locks."""
         for each in asked.places():
             place = self._place(context, each.key, each.owner)
             if place is not None and self._is_same(place, asked):
@@ -66,7 +67,8 @@ class SeveralLocks(Waiters):
         return {**answer, "waiter": answers[0]["waiter"]} if "waiter" in answers[0] else answer
 
     def _repeat_many(self, context: ApplyContext, command: AcquireMany, kept: Answer) -> Answer | None:
-        """As `LockMachine.repeat`. Where one of the holds has ended, the locks are not held."""
+        """Implements `LockMachine.repeat` for `AcquireMany`. The result is `not_held` if any of the holds has
+        ended."""
         asked = new_place(context, command)
         if kept.get("waiting"):
             place = self._place(context, command.key, command.owner)
@@ -87,7 +89,7 @@ class SeveralLocks(Waiters):
         return granted_all(holds)
 
     def _is_same(self, place: Waiter, asked: Waiter) -> bool:
-        """Whether the owner waits for the same locks already."""
+        """Returns True if the existing waiter and the request want the same locks in the same modes."""
         return set(self._tables.waiters[place.id].wanted) == set(asked.wanted)
 
 

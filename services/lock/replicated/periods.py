@@ -1,7 +1,8 @@
-"""For which period the work under each lock was done last.
+"""Records the last done period of each lock.
 
-The rule of the file: what is older than `KEPT_MS` counts for nothing, forgotten or not. Each entry forgets a few of
-these: names that were used once go, and no entry has much to do.
+A period is a label such as "2026-01-31" for work that must run only once. A release with `done` marks it as done. A
+record older than `KEPT_MS` is ignored, even if it is not removed yet. Each log entry removes a few old records, so
+unused keys disappear and the work per entry stays small.
 """
 
 from collections.abc import Iterator
@@ -10,47 +11,47 @@ from typing import Any, NamedTuple
 from mufakat_server.common.large_dict import NumberDict, TextDict
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: How long a period is known to be done, if none follows: longer than a year, for what is done once in each.
+#: How long a done period is remembered unless a newer one replaces it. Over a year, to support yearly jobs.
 KEPT_MS = 400 * 24 * 3600 * 1000
-#: Periods whose time is over that one entry forgets: more than it can add.
+#: Maximum number of old records that one entry removes. This is more than an entry can add.
 FORGOTTEN_PER_ENTRY_MAX = 8
-#: Bytes that one takes beside its texts. Measured.
+#: Measured memory use of one record, without its strings.
 OVERHEAD_BYTES = 320
 
 
 class Done(NamedTuple):
-    """The last period of one lock, in the order of a snapshot."""
+    """The last done period of one lock. Snapshots store the fields in this order."""
 
     period: str
-    #: Cluster time, milliseconds.
+    #: The cluster time at which the period was marked as done.
     since_ms: int
 
 
 class DonePeriods:
-    """By the key of the lock, oldest first. Replicated."""
+    """The replicated table of done periods by lock key, oldest first."""
 
     __slots__ = ("_by_key", "_keys", "_last", "bytes")
 
     def __init__(self) -> None:
-        #: With the number under which the key is in `_keys`.
+        #: Maps a key to its sequence number in `_keys` and its record.
         self._by_key: TextDict[tuple[int, Done]] = TextDict()
-        #: By numbers that rise.
+        #: The keys by increasing sequence number.
         self._keys: NumberDict[str] = NumberDict()
         self._last = 0
-        #: What they count for against `bytes_max`.
+        #: The bytes that the records count against `bytes_max`.
         self.bytes = 0
 
     def __contains__(self, key: str) -> bool:
-        """Whether room is taken for the lock already."""
+        """Returns True if the key has a record, even an old one."""
         return key in self._by_key
 
     def last(self, key: str, time_ms: int) -> str:
-        """For which period the work was done last; "" where nobody knows."""
+        """Returns the last done period of the key, or "" if there is no recent record."""
         _, done = self._by_key.get(key) or (0, None)
         return "" if done is None or _is_old(done, time_ms) else done.period
 
     def add(self, key: str, period: str, since_ms: int) -> int:
-        """The work was done. The period takes the place of the one before. Returns by how much `bytes` has grown."""
+        """Records a done period, replacing the key's previous record. Returns the increase of `bytes`."""
         grown, done = -self._forget(key) if key in self._by_key else 0, Done(period, since_ms)
         self._last += 1
         self._keys[self._last] = key
@@ -59,7 +60,7 @@ class DonePeriods:
         return grown + _bytes(key, done)
 
     def forget_old(self, time_ms: int) -> int:
-        """Take back the room of those whose time is over, a bounded number at a time. Returns how much that was."""
+        """Removes a bounded number of old records. Returns the number of bytes freed."""
         before = self.bytes
         for _ in range(FORGOTTEN_PER_ENTRY_MAX):
             if not self.has_old(time_ms):
@@ -68,12 +69,12 @@ class DonePeriods:
         return before - self.bytes
 
     def has_old(self, time_ms: int) -> bool:
-        """Whether some are left whose time is over."""
+        """Returns True if any record is older than `KEPT_MS`."""
         oldest = next(self._keys.values(), None)
         return oldest is not None and _is_old(self._by_key[oldest][1], time_ms)
 
     def _forget(self, key: str) -> int:
-        """Returns the bytes that it took."""
+        """Removes the key's record. Returns the number of bytes freed."""
         number, done = self._by_key[key]
         del self._by_key[key], self._keys[number]
         size = _bytes(key, done)
@@ -81,7 +82,7 @@ class DonePeriods:
         return size
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """Records `["done", key, ...]` with the fields of `Done`, as they are at the time of the call."""
+        """Returns the records `["done", key, period, since_ms]` as they are at the time of the call."""
         keys, by_key = self._keys.copy(), self._by_key.copy()
         return (["done", key, *by_key[key][1]] for key in keys.values())
 

@@ -1,7 +1,7 @@
-"""What the lock machine tells: refusals, status, rows of a list, verdicts on a token.
+"""Builds the results that describe a lock: rejections, status, list rows and token checks.
 
-Plain functions of holds and locks; they change nothing. Expiry times and deadlines are cluster time
-(`expires_ms`, `deadline_ms`); the route turns them into seconds from now.
+The functions are read-only. Expiry times and deadlines are cluster time (`expires_ms`, `deadline_ms`), which the
+operations convert to seconds from now.
 """
 
 from itertools import islice
@@ -9,13 +9,13 @@ from typing import Any
 
 from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 
-#: Holders that a refusal or a row of a list shows; `holder_count` tells how many there are. Refusals are kept with
-#: their idempotency keys, so they have to stay small.
+#: Maximum number of holders in a rejection or a list row; `holder_count` has the total. Rejections are stored with
+#: their idempotency keys, so they must stay small.
 HOLDERS_SHOWN_MAX = 16
-#: Holders and waiters that a status shows.
+#: Maximum number of holders, and of waiters, in a status.
 STATUS_SHOWN_MAX = 1000
 
-#: What the machine says to a command or a question, and rows of it.
+#: A result of the state machine, or one row of a result.
 Answer = dict[str, Any]
 
 
@@ -31,7 +31,7 @@ def holder(hold: Hold) -> Answer:
 
 
 def slots_of(each: Hold | Waiter) -> Answer:
-    """Of a lock that is asked for with slots, how many it has, and how many these are."""
+    """Returns the fields `slots` and `take`, or no fields for a lock without slots."""
     return {"slots": each.slots, "take": each.take} if each.slots else {}
 
 
@@ -44,9 +44,8 @@ def _shown(first: Hold, more: dict[str, Hold] | None, count: int, time_ms: int =
 
 
 def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> Answer:
-    """Why an acquire was not granted: `current` is the holder with the lowest token, None where the key has come
-    free. `detail` says what the requester can do about it. A hold that has ended by `time_ms` and was not swept yet
-    is not shown, but counted."""
+    """Returns the result of an acquire that was not granted. `current` is the holder with the lowest token, or None
+    if there is no holder. A hold that has expired by `time_ms` but is not swept yet is counted but not listed."""
     if lock is None or (first := lock.first) is None:
         return {
             "ok": False,
@@ -70,7 +69,7 @@ def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> A
 
 
 def on_slots(lock: Lock | None, slots: int) -> str:
-    """What to tell who asked with so many `slots` where others have another number in mind; else ""."""
+    """Returns advice if the holders use a different number of slots than the request. Otherwise returns ""."""
     held_with = 0 if lock is None or lock.first is None else lock.first.slots
     if not held_with or not slots or held_with == slots:
         return ""
@@ -78,7 +77,7 @@ def on_slots(lock: Lock | None, slots: int) -> str:
 
 
 def status(key: str, lock: Lock | None) -> Answer:
-    """One key in full: `held`, `mode`, `holders` lowest token first, `waiters` in the order of the line."""
+    """Returns the state of one key, with holders in token order and waiters in wait list order."""
     if lock is None:
         lock = Lock()
     first = lock.first
@@ -105,7 +104,7 @@ def _waiter(waiter: Waiter) -> Answer:
 
 
 def summary(key: str, lock: Lock) -> Answer:
-    """One row of a list."""
+    """Returns one row of the lock list."""
     first = lock.first
     assert first is not None, "a key that nobody holds is not listed"
     return {
@@ -118,10 +117,10 @@ def summary(key: str, lock: Lock) -> Answer:
 
 
 def verdict(hold: Hold | None, lock: Lock | None, key: str, token: int) -> Answer:
-    """Whether a token still stands: `hold` is what the token names, `lock` what its key is now.
+    """Returns the result of a token check. `hold` is the token's hold, and `lock` is the current lock of `key`.
 
-    `fenced` means that somebody was granted the key after the token; `not_held` that the hold has ended, or never
-    was, and nobody has taken over.
+    `fenced` means that a current holder has a higher token. `not_held` means that the hold has ended or never
+    existed, and that there is no newer holder.
     """
     if hold is not None and hold.key == key:
         return {"ok": True, "valid": True, "key": key, **holder(hold)}

@@ -1,10 +1,9 @@
-"""What the lock machine remembers: holds, waiters, and the lock that ties those of one key together.
+"""Defines the records of the lock state machine: `Hold`, `Waiter`, and the `Lock` that groups them by key.
 
-`Hold` and `Waiter` are immutable and make up the whole replicated state; a change replaces the record. That is
-what makes a snapshot cheap: a shallow copy of two tables is a point-in-time copy. (`gc=False`: they refer to nothing
-that refers back, and a million of them would make each garbage collection long.) `Lock` is a mutable index
-over them, rebuilt on restore. The order of the fields is the order in a snapshot: new ones go to the end with
-a default.
+`Hold` and `Waiter` are replicated and immutable; a change replaces the record. This makes snapshots cheap, because
+a shallow copy of their tables is a point-in-time copy. Snapshots store the fields in order, so add new fields at
+the end, with a default. The records use `gc=False`: they are never part of a reference cycle, and a million tracked
+objects would slow down each garbage collection. `Lock` is a mutable index that is rebuilt on restore.
 """
 
 from collections import OrderedDict
@@ -16,82 +15,82 @@ from msgspec.structs import replace
 
 from mufakat_server.services.lock.replicated.commands import Acquire
 
-#: What the modes are called, by whether they are exclusive.
+#: Maps the flag `exclusive` to the name of the mode.
 MODES = {True: "exclusive", False: "shared"}
 
 
 class Hold(Struct, frozen=True, gc=False):
-    """One owner's grant of one key."""
+    """One grant of one key to one owner."""
 
-    #: Fencing token: unique per grant, above every token given before it, whatever the key.
+    #: The fencing token. It is higher than every earlier token of any key.
     token: int
     key: str
     owner: str
     exclusive: bool
-    #: Node through which the owner asked.
+    #: The node that received the owner's request.
     node: str
-    #: Cluster time at which the hold ends, milliseconds; None: held until released.
+    #: The cluster time at which the hold expires. None: the lock is held until it is released.
     expires_ms: int | None
-    #: Id of the place in line that was granted, as long as only its own requests know of the hold; else "".
+    #: The id of the waiter that was granted, as long as cancelling its requests can undo the grant. Otherwise "".
     waiter: str = ""
-    #: Ids of these requests, but for those whose clients have gone. The hold goes with the last.
+    #: The ids of those requests, whose responses may be undelivered. Cancelling the last one ends the hold.
     unheard: tuple[str, ...] = ()
-    #: What the work is done for; "" where the lock alone was asked for.
+    #: The period of the work, such as a date. "" if the request had no period.
     period: str = ""
-    #: How many the lock has, and how many of them this is; 0 and 1 where it was asked for without.
+    #: The total number of slots, and the number that this hold uses. 0 and 1 for a lock without slots.
     slots: int = 0
     take: int = 1
 
     def has_ended(self, time_ms: int) -> bool:
-        """Whether it has ended by that time, swept or not."""
+        """Returns True if the hold has expired by `time_ms`."""
         return self.expires_ms is not None and self.expires_ms <= time_ms
 
 
 class Listener(NamedTuple):
-    """One request that waits in a place; an owner that asks again while it waits joins its own place."""
+    """One waiting request. All requests of an owner for the same key are listeners of one `Waiter`."""
 
-    #: Id under which the decision is announced.
+    #: The request id, used in the event that reports the outcome.
     id: str
     exclusive: bool
-    #: Cluster time from which on it must not be granted any more, milliseconds.
+    #: From this cluster time on, the request must not be granted.
     deadline_ms: int
-    #: Node that the request waits at, and that node's boot id.
+    #: The node at which the request waits, and that node's boot id.
     node: str
     boot: str
 
 
 class Waiter(Struct, frozen=True, gc=False):
-    """One owner's place in the line for one key. It stands as long as a request waits in it."""
+    """One owner's entry in the wait list of a key. It exists as long as it has at least one request."""
 
-    #: That of its first request.
+    #: The id of the first request.
     id: str
     key: str
     owner: str
-    #: Whether one of its requests wants the exclusive mode: all are then granted it.
+    #: True if any of the requests is exclusive. All of them are then granted the exclusive mode.
     exclusive: bool
-    #: Counted from the grant, not from the request.
+    #: The ttl starts at the grant, not at the request.
     ttl_ms: int | None
-    #: When the first of its requests has to be told, cluster time in milliseconds.
+    #: The earliest deadline of the requests, in cluster time.
     deadline_ms: int
-    #: Of its newest request.
+    #: The node and boot id of the newest request.
     node: str
     boot: str
-    #: Rises along every line and along `LockTables.waiters`. It is the log index of the first request, or a higher
-    #: number after a request has passed others (`passing`).
+    #: Increases along every wait list and along `LockTables.waiters`. It is the log index of the first request, or
+    #: a higher number after waiters were reordered (`reordering`).
     arrived_index: int
-    #: Its requests, first come first; never none.
+    #: The requests in order of arrival. Never empty.
     listeners: tuple[Listener, ...] = ()
-    #: Those of all its requests; see `Hold`.
+    #: These fields are equal in all the requests. See `Hold`.
     period: str = ""
     slots: int = 0
     take: int = 1
-    #: The locks that it is to be granted with `key` in one moment, `(key, exclusive)` each. It stands in all their
-    #: lines from one entry on, so two such places never wait for each other.
+    #: Further `(key, exclusive)` pairs that must be granted atomically with `key`. The waiter joins all their wait
+    #: lists in one log entry, so two such waiters never wait for each other.
     also: tuple[tuple[str, bool], ...] = ()
 
     @property
     def wanted(self) -> tuple[tuple[str, bool], ...]:
-        """All locks that it waits for, `(key, exclusive)` each."""
+        """The `(key, exclusive)` pairs of all locks that the waiter needs."""
         return ((self.key, self.exclusive), *self.also)
 
     @property
@@ -99,18 +98,18 @@ class Waiter(Struct, frozen=True, gc=False):
         return tuple(key for key, _ in self.wanted)
 
     def places(self) -> "list[Waiter]":
-        """Itself as it stands in each of its lines."""
+        """Returns one version of this waiter for each of its locks, with the `key` and mode of that lock."""
         return [self, *(replace(self, key=key, exclusive=exclusive) for key, exclusive in self.also)]
 
     def at(self, time_ms: int) -> "Waiter | None":
-        """The place without the requests whose time is over by then; None where none is left."""
+        """Returns the waiter without the requests that have timed out by `time_ms`, or None if no request is left."""
         if self.deadline_ms > time_ms:
             return self
         left = tuple(listener for listener in self.listeners if listener.deadline_ms > time_ms)
         return self.with_listeners(left) if left else None
 
     def with_listeners(self, listeners: tuple[Listener, ...]) -> "Waiter":
-        """The same place with other requests in it."""
+        """Returns a copy of the waiter with the given requests."""
         return replace(
             self,
             exclusive=self.exclusive if self.also else any(listener.exclusive for listener in listeners),
@@ -122,22 +121,22 @@ class Waiter(Struct, frozen=True, gc=False):
 
 
 class Lock(Struct, eq=False):
-    """One key that is held, or kept for who stands first in its line and waits for others besides: then `first` is
-    None between two steps of the machine."""
+    """The holders and the wait list of one key. Between commands, `first` is None if the key is reserved for its
+    first waiter, which still waits for other locks."""
 
     #: The holder with the lowest token.
     first: Hold | None = None
-    #: Further shared holders by owner, in the order of their tokens; None where there are none, as in most.
+    #: Further shared holders by owner, in token order. None if there are none, which is the common case.
     more: dict[str, Hold] | None = None
-    #: Requests in line by waiter id, first come first. An `OrderedDict` finds its first item at once, however many
-    #: have left before it.
+    #: The wait list, by waiter id. Unlike a dict, an `OrderedDict` finds its first item in constant time after many
+    #: deletions.
     queue: OrderedDict[str, Waiter] | None = None
-    #: How many slots the holders have together.
+    #: The number of slots that the holders use together.
     taken: int = 0
 
     def admits(self, asked: Acquire | Waiter) -> bool:
-        """Whether no holder is in the way. All who hold a lock at one time have asked for it in one way: exclusively,
-        shared, or with one number of slots."""
+        """Returns True if no holder blocks the request. All current holders use the lock in the same way:
+        exclusive, shared, or with the same total number of slots."""
         first = self.first
         if first is None:
             return True
@@ -151,7 +150,7 @@ class Lock(Struct, eq=False):
         return self.more.get(owner) if self.more else None
 
     def holds(self) -> list[Hold]:
-        """All holders, lowest token first."""
+        """Returns all holds, lowest token first."""
         if self.first is None:
             return []
         return [self.first, *self.more.values()] if self.more else [self.first]
@@ -168,7 +167,7 @@ class Lock(Struct, eq=False):
         self.more[hold.owner] = hold
 
     def replace(self, hold: Hold) -> None:
-        """Put a newer record of the same grant in the old one's place."""
+        """Replaces a hold with a newer record of the same grant."""
         more = self.more
         if more is not None and hold.owner in more:
             more[hold.owner] = hold
@@ -192,7 +191,6 @@ class Lock(Struct, eq=False):
             self.more = None
 
     def remove_all(self, holds: Sequence[Hold]) -> None:
-        """Remove several holds of this key."""
         if len(holds) < self.holder_count:
             for hold in holds:
                 self.remove(hold)

@@ -1,20 +1,20 @@
-"""Resolves a cycle in the wait-for graph that exists only because of the order of the lines.
+"""Resolves a cycle in the wait-for graph that exists only because of the order of the wait lists.
 
-Example: ann holds `a`, ben waits for `a` and `b` together, and ann asks for `b`. The lock `b` is free, so ann may
-pass ben. PostgreSQL treats its "soft edges" in the same way.
+Example: ann holds `a`, ben waits for `a` and `b` together, and ann requests `b`. The lock `b` is free, so ann may
+overtake ben. PostgreSQL treats its "soft edges" in the same way.
 
-A request that closes a cycle divides the waiting owners into three groups:
+A request that closes a cycle divides the waiting owners into three sets:
 
-1. Owners that do not wait for the requester, directly or through others. They keep their places.
+1. Owners that do not wait for the requester, directly or indirectly. They keep their positions.
 2. Holders that must release a lock before the requester can continue, in the order in which they can continue
-   themselves, and then the requester. They pass the third group.
-3. All other owners that wait for the requester. They keep their order among themselves.
+   themselves, and then the requester. They overtake the third set.
+3. All other owners that wait for the requester. They keep their relative order.
 
-In this order, every owner can continue once the owners before it have released their locks, so no cycle is left. Only
-owners that had to wait for the requester anyway are passed. If the second group has no such order, the holders
-themselves form a cycle: that is a deadlock.
+In this order, every owner can continue once the owners before it have released their locks, so no cycle is left.
+Only owners that had to wait for the requester anyway are overtaken. If the second set has no such order, the
+holders themselves form a cycle, which is a deadlock.
 
-Nothing here changes the tables. The work counts against the step limit of the search that found the cycle.
+This module does not change the tables. Its work counts against the step limit of the search that found the cycle.
 """
 
 from collections.abc import Iterator
@@ -25,14 +25,14 @@ from mufakat_server.services.lock.replicated.graph import Search, path_to
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Cost of the work here in steps of a search, measured in instructions. A lower limit refuses more requests, so these
-#: numbers decide the effect of entries and must not change.
+#: Costs in search steps, derived from measured instruction counts. These numbers decide which requests exceed the
+#: step limit, so they affect the results of log entries and must not change.
 STEPS_PER_HOLDER = 6
 STEPS_PER_PLACE = 4
 
 
 class Passing:
-    """Finds the order of the lines in which one request closes no cycle.
+    """Finds an order of the wait lists in which a request closes no cycle.
 
     The constructor and `new_order` raise `GraphTooLarge` if the search has no steps left.
     """
@@ -41,20 +41,21 @@ class Passing:
         self._tables = tables
         self._request = request
         self._spend = search.spend
-        #: The places of the requester, and of the waiting holders that block it directly or through other holders.
+        #: The waiters of the requester, and of the holders that block it directly or through other holders, by
+        #: owner.
         self._places: dict[str, list[Waiter]] = {}
-        #: The holds of these owners by key, and the same by owner. Holders that do not wait block no owner for ever.
+        #: The holds of these owners, by key and by owner. Holders that wait for nothing cannot cause a deadlock.
         self._kept: dict[str, Lock] = {}
         self._holds: dict[str, list[Hold]] = {}
-        #: The owners whose places are blocked by a holder, by key.
+        #: The waiting owners that a holder blocks, by key.
         self._blocked: dict[str, list[str]] = {}
-        #: A cycle through holders only, as `Search.find_cycle` returns it. None if there is no such cycle.
+        #: A cycle through holders only, in the format of `Search.find_cycle`. None if there is no such cycle.
         self.cycle: list[Waiter] | None = None
         self._follow_holders()
 
     def new_order(self) -> list[Waiter] | None:
-        """The places of the second and third group in their new order, including the request. None if the request is
-        a deadlock in every order."""
+        """Returns the waiters of the second and third set in their new order, including the request. Returns None
+        if the request is a deadlock in every order."""
         ranks = self._ranks()
         if ranks is None:
             return None
@@ -64,7 +65,7 @@ class Passing:
         return sorted(places, key=lambda place: ranks.get(place.owner, maxsize))
 
     def passes(self, place: Waiter) -> bool:
-        """Whether a place of `new_order` may have moved forward."""
+        """Returns True if a waiter from `new_order` may have moved forward."""
         return place.owner in self._places
 
     def _follow_holders(self) -> None:
@@ -95,7 +96,7 @@ class Passing:
                     pending += self._add_owner(owner)
 
     def _add_owner(self, owner: str) -> list[Waiter]:
-        """Record and return the places of an owner whose deadlines have not passed."""
+        """Records and returns the owner's waiters that have not timed out."""
         places = self._tables.waits.get(owner, {})
         self._spend(STEPS_PER_HOLDER + STEPS_PER_PLACE * len(places))
         live = [left for place in places.values() if (left := place.at(self._tables.time_ms)) is not None]
@@ -103,8 +104,8 @@ class Passing:
         return self._places[owner]
 
     def _ranks(self) -> dict[str, int] | None:
-        """The round in which each owner of the second group can continue, if only holders count and each owner then
-        releases all its locks. None if the requester can never continue."""
+        """Returns the round in which each owner of the second set can continue, or None if the requester never can.
+        This assumes that only holders block, and that an owner releases all its locks once it can continue."""
         ranks: dict[str, int] = {}
         candidates, rank = list(self._places), 0
         while candidates:
@@ -128,11 +129,11 @@ class Passing:
         return all(place.key not in kept or kept[place.key].admits(place) for place in places)
 
     def _dependants(self) -> list[str]:
-        """The requester and all owners that wait for it, directly or through others. Each line is read once, from its
-        end."""
+        """Returns the requester and all owners that wait for it, directly or indirectly. Reads each wait list once,
+        from its end."""
         tables, owners = self._tables, [self._request.owner]
         found, held_keys = set(owners), set[str]()
-        #: By key: the places that have not been read, and the `arrived_index` of the last one that has.
+        #: By key: the waiters that are not read yet, and the `arrived_index` of the last waiter that was read.
         unread: dict[str, Iterator[Waiter]] = {}
         read_to: dict[str, int] = {}
         for owner in owners:
@@ -161,7 +162,7 @@ class Passing:
         return owners
 
     def _first_blocked(self, hold: Hold) -> list[Waiter]:
-        """The first place in the line that conflicts with a hold; an empty list if no place does."""
+        """Returns a list with the first waiter that conflicts with the hold, or an empty list."""
         for place in (self._tables.locks[hold.key].queue or {}).values():
             self._spend(1)
             if hold.exclusive or hold.slots or place.exclusive or place.slots:
@@ -170,7 +171,7 @@ class Passing:
 
 
 def is_of_holders(tables: LockTables, cycle: list[Waiter]) -> bool:
-    """Whether each owner on a cycle needs a lock that the next owner holds. No order of the lines resolves that."""
+    """Returns True if each owner in the cycle needs a lock that the next owner holds. Reordering cannot fix that."""
     for place, following in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
         lock = tables.locks[place.key]
         hold = lock.hold_of(following.owner)

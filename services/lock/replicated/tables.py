@@ -1,8 +1,7 @@
-"""The lock machine's memory: three replicated tables, one counter, and the indexes over them.
+"""Stores the state of the lock state machine: the replicated tables and the indexes over them.
 
-Replicated are the holds by token, the waiters by id, the periods that are done, and the last token given; a snapshot
-is a shallow copy of these. Everything else is rebuilt from them, and every method here leaves all of it in step.
-Nothing in this module decides who may have what.
+A snapshot is a shallow copy of the attributes that are marked as replicated. All other attributes are rebuilt from
+them on restore, and every method keeps them consistent. This module does not decide which owner gets a lock.
 """
 
 from collections import OrderedDict
@@ -20,14 +19,14 @@ from mufakat_server.services.lock.replicated.limits import hold_bytes, waiter_by
 from mufakat_server.services.lock.replicated.periods import DonePeriods
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 
-#: Layout of the snapshot records; with version 1, a place in line had one request.
+#: The format version of the snapshot records. In version 1, a waiter had only one request.
 SNAPSHOT_VERSION = 2
 
-#: What the fields of `Hold` and `Waiter` hold by default that came with version 7 of the log.
+#: The defaults of the fields of `Hold` and `Waiter` that log version 7 added.
 HOLD_LATER = ("", 0, 1)
 WAITER_LATER = (*HOLD_LATER, ())
 
-#: Holds and places in line of one owner that are looked at to find out whether somebody waits for it.
+#: Maximum number of holds and waiters of one owner that `may_close_a_cycle` examines.
 LOOKED_AT_MAX = 100
 
 #: Later than any cluster time.
@@ -35,7 +34,7 @@ NEVER_MS = 1 << 62
 
 
 class LockTables:
-    """Holds, waiters, and the ways to find them."""
+    """The holds and waiters of all locks, with their indexes."""
 
     __slots__ = (
         "_deadlines",
@@ -60,61 +59,66 @@ class LockTables:
     )
 
     def __init__(self) -> None:
-        #: Every hold by its token, lowest first. Replicated.
+        #: All holds by token, lowest first. Replicated.
         self.holds: NumberDict[Hold] = NumberDict()
         self.hold_count = 0
-        #: Every place in line by its id, in the order that all lines have. Replicated.
+        #: All waiters by id. Every wait list has this same order. Replicated.
         self.waiters: dict[str, Waiter] = {}
-        #: What was done, and is not to be done again. Replicated.
+        #: The last done period of each lock. Replicated.
         self.periods = DonePeriods()
-        #: Lines that later entries have to move, as the last one had no steps left: their keys, as an ordered set.
-        #: Replicated.
+        #: Ordered set of the keys whose wait lists a later entry must advance, because an earlier entry reached its
+        #: step limit. Replicated.
         self.unmoved: dict[str, None] = {}
-        #: Periods by the key of their lock that are done, and for which owners wait who were not told. Replicated.
+        #: By key: the done periods whose waiters are not all notified yet. Replicated.
         self.done: dict[str, tuple[str, ...]] = {}
-        #: The highest token ever given. Replicated.
+        #: The highest token issued so far. Replicated.
         self._last_token = 0
-        #: What all three count for against the limit `bytes_max`.
+        #: The bytes that holds, waiters and periods count against `bytes_max`.
         self.bytes = 0
-        #: Cluster time of the last entry; 0 after a restore by which nothing has ended. Replicated.
+        #: The cluster time of the last entry. 0 after restoring a snapshot in which nothing had expired.
+        #: Replicated.
         self.time_ms = 0
-        #: The keys that are held or waited for, and only those, between two steps of the machine. The last hold of
-        #: one may have ended, as long as no entry has swept it.
+        #: Between commands, this has exactly the keys with holds or waiters. The holds may be expired but not
+        #: swept.
         self.locks: TextDict[Lock] = TextDict()
-        #: The keys of `locks` in order.
+        #: The keys of `locks`, sorted.
         self._keys: SortedSet[str] = SortedSet()
-        #: Places in line by owner, then by key; only owners that wait.
+        #: The waiters by owner and then by key. Owners that do not wait are absent.
         self.waits: dict[str, dict[str, Waiter]] = {}
-        #: How many requests wait at which boot of which node, by `(node, boot)`; only boots with any.
+        #: The number of waiting requests by `(node, boot)`. Zero counts are removed.
         self.boots: dict[tuple[str, str], int] = {}
-        #: Lines that somebody has left who stood in several: they are to move in this step.
+        #: Keys whose wait lists the current command must still advance, e.g. after a waiter for several locks left.
         self.left: list[str] = []
-        #: The keys that somebody waits for, in order.
+        #: The keys that have waiters, sorted.
         self.lined: SortedSet[str] = SortedSet()
-        #: The token of an owner's hold, or all where it has several, lowest first; only owners with any.
+        #: By owner: the token of its only hold, or an ordered set of its tokens. Owners without holds are absent.
         self._held: TextDict[int | dict[int, None]] = TextDict()
-        #: `(expires_ms, token)` of every hold that expires, `(deadline_ms, id)` of every place in line.
+        #: `(expires_ms, token)` of every hold with a ttl, and `(deadline_ms, id)` of every waiter.
         self._expiries: SortedSet[tuple[int, int]] = SortedSet()
         self._deadlines: SortedSet[tuple[int, str]] = SortedSet()
-        #: Nothing is due before this cluster time. A lower bound: cheaper than `next_due_ms`.
+        #: Nothing is due before this cluster time. This lower bound is cheaper to check than `next_due_ms`.
         self.quiet_until_ms = NEVER_MS
 
     @classmethod
     def of(cls, tables: "LockTables") -> "LockTables":
-        """These tables as ones of this class; the ones that are given are not to be used any more."""
+        """Returns an instance of this class that takes over the contents of `tables`. Do not use `tables`
+        afterwards."""
         same = cls()
         for name in LockTables.__slots__:
             setattr(same, name, getattr(tables, name))
         return same
 
     def is_engaged(self, owner: str) -> bool:
-        """Whether the owner holds anything or stands in any line, so that somebody might wait for it."""
+        """Returns True if the owner holds or waits for any lock, so that other owners might wait for it."""
         return owner in self._held or owner in self.waits
 
     def may_close_a_cycle(self, asked: Waiter) -> bool:
-        """Whether somebody waits for the owner who is to get this place: for a lock that it holds, or behind it in a
-        line. It may be in its own way, too. Where it holds many locks or waits for many, this says so without a
-        look."""
+        """Returns True if a new waiter needs a search for cycles.
+
+        That is the case if another owner waits for a lock that the requester holds, or waits behind the requester,
+        or if the requester may block itself. Returns True without checking if the requester has many holds and
+        waiters.
+        """
         held, places, keys = self.held_by(asked.owner), self.waits.get(asked.owner, {}), asked.keys
         if len(held) + len(places) > LOOKED_AT_MAX:
             return True
@@ -125,17 +129,17 @@ class LockTables:
         return any(place.key in keys or place.id != next(reversed(line)) for place, line in lines)
 
     def held_by(self, owner: str) -> Collection[int]:
-        """The tokens of the owner's holds."""
+        """Returns the tokens of the owner's holds."""
         held = self._held.get(owner)
         return (held,) if isinstance(held, int) else held or ()
 
     def place_of(self, key: str, owner: str) -> Waiter | None:
-        """Where the owner stands in the line of the key."""
+        """Returns the owner's waiter in the wait list of `key`, or None."""
         places = self.waits.get(owner)
         return None if places is None else places.get(key)
 
     def add_hold(self, asked: Acquire | Waiter, waiter: str, unheard: tuple[str, ...]) -> Hold:
-        """Record a grant under the next token. `waiter` and `unheard` are as in `Hold`."""
+        """Records a grant with the next token. `waiter` and `unheard` are as in `Hold`."""
         token = self._last_token = self._last_token + 1
         expires_ms = None if asked.ttl_ms is None else self.time_ms + asked.ttl_ms
         hold = Hold(
@@ -175,7 +179,7 @@ class LockTables:
             self._schedule_expiry(hold.expires_ms, token)
 
     def change_hold(self, hold: Hold, *, expires_ms: int | None, unheard: tuple[str, ...]) -> Hold:
-        """Put another expiry and other requests into the record of a grant; returns the new record."""
+        """Replaces the expiry and the `unheard` requests of a hold. Returns the new record."""
         waiter = hold.waiter if unheard else ""
         changed = replace(hold, expires_ms=expires_ms, waiter=waiter, unheard=unheard)
         self.holds[hold.token] = changed
@@ -188,7 +192,8 @@ class LockTables:
         return changed
 
     def remove_hold(self, hold: Hold) -> Lock:
-        """End a hold. The caller serves the lock that is returned, or drops it if it has become free."""
+        """Removes a hold and returns its lock. The caller must advance the wait list, or remove the lock if unused.
+        """
         lock = self.locks.parts[hash(hold.key) & PART_MASK][hold.key]
         lock.remove(hold)
         self._forget_expiry(hold)
@@ -196,7 +201,7 @@ class LockTables:
         return lock
 
     def remove_holds(self, lock: Lock, holds: Sequence[Hold]) -> None:
-        """The same for several of one lock: a crowd may have held it."""
+        """Removes several holds of one lock. This is faster than `remove_hold` for a large number of holds."""
         lock.remove_all(holds)
         self._expiries.remove_all(
             sorted((hold.expires_ms, hold.token) for hold in holds if hold.expires_ms is not None)
@@ -218,14 +223,14 @@ class LockTables:
         del owners[owner]
 
     def remove_lock(self, key: str) -> None:
-        """Nobody holds the key any more, and nobody waits for it."""
+        """Removes a lock that has no holders and no waiters."""
         del self.locks.parts[hash(key) & PART_MASK][key]
         self._keys.remove(key)
         self.unmoved.pop(key, None)
         self.done.pop(key, None)
 
     def put_off(self, key: str) -> None:
-        """A later entry moves the line of this lock. If nobody holds it or waits for it, it is forgotten."""
+        """Leaves it to a later entry to advance the wait list of `key`. Removes the lock if it is unused."""
         lock = self.locks.get(key)
         if lock is None:
             return
@@ -236,18 +241,18 @@ class LockTables:
         self.quiet_until_ms = self.time_ms
 
     def add_waiter(self, waiter: Waiter) -> None:
-        """Put an owner at the end of its line, or of all its lines."""
+        """Appends a waiter to the wait list of each of its keys."""
         self._set_waiter(waiter)
         self.bytes += waiter_bytes(waiter)
         self._count_boots(waiter, 1)
 
     def next_arrived_index(self, index: int) -> int:
-        """The `arrived_index` for a place that the entry at `index` puts behind all others."""
+        """Returns the `arrived_index` for a waiter that the log entry at `index` appends."""
         last = next(reversed(self.waiters.values()), None)
         return index if last is None else max(index, last.arrived_index + 1)
 
     def move_to_end(self, waiters: Iterable[Waiter]) -> None:
-        """Move places behind all others, in the given order. The caller serves the lines whose order has changed."""
+        """Moves waiters behind all others, in the given order. The caller must advance the affected wait lists."""
         for arrived_index, waiter in enumerate(waiters, self.next_arrived_index(0)):
             del self.waiters[waiter.id]
             moved = self.waiters[waiter.id] = replace(waiter, arrived_index=arrived_index)
@@ -259,7 +264,7 @@ class LockTables:
                 queue.move_to_end(place.id)
 
     def change_waiter(self, waiter: Waiter, listeners: tuple[Listener, ...]) -> None:
-        """Put other requests into a place, which stays where it is."""
+        """Replaces the requests of a waiter. The waiter keeps its position."""
         self._count_boots(waiter, -1)
         self._deadlines.remove((waiter.deadline_ms, waiter.id))
         changed = waiter.with_listeners(listeners)
@@ -268,7 +273,7 @@ class LockTables:
         self._count_boots(changed, 1)
 
     def remove_waiter(self, waiter: Waiter) -> Lock:
-        """Take an owner out of its line, or out of all its lines. The caller serves the lock that is returned."""
+        """Removes a waiter from all its wait lists. Returns the lock of `waiter.key`, which the caller must serve."""
         places = self.waits[waiter.owner]
         for key in waiter.keys if waiter.also else (waiter.key,):
             lock = self.locks[key]
@@ -306,7 +311,7 @@ class LockTables:
             self.quiet_until_ms = waiter.deadline_ms
 
     def name_of(self, place: Waiter) -> str:
-        """What tells the places of one owner from each other."""
+        """Returns the key of a waiter within `waits[owner]`. Log version 0 overrides this method."""
         return place.key
 
     def _count_boots(self, waiter: Waiter, by: int) -> None:
@@ -318,29 +323,29 @@ class LockTables:
             else:
                 del self.boots[boot]
 
-    # What falls due
+    # Expiry
 
     @property
     def is_behind(self) -> bool:
-        """Whether something that has ended by the last entry's time may still be in the tables."""
+        """True if the tables may still contain holds or requests that had expired by the time of the last entry."""
         return self.quiet_until_ms <= self.time_ms
 
     def first_late(self) -> Waiter | None:
-        """The place with the request whose deadline passed first, lowest id first; the caller takes that out."""
+        """Returns the waiter with the earliest deadline (then lowest id) if that deadline has passed, or None."""
         due = self._deadlines.first()
         return None if due is None or due[0] > self.time_ms else self.waiters[due[1]]
 
     def first_expired(self) -> Hold | None:
-        """The hold that ended by time first, lowest token first; the caller removes it."""
+        """Returns the hold with the earliest expiry (then lowest token) if that hold has expired, or None."""
         due = self._expiries.first()
         return None if due is None or due[0] > self.time_ms else self.holds[due[1]]
 
     def has_expired(self, hold: Hold) -> bool:
-        """Whether the hold has ended by time, swept or not."""
+        """Returns True if the hold had expired by the time of the last entry."""
         return hold.has_ended(self.time_ms)
 
     def next_due_ms(self) -> int | None:
-        """Cluster time of the next expiry or deadline; None where nothing is pending."""
+        """Returns the cluster time of the next expiry or deadline, or None if there is none."""
         if self.unmoved:
             return self.time_ms
         expiry, deadline = self._expiries.first(), self._deadlines.first()
@@ -358,10 +363,10 @@ class LockTables:
         if hold.expires_ms is not None:
             self._expiries.remove((hold.expires_ms, hold.token))
 
-    # Looking
+    # Reads
 
     def seen(self, lock: Lock | None) -> Lock | None:
-        """The lock as it is to be shown: without what has ended. None where nobody holds it or waits for it."""
+        """Returns a view of the lock without expired holds and requests, or None if nothing else is left."""
         if lock is None or not self.is_behind:
             return lock
         shown = Lock()
@@ -374,22 +379,26 @@ class LockTables:
         return shown if shown.first is not None or shown.queue else None
 
     def page(self, prefix: str, after: str, count: int) -> list[str]:
-        """The first `count` keys that begin with `prefix` and come after `after`, in order."""
+        """Returns the first `count` keys that begin with `prefix` and sort after `after`."""
         keys = self._keys.begins_with(prefix, after)
         return list(islice(keys, count))
 
     # Snapshots
 
     def skip_numbers(self, count: int, floor: int) -> None:
-        """Never give the next `count` tokens, nor any below `floor`: after a restore, others may hold them."""
+        """Skips the next `count` tokens and all tokens below `floor`. After a restore, clients may still have them.
+        """
         self._last_token = max(self._last_token + count, floor)
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """Records `["lock", version, last token]`, then `["hold", ...]` by token, then `["waiter", ...]` in order
-        of arrival, then those of `DonePeriods`. The fields of holds and waiters are those of `Hold` and `Waiter`,
-        with its listeners as lists, and without what says nothing at the end (`_written`). Then `["unmoved", key,
-        periods]` for each line that later entries have to move, with the periods of `done`. Where something among
-        them has ended and was not swept yet, the cluster time by which it has stands at the end of the first."""
+        """Returns these records, in this order:
+
+        - `["lock", version, last token]`. If something has expired but is not swept yet, the cluster time follows.
+        - `["hold", ...]` in token order, then `["waiter", ...]` in wait list order. They have the fields of `Hold`
+          and `Waiter`, without trailing defaults (`_without_defaults`).
+        - The records of `DonePeriods`.
+        - `["unmoved", key, periods]` for each key in `unmoved`, with its periods from `done`.
+        """
         head: list[Any] = ["lock", SNAPSHOT_VERSION, self._last_token]
         due_ms = self.next_due_ms()
         if (due_ms is not None and due_ms <= self.time_ms) or self.periods.has_old(self.time_ms):
@@ -399,10 +408,7 @@ class LockTables:
         return chain(records, self.periods.snapshot(), unmoved)
 
     def restore(self, records: Iterable[list[Any]]) -> None:
-        """Fill empty tables with what `snapshot` gave.
-
-        Raises: ValueError for a record that no version up to this one wrote.
-        """
+        """Fills empty tables with the records of `snapshot`. Raises `ValueError` for an unknown record or version."""
         for table, *fields in records:
             if table == "hold":
                 self._index_hold(_hold_of(fields))
@@ -422,7 +428,8 @@ class LockTables:
                 raise ValueError(f"not a record of lock snapshot version {SNAPSHOT_VERSION}: {table!r}")
 
     def restore_waiter(self, waiter: Waiter) -> None:
-        """In version 1 an owner had a place for each of its requests: they share its first from now on."""
+        """Adds a restored waiter. Snapshot version 1 had one waiter per request; these merge into the owner's
+        first."""
         place = self.place_of(waiter.key, waiter.owner)
         if place is None:
             self.add_waiter(waiter)
@@ -441,8 +448,8 @@ def _records(head: list[Any], holds: Iterable[Hold], waiters: list[Waiter]) -> I
 
 
 def _written(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[Any, ...]:
-    """The fields without the last ones that say nothing: releases of before these read it, too. `later` is what the
-    fields hold by default that came later."""
+    """Drops trailing fields that have their default value, so that older releases can read the record. `later` has
+    the defaults of the fields that were added later."""
     if record[-len(later) :] == later:
         return record[: -len(later)]
     while record[-1] == later[-1]:
@@ -451,14 +458,14 @@ def _written(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[Any, ...]
 
 
 def _hold_of(fields: list[Any]) -> Hold:
-    """What `_records` wrote. In version 1 the hold went with the waiter that it was granted to."""
+    """Decodes a snapshot record. In version 1, only the request in the field `waiter` could undo the hold."""
     hold = Hold(*fields)
     unheard = tuple(hold.unheard) or ((hold.waiter,) if hold.waiter else ())
     return replace(hold, node=intern(hold.node), unheard=unheard)
 
 
 def _waiter_of(fields: list[Any]) -> Waiter:
-    """What `_records` wrote. In version 1 a waiter was its own only request."""
+    """Decodes a snapshot record. Version 1 has no listeners: the waiter itself describes its only request."""
     waiter = Waiter(*fields)
     only = [waiter.id, waiter.exclusive, waiter.deadline_ms, waiter.node, waiter.boot]
     listeners: Iterable[Iterable[Any]] = waiter.listeners or [only]

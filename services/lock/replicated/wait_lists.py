@@ -1,7 +1,7 @@
-"""How the lines of the locks move: what ends by time, who is granted what, and who is told.
+"""Advances the wait lists: removes expired holds and requests, grants locks, and reports the outcomes as events.
 
-The rule: what has ended counts for nobody, swept or not. One entry sweeps a bounded number; a command looks at a key
-through `_lock`, `_hold_of` and `_place`, which take out of its way what has ended and was not swept.
+One log entry sweeps only a bounded number of expired items, but an expired item must never affect a result.
+Commands therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first remove the expired items.
 """
 
 from itertools import takewhile
@@ -18,33 +18,32 @@ from mufakat_server.services.lock.replicated.records import MODES, Hold, Listene
 from mufakat_server.services.lock.replicated.tables import NEVER_MS, LockTables
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: Holds and requests whose end by time, or whose grant by it, one entry sees to, plus the line of the last of them.
+#: Maximum number of expiries and resulting grants in one sweep. The sweep still finishes its last wait list.
 SWEPT_PER_ENTRY_MAX = 1000
-#: The same of an entry with a command: more than it can leave behind, and little enough that all who wait for their
-#: answers behind the end of a million holds get them in time.
+#: The same maximum for an entry that has a command. It is more than one command can add, but small enough that
+#: clients get their responses in time while a million holds expire.
 SWEPT_PER_COMMAND_MAX = 32
 
-#: What one entry does of work that later ones can go on with, from version `BOUNDED_SINCE` of the log on: so many
-#: owners are granted a lock or leave a line. Who does so for several locks counts once for each. Frozen: what is left
-#: to later entries follows from it.
+#: Maximum number of waiters that one entry grants or removes, from log version `BOUNDED_SINCE` on. A waiter for
+#: several locks counts once per lock. Later entries do the rest. This number affects results and must not change.
 STEPS_PER_ENTRY_MAX = 500
 
-#: Places in a line that are passed by in the time of one thing (`ApplyContext.spend`).
+#: The number of scanned waiters that count as one unit of work (`ApplyContext.spend`).
 PLACES_PER_WORK = 100
-#: The same of holds of one lock that end at one time.
+#: The number of holds that count as one unit of work when they are removed from one lock together.
 HOLDS_PER_WORK = 8
 
-#: What listeners hear of requests that may wait: a `Told` for each that waited or was granted a new hold.
+#: Topic of the `WaitOutcome` events. A request with an id gets one when its wait ends or it is granted a new hold.
 TOLD_TOPIC = "lock.told"
 
-#: A place as it was, and the requests that left it because their time is over.
+#: A waiter as it was before a timeout, and its requests that timed out.
 Late = tuple[Waiter, tuple[Listener, ...]]
 
 
 class Told(NamedTuple):
-    """What a request that may wait is answered."""
+    """The event that reports the final result of a request that may wait."""
 
-    #: Its id.
+    #: The request id.
     waiter: str
     key: str
     owner: str
@@ -52,14 +51,14 @@ class Told(NamedTuple):
 
 
 class WaitLists:
-    """The tables, and the steps that commands share."""
+    """The base class of `LockMachine`. It has the tables and the steps that all commands use."""
 
     def __init__(self) -> None:
         self._tables = LockTables()
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
-        """End what fell due by `context.time_ms`, as much as an entry may that has a command or none, and serve the
-        lines that this sets moving. What is left is due at once."""
+        """Sweeps a bounded number of the holds and requests that have expired by `context.time_ms`, and advances
+        their wait lists. The bound is lower if the entry has a `command`. Any remaining work is due immediately."""
         tables = self._tables
         tables.time_ms = context.time_ms
         if tables.periods.bytes:
@@ -73,8 +72,8 @@ class WaitLists:
         tables = self._tables
         late: list[Late] = []
         ended = 0
-        # Waiters go first: one whose deadline passed before this entry is not granted by it, even if the hold
-        # that it waited for ended earlier still.
+        # Remove waiters first. This entry must not grant a waiter whose deadline has passed, even if the blocking
+        # hold expired before that deadline.
         while ended + len(context.events) < swept_max and not _is_spent(context):
             if tables.unmoved:
                 key = next(iter(tables.unmoved))
@@ -94,16 +93,16 @@ class WaitLists:
             self._tell_late(context, place, requests)
         context.spend(ended)
 
-    # What a command meets
+    # Lookups for commands
 
     def _lock(self, context: ApplyContext, key: str) -> Lock | None:
-        """The lock of `key`; what stands first in it, as its holder and in its line, has not ended."""
+        """Returns the lock of `key`, after removing expired items from the front of its holders and its wait list."""
         tables = self._tables
         lock = tables.locks.parts[hash(key) & PART_MASK].get(key)
         if lock is None or not tables.is_behind:
             return lock
         if lock.first is not None and lock.first.slots:
-            # Wherever it stands, it would keep its slots from others.
+            # An expired hold occupies slots at any position, so check all holds.
             ended = [hold for hold in lock.holds() if hold.has_ended(tables.time_ms)]
             tables.remove_holds(lock, ended)
             context.spend(len(ended) // HOLDS_PER_WORK)
@@ -111,8 +110,9 @@ class WaitLists:
         return tables.locks.get(key)
 
     def _is_waited_for(self, context: ApplyContext, lock: Lock, asked: Acquire | Waiter) -> bool:
-        """Whether somebody in line goes first. Where the line is still to be moved, those do not count whose time is
-        over or whose period is done, nor readers before another one: they only have to be told."""
+        """Returns True if a waiter has priority over the request. If advancing the wait list was deferred, this
+        ignores waiters that only await their result: they timed out, their period is done, or both sides are
+        shared."""
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)
         done, alone = self._tables.done.get(asked.key, ()), asked.exclusive or asked.slots > 0
@@ -128,8 +128,8 @@ class WaitLists:
         return None if hold is None or token not in (None, hold.token) else hold
 
     def _hold_in(self, lock: Lock, owner: str) -> Hold | None:
-        """The hold of `owner`, unless it has ended: then it goes now. As a lock of `_lock` has a holder besides,
-        nobody can be waiting for that."""
+        """Returns the owner's hold, or None. Removes the hold if it has expired. That cannot unblock a waiter,
+        because a lock from `_lock` then has another holder."""
         hold = lock.hold_of(owner)
         if hold is None or not self._tables.has_expired(hold):
             return hold
@@ -137,7 +137,7 @@ class WaitLists:
         return None
 
     def _place(self, context: ApplyContext, key: str, owner: str) -> Waiter | None:
-        """Where the owner stands in the line of the key; requests in it whose time is over go now."""
+        """Returns the owner's waiter for `key`, or None. First removes its requests that have timed out."""
         place = self._tables.place_of(key, owner)
         if place is None or place.deadline_ms > context.time_ms:
             return place
@@ -147,16 +147,19 @@ class WaitLists:
         return self._tables.place_of(key, owner)
 
     def _heard_of(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
-        """The owner asks about its hold: the ttl, if given, starts anew. It knows of the hold from now on, whatever
-        became of the requests that won it: a late `CancelWait` of these must not take it away. With `unheard`, only
-        these requests know of it, and all of them can still be withdrawn."""
+        """Updates a hold that its owner has renewed or requested again. A given ttl starts again.
+
+        The owner now knows about the hold, so a late `CancelWait` must not end it. The exception is a non-empty
+        `unheard`: only those requests know about the hold, and cancelling all of them still ends it.
+        """
         if ttl_ms is None and not hold.unheard:
             return hold
         expires_ms = hold.expires_ms if ttl_ms is None else context.time_ms + ttl_ms
         return self._tables.change_hold(hold, expires_ms=expires_ms, unheard=unheard)
 
     def _leave(self, waiter: Waiter, gone: tuple[Listener, ...]) -> Lock:
-        """These requests of a place end, and the place with the last. The caller serves the lock that is returned."""
+        """Removes requests from a waiter, and the waiter itself if none remain. The caller serves the returned
+        lock."""
         tables = self._tables
         left = tuple(listener for listener in waiter.listeners if listener not in gone)
         if left:
@@ -166,24 +169,28 @@ class WaitLists:
         return tables.locks[waiter.key]
 
     def _end_late(self, context: ApplyContext, place: Waiter) -> Late:
-        """Take the requests out of a place whose time is over; they are to be told."""
+        """Removes the timed-out requests from a waiter and returns them. The caller must notify them."""
         gone = tuple(each for each in place.listeners if each.deadline_ms <= context.time_ms)
         wanted = self._tables.waiters[place.id].wanted
         self._leave(place, gone)
         context.steps += len(wanted)
         context.spend(len(wanted))
-        # Found before the lines move: others get at once what was kept for it.
+        # Find the blocking key now. When the wait lists advance, other owners get the locks reserved for this
+        # waiter.
         return replace(place, key=self._in_the_way(wanted)) if place.also else place, gone
 
     def _serve(self, context: ApplyContext, key: str, lock: Lock) -> None:
-        """Move the line, and tell those who are met in it after their time."""
+        """Advances the wait list, and notifies the timed-out requests that it finds there."""
         for place, requests in self._move_line(context, key, lock):
             self._tell_late(context, place, requests)
 
     def _move_line(self, context: ApplyContext, key: str, lock: Lock) -> list[Late]:
-        """Grant to the head of the line for as long as it conflicts with nobody; forget the lock if it is free. What
-        has ended and stands first goes on the way; returns the requests among that. Then the lines move that somebody
-        has left on the way who stood in several. Later entries go on where this one has no steps left."""
+        """Grants the lock to the first waiters until one conflicts with a holder. Removes the lock if it is unused.
+
+        Expired holds and requests at the front are removed, and the removed requests are returned. The method then
+        does the same for the keys in `tables.to_advance`. If the entry reaches its step limit, later entries
+        continue.
+        """
         tables = self._tables
         late: list[Late] = []
         while True:
@@ -220,7 +227,8 @@ class WaitLists:
             lock = tables.locks[key]
 
     def _grant_all(self, context: ApplyContext, place: Waiter) -> bool:
-        """Grant all its locks to a place, if it is the first in each line and conflicts with nobody."""
+        """Grants all locks of a waiter if it is first in each wait list and no holder blocks it. Returns True if
+        so."""
         waiter = self._tables.waiters[place.id]
         context.spend(1)
         context.steps += 1
@@ -248,8 +256,8 @@ class WaitLists:
         return hold
 
     def _tell_done(self, context: ApplyContext, key: str, lock: Lock) -> None:
-        """Tell those who wait for a period that is done, as many as the entry has steps for. Nobody else is granted
-        the lock before all of them have been told."""
+        """Removes and notifies the waiters whose period is done, up to the step limit of the entry. The lock is not
+        granted to other waiters until all of these are notified."""
         tables = self._tables
         periods = tables.done[key]
         needless = [place for place in (lock.queue or {}).values() if place.period in periods]
@@ -263,7 +271,8 @@ class WaitLists:
         del tables.done[key]
 
     def _tell(self, context: ApplyContext, place: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """Announce to these requests of a place what became of them; if these were all, to whoever keeps answers."""
+        """Emits the result for the given requests of a waiter. If they are all of its requests, the result also
+        becomes the stored response of their idempotency keys."""
         for listener in listeners:
             context.events.append((TOLD_TOPIC, Told(listener.id, place.key, place.owner, answer)))
         if len(listeners) == len(place.listeners):
@@ -274,12 +283,13 @@ class WaitLists:
         self._tell(context, place, requests, {**answer, "key": place.key} if place.also else answer)
 
     def refusal_of_all(self, reason: str, wanted: tuple[tuple[str, bool], ...]) -> Answer:
-        """Why several locks were not granted, `(key, exclusive)` each: `key` is the one that was in the way."""
+        """Returns the rejection of a request for the `(key, exclusive)` pairs. Its `key` is the blocking lock."""
         key = self._in_the_way(wanted)
         return {**self.refusal(reason, key), "key": key}
 
     def _in_the_way(self, wanted: tuple[tuple[str, bool], ...]) -> str:
-        """The first of the locks that somebody holds, or else waits for: who waits is held up by others in turn."""
+        """Returns the first key with a conflicting holder, or else the first key with waiters. A holder is the more
+        useful cause to report, because waiters are blocked by other owners themselves."""
         lined = ""
         for key, exclusive in wanted:
             lock = self._tables.locks.get(key)
@@ -293,7 +303,7 @@ class WaitLists:
         return lined or wanted[0][0]
 
     def refusal(self, reason: str, key: str, slots: int = 0) -> Answer:
-        """Why an acquire, with so many slots, was not granted; see `queries.refusal`."""
+        """Returns the result of an acquire that was not granted. See `queries.refusal`."""
         lock = self._tables.locks.get(key)
         if lock is not None and (first := lock.first) is not None and self._tables.has_expired(first):
             lock = self._seen(key)
@@ -304,7 +314,7 @@ class WaitLists:
 
 
 def _is_spent(context: ApplyContext) -> bool:
-    """Whether the rest is left to later entries."""
+    """Returns True if the entry has reached its step limit and must leave the remaining work to later entries."""
     return context.steps >= STEPS_PER_ENTRY_MAX and context.version >= BOUNDED_SINCE
 
 

@@ -1,6 +1,6 @@
-"""How owners come into the lines of the locks: a place of one's own, or another request in the place that is there.
+"""Adds requests to the wait lists, either as a new waiter or to the owner's existing waiter.
 
-The rule: nobody stands in a line who would wait for ever (`graph`), or for whom there is no room (`limits`).
+A request is rejected if it would wait forever (`graph`) or exceed a limit (`limits`).
 """
 
 from sys import intern
@@ -27,17 +27,17 @@ from mufakat_server.services.lock.replicated.wait_lists import WaitLists, grante
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: The version of the log from which on nothing is searched where no cycle can be. Before that, a search that was too
-#: long could refuse the request.
+#: From this log version on, the search for cycles is skipped if no cycle is possible. In earlier versions, such a
+#: search could reach its step limit and reject the request.
 FEWER_SEARCHES_SINCE = 7
-#: From this version of the log on, a request passes others if that resolves a cycle (`passing`).
+#: From this log version on, a request overtakes other waiters if that resolves a cycle (`reordering`).
 PASSING_SINCE = 8
-#: What a search looks at in the time of one thing (`ApplyContext.spend`).
+#: The number of search steps that count as one unit of work (`ApplyContext.spend`).
 STEPS_PER_WORK = 8
 
 
 class Waiters(WaitLists):
-    """The lines, and the ways into them."""
+    """The part of `LockMachine` that adds requests to wait lists."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,7 +45,7 @@ class Waiters(WaitLists):
         self._limit = self.limits.in_force
 
     def _stand(self, context: ApplyContext, place: Waiter) -> Answer:
-        """Put an owner at the end of its line, or of all its lines, unless that closes a cycle."""
+        """Appends a waiter to its wait lists, after checking the limits and searching for a cycle."""
         tables = self._tables
         longest = max(lock.queue_length for key in place.keys if (lock := tables.locks.get(key)) is not None)
         if longest >= self._limit["waiters_per_key_max"]:
@@ -70,12 +70,12 @@ class Waiters(WaitLists):
         return {"waiting": True}
 
     def _pass_or_refuse(self, context: ApplyContext, place: Waiter, cycle: list[Waiter], search: Search) -> Answer:
-        """The answer to a request that would close `cycle` at the end of its lines.
+        """Resolves `cycle` by reordering the waiters, or rejects the request as a deadlock. Returns the result.
 
         Raises: GraphTooLarge, before anything has changed.
         """
         tables = self._tables
-        # An owner has one place in a line, so it cannot pass its own.
+        # An owner has only one waiter per key, so it cannot overtake its own waiter.
         has_place = tables.place_of(place.key, place.owner) is not None
         if context.version < PASSING_SINCE or has_place or is_of_holders(tables, cycle):
             return refuse_deadlock(context, cycle)
@@ -93,14 +93,14 @@ class Waiters(WaitLists):
         return granted_all(holds) if place.also else granted(holds[0])
 
     def _may_close_a_cycle(self, context: ApplyContext, place: Waiter) -> bool:
-        """Whether a search is needed. Each version of the log says so more rarely: a search that takes too long
-        refuses the request."""
+        """Returns True if a search for cycles is needed. The answer depends on the log version, because skipping a
+        search can change the result: a search that reaches its step limit rejects the request."""
         if context.version >= BOUNDED_SINCE:
             return may_be_waited_for(self._tables, place)
         return context.version < FEWER_SEARCHES_SINCE or self._tables.may_close_a_cycle(place)
 
     def _join(self, context: ApplyContext, command: Acquire | AcquireMany, place: Waiter) -> Answer:
-        """Another request of the owner's waits in its place from now on, to the end of its own time."""
+        """Adds a request to the owner's existing waiter. The request keeps its own deadline."""
         others = tuple(listener for listener in place.listeners if listener.id != command.waiter)
         if len(others) >= self._limit["listeners_max"]:
             return self._full("overloaded", "listeners_max")
@@ -112,17 +112,18 @@ class Waiters(WaitLists):
         return {"waiting": True} if place.id == command.waiter else {"waiting": True, "waiter": place.id}
 
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
-        """Another request for what the owner's hold covers. As long as all that know of the hold can be withdrawn, it
-        can as well; its answer then goes with that of the first (`waiter`)."""
+        """Grants a request that the owner's hold already covers. If cancellations can still undo the hold, this
+        request joins `hold.unheard`, and the field `waiter` ties its stored response to that of the first request."""
         if command.waiter and command.waiter in hold.unheard:
-            # The very request that won it, carried out twice.
+            # This is a duplicate of the request that acquired the hold.
             return granted(hold)
         unheard = self._unheard_with(hold, command.waiter) if command.waiter and hold.unheard else ()
         hold = self._heard_of(context, hold, command.ttl_ms, unheard)
         return {**granted(hold), "waiter": hold.waiter} if hold.waiter else granted(hold)
 
     def _unheard_with(self, hold: Hold, waiter: str) -> tuple[str, ...]:
-        """Who asks again may be told of the hold, so it stays where only the first one leaves."""
+        """Returns `hold.unheard` plus one request, so that the hold survives if only the other requests are
+        cancelled. At `listeners_max`, returns an empty tuple, so no cancellation can undo the hold."""
         return (*hold.unheard, waiter) if len(hold.unheard) < self._limit["listeners_max"] else ()
 
     def _full(self, reason: str, limit: str) -> Answer:
@@ -135,7 +136,7 @@ def listener_of(context: ApplyContext, command: Acquire | AcquireMany) -> Listen
 
 
 def new_place(context: ApplyContext, command: Acquire | AcquireMany) -> Waiter:
-    """A place in line, or in all lines that are asked for, with this one request."""
+    """Returns a new waiter that has only this request."""
     listener = listener_of(context, command)
     place = Waiter(
         command.waiter,
@@ -155,7 +156,7 @@ def new_place(context: ApplyContext, command: Acquire | AcquireMany) -> Waiter:
 
 
 def refuse_deadlock(context: ApplyContext, cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> Answer:
-    """The answer to who would close this cycle; its own place is the first."""
+    """Emits a `Deadlock` event and returns the rejection. The requester's waiter is first in `cycle`."""
     asked = cycle[0]
     deadlock = Deadlock(context.time_ms, asked.owner, asked.key, shown(cycle, steps_max), len(cycle))
     context.events.append((DEADLOCK_TOPIC, deadlock))
