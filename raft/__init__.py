@@ -1,1 +1,1 @@
-"""Consensus. Knows nothing of locks, queues or caches; imports only `raft.core`, itself and `common`."""
+"""Raft consensus. Independent of locks, queues and caches: imports only its own modules and `common`."""

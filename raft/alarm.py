@@ -1,17 +1,17 @@
-"""When a node looks at its clock next."""
+"""The timer that wakes a Raft node at its next deadline."""
 
 import asyncio
 from collections.abc import Callable
 
-#: A node looks at its clock at least this often, if only to notice that it stood still itself.
+#: A node wakes at least this often, so that it can detect a stall of its own process.
 WAKE_MS = 100
 
 
 class Alarm:
-    """Calls `wake` once the time that was last `set` has come.
+    """Calls `wake` at the deadline that was last passed to `set`.
 
-    Most deadlines are put off before they come: a follower's by each heartbeat, many times in a second. That costs
-    nothing here; the timer that runs finds out when it fires, and goes on to the new time.
+    Most deadlines are postponed before they expire, for example by each heartbeat. Postponing is free: the running
+    timer is kept, and restarts itself if it fires before the new deadline.
     """
 
     def __init__(self, clock_ms: Callable[[], int], wake: Callable[[], None]) -> None:
@@ -20,11 +20,11 @@ class Alarm:
         self._loop = asyncio.get_running_loop()
         self._due_ms = 0
         self._timer: asyncio.TimerHandle | None = None
-        #: When the timer fires, at or before `_due_ms`.
+        #: The time at which the running timer fires. Never later than `_due_ms`.
         self._timer_ms = 0
 
     def set(self, due_ms: int, now_ms: int) -> None:
-        """Wake at `due_ms` and at no other time; a millisecond from `now_ms` at the earliest."""
+        """Replaces the deadline with `due_ms`, but at least one millisecond after `now_ms`."""
         self._due_ms = max(due_ms, now_ms + 1)
         if self._timer is not None:
             if self._timer_ms <= self._due_ms:

@@ -1,7 +1,7 @@
-"""Applies committed entries to the machine, in order, and tells this node's listeners what came of them.
+"""Applies committed entries to the state machine in log order, and passes the events to this node's listeners.
 
-The only place that calls `apply`. Cluster time reaches the machine with every entry, also with those that carry
-no command, so that what fell due happens at the same place of the log on every node.
+No other module calls the state machine's `apply`. Every entry advances cluster time, including entries without a
+command. So timeouts take effect at the same log index on every node.
 """
 
 from collections import deque
@@ -12,15 +12,15 @@ from typing import Any
 from mufakat_server.raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
 from mufakat_server.raft.state_machine import ApplyContext, StateMachine
 
-#: An entry that takes longer is to be noticed. Four times as much may cost the node its leadership.
+#: An entry that takes longer is reported to `on_slow`. Four times this duration can cost the node its leadership.
 SLOW_SECONDS = 0.05
 
-#: What the machine answered to the entry of that index and term; None where it has no command.
+#: The index, term and result of an applied entry. The result is None if the entry has no command.
 Answer = tuple[Index, Term, Any]
 
 
 class Applier:
-    """The machine, how far it is, and who listens."""
+    """Holds the state machine, the applied index and the event listeners."""
 
     def __init__(self, machine: StateMachine, *, start: SnapshotMeta) -> None:
         self._machine = machine
@@ -28,20 +28,20 @@ class Applier:
         #: Index and cluster time of the last applied entry.
         self.applied_index: Index = start.index
         self.applied_time_ms = start.time_ms
-        #: What the last entry cost: one, its events, and what its machine counted besides (`ApplyContext.spend`).
+        #: Work units of the last entry: 1, plus 1 for each event, plus the units passed to `ApplyContext.spend`.
         self.last_work = 0
-        #: The same of all entries of this turn, and since the start.
+        #: Work units of the current turn of the driver, and the total since the node started.
         self.turn_work = self.work = 0
-        #: Seconds of a clock that is read before and after each entry.
+        #: The clock that measures how long an entry takes, in seconds.
         self.stopwatch_s: Callable[[], float] = float
-        #: Told how many seconds each entry took.
+        #: Called with the duration of each entry.
         self.observe_seconds: Callable[[float], object] = float
-        #: Told of an entry that took longer than `SLOW_SECONDS`, and how long.
+        #: Called with the entry and its duration if it took longer than `SLOW_SECONDS`.
         self.on_slow: Callable[[Entry, float], None] = lambda entry, seconds: None
 
     def apply(self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()) -> list[Answer]:
-        """Take entries from the front and apply them, until the turn has done so much work. Returns the answers to
-        those whose indexes are `asked` for."""
+        """Pops and applies entries until `turn_work` reaches `work_max`. Returns results for the indexes in
+        `asked`."""
         machine, listeners = self._machine, self._listeners
         stopwatch_s, observe_seconds = self.stopwatch_s, self.observe_seconds
         answers: list[Answer] = []
@@ -73,17 +73,18 @@ class Applier:
         return answers
 
     def announce(self, topic: str, body: Any) -> None:
-        """Tell the listeners of `topic`."""
+        """Calls the listeners of `topic` with `body`."""
         for listener in self._listeners.get(topic, ()):
             listener(body)
 
     def restored(self, snapshot: SnapshotMeta) -> None:
-        """The machine's state was replaced by this snapshot."""
+        """Records that the state machine was replaced with this snapshot."""
         self.applied_index = snapshot.index
         self.applied_time_ms = snapshot.time_ms
 
     def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
-        """Those who listen change as a whole: an event reaches all who listened when it came."""
+        """Adds a listener and returns a function that removes it. An event that is being delivered is not affected.
+        """
         self._listeners[topic] = (*self._listeners.get(topic, ()), callback)
 
         def unsubscribe() -> None:

@@ -9,26 +9,27 @@ from mufakat_server.raft.core.types import NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """One replica's settings beyond the core's. Times are milliseconds."""
+    """The settings of a replica, in addition to those of the Raft core. Times are in milliseconds."""
 
     group: str
     core: CoreConfig
-    #: The members to start with; what the log says later overrides it.
+    #: The initial voters. A configuration in the log overrides them.
     voters: tuple[NodeId, ...]
-    #: Where the settings say that nodes are reached, `host:port` for clients.
+    #: The client address (`host:port`) of each node, from the settings.
     addresses: Mapping[NodeId, str] = field(default_factory=dict)
-    #: How long a request may wait for a leader to be known.
+    #: Maximum time that a request waits for a known leader.
     leader_wait_ms: int = 1500
-    #: How long a request may wait for its outcome.
+    #: Maximum time that a request waits for its outcome.
     request_timeout_ms: int = 1800
-    #: Commands that may be under way at this node, and what they may take in memory; the first one always may.
+    #: Limits on the number and memory of pending commands at this node. A single command may exceed the byte limit.
     proposals_max: int = 10_000
     proposals_bytes_max: int = 64 << 20
-    #: A snapshot is taken once the log holds this many applied entries or bytes since the last one, or entries that
-    #: cost so much work (`Applier.work`), which a restart does again: a few seconds of it.
+    #: A snapshot is taken when the applied entries since the last snapshot reach one of these limits. The work
+    #: limit (`Applier.work`) keeps the log replay after a restart to a few seconds.
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 << 20
     snapshot_work: int = 500_000
-    #: Entries and bytes of them, as counted in memory, kept behind a snapshot for followers that lag a little.
+    #: Limits on the entries (count, and bytes in memory) retained after a snapshot, for followers that lag a
+    #: little.
     snapshot_retain_entries: int = 5_000
     snapshot_retain_bytes_max: int = 32 << 20

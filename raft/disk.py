@@ -1,13 +1,11 @@
-"""The ordered disk queue of one group: one thread writes, many submissions share one sync.
+"""Writes a Raft group's log to disk on a background thread, in order, with one fsync for each batch of writes.
 
-Rules of the file:
-
-- Writes become durable in the order of `submit`, and their callbacks run in that order, on the event loop.
-- What arrives while the disk is busy is the next batch (group commit); there is no timer.
-- A failed write or sync is fatal: `on_fatal` is called once, and nothing is written after it, by nobody.
-- A full disk is not: nothing of the batch was written, it waits, and goes through when there is room.
-- Snapshot files are written and received by a second thread, beside the log. They come into effect only through
-  the ordered queue, after all that was submitted before.
+- Writes become durable in the order of the `submit` calls. Their callbacks run in that order, on the event loop.
+- Writes that arrive while the disk is busy form the next batch (group commit). There is no timer.
+- A failed write or sync is fatal: `on_fatal` is called once, and neither thread writes anything afterwards.
+- A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space.
+- A second thread writes and receives snapshot files. A snapshot takes effect only through the log queue, after all
+  writes that were submitted before it.
 """
 
 import asyncio
@@ -28,27 +26,26 @@ from mufakat_server.raft.storage import DiskFull, Storage
 
 Result = TypeVar("Result")
 
-#: Most bytes of entry data that one batch gathers; a single larger write still goes through, alone.
+#: A batch stops growing at this many bytes of entry data. A single larger write is still accepted.
 BATCH_BYTES_MAX = 16 * 1024 * 1024
-#: A log that has been quiet for so long is sealed, so that damage to its last batch can be told from a torn one.
+#: After this idle time the log is sealed (marked as complete), so that recovery can distinguish a corrupt last
+#: batch from a torn write.
 SEAL_AFTER_SECONDS = 0.2
-#: How often a write that found the disk full is tried again.
+#: Interval between retries of a write while the disk is full.
 FULL_RETRY_SECONDS = 0.25
 
 
 @dataclass(frozen=True, slots=True)
 class DiskStatistics:
-    """What the queue has done and is doing."""
-
     #: Batches that were written and synced.
     batches: int
-    #: Bytes of records in them.
+    #: Total size of the records in those batches.
     written_bytes: int
     #: Submissions whose callback has not run yet.
     waiting: int
-    #: How long the batch being written has taken so far; 0.0 while none is. A disk that hangs shows here.
+    #: Time spent on the current batch, or 0.0 if the disk is idle. The value keeps growing if the disk hangs.
     busy_seconds: float
-    #: The disk has no room and a batch waits for some.
+    #: True while a batch waits for free disk space.
     full: bool
 
 
@@ -59,18 +56,18 @@ class _Write(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class _Task:
-    """Anything else that a thread is to do: `call()`, its outcome to `future`."""
+    """A job other than a log write. A thread runs `call()`, and `future` receives the result or exception."""
 
     call: Callable[[], Any]
     future: asyncio.Future[Any]
 
 
 class DiskClosed(Exception):
-    """The queue was closed before this was done."""
+    """The disk queue was closed before the operation completed."""
 
 
 class DiskQueue:
-    """Drives one `Storage`. All methods are for the event loop's thread."""
+    """Runs the I/O of one `Storage` on background threads. Call all public methods from the event loop."""
 
     def __init__(
         self,
@@ -84,15 +81,13 @@ class DiskQueue:
         full_retry_seconds: float = FULL_RETRY_SECONDS,
         threads: Threads = SYSTEM_THREADS,
     ) -> None:
-        """
-        Args:
-            on_fatal: called once, with the error; the node must stop.
-            on_full: called with True when the disk turns out to be full, and with False when a write went through
-                again.
-            on_batch: called after each batch with the seconds that writing and syncing took.
+        """Args:
+            on_fatal: called once, with the error. The node must stop.
+            on_full: called with True when the disk is full, and with False when a write succeeds again.
+            on_batch: called after each batch with the duration of the write and sync, in seconds.
         """
         self._storage = storage
-        #: Where its threads come from.
+        #: Creates threads, queues and events. Simulations replace it.
         self.threads = threads
         self._on_fatal = on_fatal
         self._on_full = on_full or (lambda full: None)
@@ -101,32 +96,32 @@ class DiskQueue:
         self._seal_after_seconds = seal_after_seconds
         self._full_retry_seconds = full_retry_seconds
         self._loop: asyncio.AbstractEventLoop | None = None
-        #: None ends the thread.
+        #: Putting None into a queue stops its thread.
         self._log_queue: Queue[_Write | _Task | None] = threads.queue()
         self._snapshot_queue: Queue[_Task | None] = threads.queue()
-        #: One for each thread, done when the thread has ended.
+        #: One future for each thread, done when the thread has exited.
         self._ends: list[asyncio.Future[None]] = []
-        #: Set after a fatal error: nothing more may be written, by either thread.
+        #: Set after a fatal error. Neither thread may write afterwards.
         self._failed = threads.event()
-        #: Set when closing: a snapshot being saved and a write that waits for room are given up.
+        #: Set by `close`. Aborts a snapshot that is being saved, and a write that waits for disk space.
         self._closing = threads.event()
         #: Submissions whose callback has not run yet.
         self._waiting = 0
-        #: Of tasks that have not ended yet.
+        #: The futures of unfinished tasks.
         self._futures: set[asyncio.Future[Any]] = set()
-        #: Taken from the log queue while gathering a batch that it does not belong to. The thread's own.
+        #: An item that `_gather` took from the log queue but could not add to the batch. Disk thread only.
         self._put_back: list[_Task | None] = []
-        #: Something was written since the log was last sealed. The thread's own.
+        #: True if the log was written to since it was last sealed. Disk thread only.
         self._unsealed = False
         self._failure_reported = False
         self._full = False
         self._batches = 0
         self._written_bytes = 0
-        #: Monotonic seconds at which the batch being written began; 0.0 while none is. Written by the thread.
+        #: Monotonic start time of the current batch, or 0.0 if the disk is idle. The disk thread sets it.
         self._busy_since = 0.0
 
     def start(self) -> None:
-        """Start the threads; the running loop is the one that callbacks run on."""
+        """Starts the threads. Callbacks will run on the current event loop."""
         assert self._loop is None, "started twice"
         self._loop = asyncio.get_running_loop()
         self._ends = [
@@ -135,10 +130,10 @@ class DiskQueue:
         ]
 
     def submit(self, persist: Persist, on_durable: Callable[[], None]) -> None:
-        """Write this after all that was submitted before, then call back.
+        """Writes `persist` after all earlier submissions, and calls `on_durable` when it is durable.
 
-        A `Persist` with nothing in it is a barrier: it calls back when everything before it is durable, on the
-        loop's next turn where nothing is under way. After an error nothing is written and nothing calls back.
+        An empty `Persist` is a barrier: its callback runs when all earlier writes are durable, or in the next loop
+        iteration if no write is pending. After a fatal error, nothing is written and no callback runs.
         """
         assert self._loop is not None, "not started"
         if self._failed.is_set():
@@ -152,27 +147,32 @@ class DiskQueue:
     async def save_snapshot(
         self, meta: SnapshotMeta, chunks: Iterable[bytes], *, compact_index: Index | None = None
     ) -> None:
-        """Write a snapshot of our own, then in order let the log start from it, and drop segments whose entries
-        all lie at or before `compact_index` (the snapshot's index, unless a slow follower still needs some).
-        `chunks` is drained by another thread.
+        """Saves a local snapshot, then marks it as the start of the log, in order with the log writes.
+
+        Deletes the segments that have no entry after `compact_index`. The default is the snapshot's index; pass a
+        lower index if a slow follower still needs entries. The snapshot thread consumes `chunks`.
 
         Raises:
-            DiskFull: no snapshot was taken; the log is as before.
-            DiskClosed: the queue closed first.
-            OSError: the fatal error that `on_fatal` was told of.
+            DiskFull: no snapshot was taken, and the log is unchanged.
+            DiskClosed: the queue was closed first.
+            OSError: the fatal error that was passed to `on_fatal`.
         """
         await self.run_aside(lambda: self._storage.save_snapshot(meta, self._until_closing(chunks)))
         limit = meta.index if compact_index is None else compact_index
         await self._enqueue(self._log_queue, lambda: self._mark(meta, limit))
 
     def run_aside(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
-        """Run something of the snapshot side of `Storage` (receiving, reading) on the snapshot thread. An
-        `OSError` is fatal to the queue; any other error is the future's alone."""
+        """Runs a snapshot operation of `Storage`, such as receiving or reading, on the snapshot thread.
+
+        An `OSError` or `AssertionError` is fatal to the queue. Other errors only fail the returned future.
+        """
         return self._enqueue(self._snapshot_queue, call)
 
     async def close(self) -> None:
-        """Write what was submitted, give up a snapshot being saved, seal the log, let go of the directory. On a
-        disk that hangs this hangs, too: the caller bounds it."""
+        """Finishes the submitted writes, aborts a snapshot in progress, seals the log and releases the directory.
+
+        Hangs if the disk hangs, so the caller must apply a timeout.
+        """
         if self._closing.is_set():
             return
         self._closing.set()
@@ -184,12 +184,12 @@ class DiskQueue:
         await snapshots_ended
         self._log_queue.put(None)
         await log_ended
-        # After an error not even a seal may be written; else sealing may take a sync, which must not hold the loop.
+        # After an error, not even a seal may be written. Sealing can need a sync, so it must not run on the loop.
         seal = not self._failed.is_set()
         try:
             await self._loop.run_in_executor(None, lambda: self._storage.close(seal=seal))
         except OSError as error:
-            # What was called back is durable; only the seal is not. Still nobody must think that all went well.
+            # All acknowledged writes are durable, and only the seal is missing. The failure must still be reported.
             self._failed.set()
             self._on_failure(error)
         for future in tuple(self._futures):
@@ -197,7 +197,7 @@ class DiskQueue:
 
     @property
     def log_bytes(self) -> int:
-        """Bytes of all records in the log."""
+        """Total size of the records in the log."""
         return self._storage.log_bytes
 
     def statistics(self) -> DiskStatistics:
@@ -205,10 +205,9 @@ class DiskQueue:
         busy_seconds = self.threads.monotonic() - since if since else 0.0
         return DiskStatistics(self._batches, self._written_bytes, self._waiting, busy_seconds, self._full)
 
-    # -- on the threads ------------------------------------------------------------------------------------------
+    # Methods that run on the background threads
 
     def _run_log(self) -> None:
-        """Body of the disk thread."""
         while (item := self._next_item()) is not None:
             if isinstance(item, _Task):
                 self._run_task(item)
@@ -216,7 +215,6 @@ class DiskQueue:
                 self._write_batch(self._gather(item))
 
     def _run_snapshots(self) -> None:
-        """Body of the snapshot thread."""
         while (task := self._snapshot_queue.get()) is not None:
             self._run_task(task)
 
@@ -234,9 +232,9 @@ class DiskQueue:
         return self._log_queue.get()
 
     def _gather(self, first: _Write) -> list[_Write]:
-        """Everything that waits behind `first`, up to the limit: the next batch."""
+        """Returns the next batch: `first` and the writes that are queued after it, up to the size limit."""
         batch, size = [first], 0
-        # Nobody else takes from this queue.
+        # This thread is the only consumer of the queue, so `get_nowait` cannot fail.
         while not self._log_queue.empty():
             size += _data_bytes(batch[-1].persist)
             if size >= self._batch_bytes_max:
@@ -292,7 +290,7 @@ class DiskQueue:
             yield chunk
 
     def _check_sound(self) -> None:
-        """The other thread may have met an error: then this one must not write either."""
+        """Raises DiskClosed if the other thread has failed, because this thread must then stop writing too."""
         if self._failed.is_set():
             raise DiskClosed("the other thread failed")
 
@@ -300,7 +298,7 @@ class DiskQueue:
         assert self._loop is not None
         with contextlib.suppress(
             RuntimeError
-        ):  # the loop was closed without closing the queue: nobody listens
+        ):  # The loop was closed before the queue, so the callback cannot run.
             self._loop.call_soon_threadsafe(callback, *arguments)
 
     def _start_thread(self, name: str, body: Callable[[], None]) -> asyncio.Future[None]:
@@ -320,7 +318,7 @@ class DiskQueue:
         self.threads.start(name, run)
         return ended
 
-    # -- on the loop ---------------------------------------------------------------------------------------------
+    # Methods that run on the event loop
 
     def _on_written(self, batch: list[_Write], written: int, seconds: float) -> None:
         if self._failure_reported:
@@ -333,7 +331,7 @@ class DiskQueue:
             for item in batch:
                 self._waiting -= 1
                 item.on_durable()
-        except Exception as error:  # what the callbacks after it stand for would be lost: do not limp on
+        except Exception as error:  # Fatal, because the remaining callbacks of the batch would be lost.
             self._failed.set()
             self._on_failure(error)
 

@@ -1,11 +1,13 @@
-"""Replica: what one node of a group does in one turn, without I/O.
+"""Drives the Raft core and the state machine of one replica, one turn at a time, without doing any I/O.
 
-A turn feeds the core what arrived, carries out the `Ready` that comes back, and applies what is committed. It runs to
-completion: between reading term or role and acting on it nothing can intervene. The order within it is part of the
-protocol, so it is written once, here. What one turn applies is bounded, by work and not by time, so that a simulation
-takes the same turns again; what is left waits for the next, and heartbeats and clients pass in between. Who has a
-network, a disk and a clock is a subclass: `raft.node.RaftNode` has those of a process, and the simulations of the
-tests have their own.
+A turn is one batch of work: it feeds the input to the core, processes the resulting `Ready`, and applies committed
+entries. A turn runs to completion, so the term and the role cannot change between a check and the action that
+depends on it. The order of the steps is part of the protocol, so only this module defines it.
+
+A turn applies a limited amount of work. The remaining entries wait for the next turn, so that heartbeats and client
+requests are not delayed. The limit is in work units instead of time, which keeps simulations deterministic.
+
+A subclass provides the network, the disk and the clock: `raft.node.RaftNode` in production, or a test simulation.
 """
 
 from abc import ABC, abstractmethod
@@ -29,22 +31,22 @@ from mufakat_server.raft.read_index import ReadIndexClient
 from mufakat_server.raft.state_machine import StateMachine
 from mufakat_server.raft.withheld import Publisher, Withheld
 
-#: What listeners hear, with the snapshot's meta, when the machine was replaced by a leader's snapshot.
+#: Announced with the snapshot's metadata after the state machine was restored from a snapshot.
 RESTORED_TOPIC = "raft.restored"
-#: Work (`Applier.turn_work`) after which a turn applies no further entry: some 10 us each. Each message of an
-#: election waits for such a turn or two, and on a busy machine a turn takes a multiple of its processor time. The
-#: last entry may go beyond it, by what its machine does with one entry at most.
+#: A turn stops applying entries after this many work units (`Applier.turn_work`), of about 10 us each. The last
+#: entry may exceed the limit by its own cost. The limit is low because each election message waits for one or two
+#: turns, and on a busy host a turn takes several times its CPU time.
 TURN_WORK_MAX = 1_000
 
 
 class Driver(ABC):
-    """The core of one node with its machine, its clients' proposals and reads.
+    """Connects the Raft core with the state machine and with the proposals and reads of this node's clients.
 
     Args:
-        random: where proposals and reads begin to count; the core has a `Random` of its own.
+        random: chooses the first batch number and the first read context. The core has its own generator.
     """
 
-    #: The machine does not hold yet what the disk held when the node started.
+    #: True until the state machine contains everything that was on disk when the node started.
     is_loading = False
 
     def __init__(
@@ -52,61 +54,63 @@ class Driver(ABC):
     ) -> None:
         self.id: NodeId = core.config.id
         self.core = core
-        #: Who asks a service's own machine knows its class.
+        #: Typed as Any because each service knows the class of its own state machine.
         self.machine: Any = machine
         self.applier = Applier(machine, start=core.log.snapshot)
         self.proposals = Proposals(core, self.send, random)
         self.reads = ReadIndexClient(clock_ms, random)
-        #: The service's account of answers that wait; None where the group has no leases.
+        #: The service's tracker of responses that wait for cache invalidation. None if the group has no read
+        #: leases.
         self.withheld: Withheld | None = None
-        #: Clients that wait here for what others write. The wiring sets it.
+        #: Returns the number of local clients that wait for the writes of other clients. The application sets it.
         self.count_waiting: Callable[[], int] = lambda: 0
-        #: Told that entries were applied: the log may have grown beyond its bounds.
+        #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
         self.maybe_take_snapshot: Callable[[], object] = lambda: None
         #: Returns the error for a read that timed out because this node is loading; None if it is not loading.
         self.why_loading: Callable[[], RaftError | None] = lambda: None
-        #: The end of the log as the last turn left it, and when it last grew.
+        #: The last log index that a turn saw, and the time at which that index changed.
         self._last_index = core.log.last_index
         self._grown_ms = clock_ms()
-        #: When the leader was last asked to tell commits at once.
+        #: The time at which this node last asked the leader to report commits immediately.
         self._commit_wanted_ms = 0
         self._publisher = Publisher(core)
-        #: Committed entries that wait: for the next turn, or while the machine is restored from a snapshot.
+        #: Committed entries that wait for the next turn, or for the end of a snapshot restore.
         self._to_apply: deque[Entry] = deque()
         self._awaiting_snapshot: SnapshotMeta | None = None
-        #: Leader: the cluster time at which the machine has something to do next, and the entry that left it so.
+        #: Leader only: the cluster time of the state machine's next deadline, and the applied index it was read at.
         self.machine_due_ms: int | None = None
         self._machine_due_at: Index = -1
         self.turn_work_max = TURN_WORK_MAX
 
-    # What a subclass brings
+    # Methods that a subclass implements
 
     @abstractmethod
     def send(self, message: PeerMessage) -> bool:
-        """Hand a message to the network. False where it is certain that it was not sent."""
+        """Passes a message to the network. Returns False if the message was definitely not sent."""
 
     @abstractmethod
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
-        """Make this durable, tell `core.persisted` and ask for another turn; then the messages may leave. None: they
-        wait for what was written before, and nothing is to be told."""
+        """Makes `persist` durable, then calls `core.persisted`, sends the messages and requests another turn.
+
+        If `persist` is None, the messages only wait for the earlier writes, and the core is not notified.
+        """
 
     @abstractmethod
     def wake(self) -> None:
-        """Another turn is wanted."""
+        """Requests another turn."""
 
     @abstractmethod
     def feed_completions(self, now_ms: int) -> None:
-        """Tell the core what has become durable since the last turn."""
+        """Reports to the core the writes that became durable since the last turn."""
 
     @abstractmethod
     def why_no_leader(self) -> RaftError:
-        """What a client is told whose request found no leader in time."""
+        """Returns the error for a request that found no leader in time."""
 
-    # A turn
+    # The steps of a turn
 
     def turn(self, now_ms: int, messages: Sequence[PeerMessage], lost_peers: Sequence[NodeId]) -> None:
-        """Take in what arrived and do what follows from it. Most turns have little to do, so each step is asked
-        first."""
+        """Runs one turn. Hot path: most turns have little to do, so most steps are guarded by a cheap check."""
         core, state = self.core, self.core.state
         leader = state.leader
         self.applier.turn_work = 0
@@ -137,28 +141,27 @@ class Driver(ABC):
             self.expire(now_ms)
 
     def dispatch(self, message: PeerMessage) -> None:
-        """Send a message of the core's."""
+        """Sends a message from the core. Pending reads are retried if their ReadIndex request cannot be sent."""
         if not self.send(message) and isinstance(message, ReadIndex):
             self.reads.ask_again()
 
     def expire(self, now_ms: int) -> None:
-        """Answer the clients whose time is over."""
+        """Fails the proposals and reads whose deadline has passed."""
         if self.proposals.expire(now_ms, self.why_no_leader):
             self.wake()
         if self.reads.count:
             self.reads.expire(now_ms, self.why_loading)
 
     def expect(self, snapshot: SnapshotMeta) -> None:
-        """The machine is empty and will be rebuilt from this snapshot, with which the log begins. Nothing is applied
-        before `on_restored`."""
+        """Pauses applying until `on_restored` reports that the empty state machine was loaded from this snapshot."""
         self._awaiting_snapshot = snapshot
         self.applier.restored(SnapshotMeta())
         self.core.gives_way = True
 
     def on_restored(self, snapshot: SnapshotMeta) -> None:
-        """The machine was rebuilt from this snapshot: go on with the entries behind it."""
+        """Resumes applying entries after the state machine was restored from this snapshot."""
         if self._awaiting_snapshot == snapshot:
-            # Else a newer one has come meanwhile, and this was only a step on the way.
+            # Otherwise a newer snapshot has arrived in the meantime, and applying stays paused.
             self._awaiting_snapshot = None
             self.core.gives_way = False
         self.applier.restored(snapshot)
@@ -169,7 +172,7 @@ class Driver(ABC):
         self.wake()
 
     def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
-        """Hear every event body of `topic` right after its entry was applied here; returns the way out."""
+        """Calls `callback` with each event of `topic` after its entry is applied. Returns an unsubscribe function."""
         return self.applier.subscribe(topic, callback)
 
     def _feed_messages(self, messages: Sequence[PeerMessage], now_ms: int) -> None:
@@ -186,11 +189,15 @@ class Driver(ABC):
             self.core.peer_lost(peer, now_ms)
             self.proposals.on_leader_lost(peer)
             if peer == self.core.state.leader:
-                # Of another one's fate an answer that is on its way does not depend.
+                # Only the loss of the leader can affect a pending ReadIndex request.
                 self.reads.ask_again()
 
     def _on_log_changed(self, now_ms: int) -> None:
-        """Ask for the commit of what clients here may wait for. In a stream of entries the next ones bring it."""
+        """Asks the leader to report the next commit immediately, if local clients may be waiting for it.
+
+        While entries arrive steadily, they carry the commit index, so the request is only renewed before it
+        expires.
+        """
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms
         is_forgotten = now_ms - self._commit_wanted_ms >= LISTENS_MS // 2
@@ -204,8 +211,11 @@ class Driver(ABC):
         self.reads.ask_again()
 
     def _apply_committed(self, withheld: Withheld) -> None:
-        """Where answers wait for leases, apply before the messages leave, so that they carry what the apply released.
-        Elsewhere the disk comes first: it works while this node applies."""
+        """Applies committed entries before messages are sent, so that the messages carry the new lease releases.
+
+        Only groups with read leases do this. Other groups start the disk write first, so that it overlaps with
+        applying.
+        """
         self._publisher.before_apply(withheld)
         if not self.core.is_installing:
             self._to_apply.extend(self.core.take_committed())
@@ -219,11 +229,11 @@ class Driver(ABC):
         if ready.persist is not None or ready.messages_after_persist:
             self.write(ready.persist, ready.messages_after_persist)
             if ready.persist is not None and ready.persist.snapshot is not None:
-                # Until the file is the log's new beginning, what follows it cannot be applied.
+                # Entries after the snapshot cannot be applied until the snapshot is installed and restored.
                 self._awaiting_snapshot = ready.persist.snapshot
         self._to_apply.extend(ready.committed)
         if self._to_apply and self._apply() and self.withheld is not None:
-            # Applied behind the release that just left: the next turn publishes theirs.
+            # These entries were applied after this turn's release was sent. The next turn publishes their release.
             self.wake()
         for read_state in ready.read_states:
             self.reads.on_read_state(read_state)
@@ -233,12 +243,11 @@ class Driver(ABC):
             self.wake()
 
     def _apply(self) -> bool:
-        """Apply what is committed and this turn has work left for, unless the machine is about to be replaced by a
-        leader's snapshot. Whether anything was applied."""
+        """Applies committed entries up to the turn's work limit. Returns True if any entry was applied."""
         if self._awaiting_snapshot is not None:
             return False
         if self.is_loading and self.core.state.leader == NOBODY:
-            # The election first: until it is decided nobody is served, however far the machine is.
+            # Let the election finish first. Without a leader, no client can be served anyway.
             return False
         applied_before = self.applier.applied_index
         answers = self.applier.apply(self._to_apply, self.turn_work_max, asked=self.proposals.placed.by_index)
@@ -251,7 +260,8 @@ class Driver(ABC):
         return True
 
     def _maybe_advance(self, now_ms: int) -> None:
-        """Leader: where no traffic carries the time to what is due, or on towards it, propose an advance."""
+        """Leader only: proposes an entry that advances cluster time, if such an entry is due and not in the log
+        yet."""
         if self._machine_due_at != self.applier.applied_index:
             self._machine_due_at = self.applier.applied_index
             self.machine_due_ms = self.machine.next_due_ms()

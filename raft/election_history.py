@@ -1,13 +1,13 @@
-"""What a replica remembers of the elections of its group, as it saw them itself.
+"""Records the recent elections of a Raft group, as this replica observed them.
 
-The rule of the file: it looks once a turn, when the turn has ended, and notes what differs from the last look. So the
-core knows nothing of it, and what begins and ends within one turn is not told: a group of one never waits for the
-answer to a pre-vote.
+The core's state is sampled at the end of each turn of the driver and compared with the previous sample. So the core
+does not depend on this module, and a state that begins and ends within one turn is not recorded. For example, a
+single-node group records no pre-vote.
 
-An election begins when this replica no longer hears the leader that it knew, or when it asks for or gives a vote
-while it knows none. It is over once an entry of the new leader's term is known to be committed; until then, rounds
-that fail and leaders that are lost again are further steps of it. If the leader is heard again before anybody was
-asked for a vote, there was no election.
+An election begins when this replica loses its leader, or when it requests or grants a vote while it knows no
+leader. It ends when an entry of the new leader's term is known to be committed. Until then, failed rounds and
+further lost leaders are steps of the same election. If the old leader is back before any vote was requested,
+nothing is recorded.
 """
 
 from collections import deque
@@ -17,9 +17,10 @@ from typing import Literal, NamedTuple
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import NOBODY, NodeId, Role, Term
 
-#: Elections that are remembered.
+#: Number of elections that are kept.
 ELECTIONS_MAX = 50
-#: Steps of one election that are remembered. Beyond that the first half and the newest stay, and the rest is counted.
+#: Number of steps that are kept for one election. Further steps replace those in the middle, which are only
+#: counted.
 STEPS_MAX = 20
 
 StepName = Literal["leader_lost", "transfer", "pre_vote", "vote", "leader_heard", "elected", "committed"]
@@ -27,33 +28,33 @@ StepName = Literal["leader_lost", "transfer", "pre_vote", "vote", "leader_heard"
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One thing that this replica did or saw.
+    """One event of an election.
 
-    leader_lost    it no longer hears this leader, or no longer leads itself
-    transfer       this leader handed leadership over
-    pre_vote       it asked whether it could win
-    vote           it voted for this candidate, which may be itself
-    leader_heard   the lost leader was heard again, and still leads
-    elected        this node leads
-    committed      an entry of this leader's term is known to be committed: the group takes writes again
+    leader_lost    this replica lost contact with `node`, or stepped down itself
+    transfer       `node` transferred its leadership
+    pre_vote       this replica requested pre-votes
+    vote           this replica voted for `node`, which may be itself
+    leader_heard   the lost leader is reachable again and is still the leader
+    elected        `node` became the leader
+    committed      an entry of the new term is known to be committed, so the group accepts writes again
     """
 
     name: StepName
     at_ms: int
-    #: Of the leader that was lost; else the replica's own at that moment.
+    #: The old leader's term for `leader_lost` and `transfer`; otherwise this replica's current term.
     term: Term
     node: NodeId
 
 
 @dataclass(slots=True)
 class ElectionRecord:
-    """One election. Times are milliseconds of the node's own clock."""
+    """One election. Times are in milliseconds, on this node's clock."""
 
     began_ms: int
-    #: Who led before; nobody where this replica knew none.
+    #: `NOBODY` if this replica knew no leader before the election.
     previous_leader: NodeId = NOBODY
-    #: How long that leader had not been heard; None where it was this replica, where it handed over, and where the
-    #: next leader was heard at once.
+    #: Time since the last contact with the previous leader. None if this replica was that leader, if leadership was
+    #: transferred, or if the new leader was already known when the loss was observed.
     silence_ms: int | None = None
     steps: list[Step] = field(default_factory=list)
     steps_left_out: int = 0
@@ -64,7 +65,7 @@ class ElectionRecord:
 
     @property
     def leader(self) -> NodeId:
-        """Who leads by now; nobody where that is still open."""
+        """The new leader, or `NOBODY` while the election is undecided."""
         last = self.steps[-1]
         return last.node if last.name in ("elected", "leader_heard", "committed") else NOBODY
 
@@ -80,42 +81,42 @@ class ElectionRecord:
 
 
 class _Look(NamedTuple):
-    """What is compared."""
+    """A sample of the core's election state."""
 
     term: Term
     vote: NodeId
-    #: Nobody also where the connection from the leader broke.
+    #: `NOBODY` if no leader is known, or if the connection from the leader broke.
     leader: NodeId
-    #: Number of the last requests for votes or pre-votes.
+    #: The sequence number of the last round of vote or pre-vote requests.
     round: int
-    #: Leader: to whom it hands over.
+    #: Leader only: the target of the leadership transfer in progress.
     successor: NodeId
 
 
 class ElectionRecords:
-    """The last elections of one group."""
+    """The recent elections of one group."""
 
     def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._state, self._election, self._transfer = core.state, core.election, core.transfer
         self._over: deque[ElectionRecord] = deque(maxlen=ELECTIONS_MAX)
-        #: The one that goes on.
+        #: The election in progress.
         self._open: ElectionRecord | None = None
-        #: The leader that was lost last, and its term.
+        #: The most recently lost leader and its term.
         self._lost: tuple[NodeId, Term] = (NOBODY, 0)
         self._seen = _Look(core.state.term, core.state.vote, core.state.leader, 0, NOBODY)
 
     def records(self) -> list[ElectionRecord]:
-        """The newest last; it may still go on."""
+        """Returns the elections, oldest first. The last election may still be in progress."""
         found = [*self._over] if self._open is None else [*self._over, self._open]
         return found[-ELECTIONS_MAX:]
 
     def observe(self, now_ms: int) -> None:
-        """A turn has ended."""
+        """Samples the core's state and records the changes. Called at the end of each turn."""
         state, election = self._state, self._election
-        # Who lost its leader and then won has the mark of the lost one still.
+        # `leader_lost` is still set on a node that lost its leader and then won the election.
         is_lost = election.leader_lost and state.role is not Role.LEADER
-        # The fields of a `_Look`: each turn makes them, and few turns need their names.
+        # Hot path: build a plain tuple, and convert it to a `_Look` only if it has changed.
         leader = NOBODY if is_lost else state.leader
         look = (state.term, state.vote, leader, election.round_sequence, self._transfer.to)
         if look != self._seen:
@@ -125,7 +126,7 @@ class ElectionRecords:
             self._maybe_finish(self._open, now_ms)
 
     def _compare(self, before: _Look, now: _Look, now_ms: int) -> None:
-        """Note what differs, in the order in which it happens."""
+        """Records the differences between two samples as steps, in causal order."""
         is_led_anew = (now.leader, now.term) != (before.leader, before.term)
         has_voted = now.vote != NOBODY and (now.vote, now.term) != (before.vote, before.term)
         if before.leader != NOBODY and is_led_anew:
@@ -135,24 +136,24 @@ class ElectionRecords:
         if has_voted:
             self._begun(now_ms).add(Step("vote", now_ms, now.term, now.vote))
         if now.leader != NOBODY and is_led_anew and self._open is not None:
-            # Without an election that it saw, a replica that has just started found a leader.
+            # If no election is in progress, this replica has just started and has found an existing leader.
             self._on_leader(self._open, now, now_ms)
 
     def _begun(self, now_ms: int) -> ElectionRecord:
-        """The election that goes on; if there is none, one begins."""
+        """Returns the election in progress, and starts a new record if necessary."""
         if self._open is None:
             self._open = ElectionRecord(now_ms)
         return self._open
 
     def _on_lost(self, before: _Look, now: _Look, now_ms: int, *, has_voted: bool) -> None:
         led_itself = before.leader == self._core.id
-        # Once the next leader was heard, nobody knows when the lost one was heard last.
+        # Contact with the new leader overwrites the time of the last contact with the old leader.
         is_known = not led_itself and now.leader in (NOBODY, self._core.id)
         silence_ms = now_ms - self._election.leader_contact_ms if is_known else None
         if led_itself:
             is_transfer = before.successor != NOBODY
         else:
-            # Who hears a leader votes for nobody else, unless that leader wants it (thesis 3.10 and 4.2.3).
+            # A follower with a live leader grants a vote only during a leadership transfer (thesis 3.10 and 4.2.3).
             timeout_ms = self._core.config.election_timeout_min_ms
             is_transfer = has_voted and silence_ms is not None and silence_ms < timeout_ms
         if self._open is None:
@@ -164,7 +165,7 @@ class ElectionRecords:
         if (now.leader, now.term) != self._lost:
             record.add(Step("elected", now_ms, now.term, now.leader))
         elif len(record.steps) == 1:
-            # Only the connection had broken.
+            # The connection broke for a moment, but there was no election.
             self._open = None
         else:
             record.add(Step("leader_heard", now_ms, now.term, now.leader))

@@ -1,30 +1,30 @@
-"""What a node answers when a command was not carried out, or may not have been.
+"""Defines the errors for a command that was not executed, or whose outcome is unknown.
 
 RaftError
-├── NotDone               certainly not done: safe to send again
-│   ├── NoLeader          nobody leads that this node knows of
-│   │   └── StillLoading   there may be a leader, but this node has not caught up since its start
-│   ├── NoQuorum          the leader cannot reach a majority
-│   ├── Overloaded        too much is waiting at this node or in the log
+├── NotDone               definitely not executed, so a retry is safe
+│   ├── NoLeader          this node knows no leader
+│   │   └── StillLoading  a leader may exist, but this node has not caught up since it started
+│   ├── NoQuorum          a majority of the voters is unreachable
+│   ├── Overloaded        too many commands are pending at this node or in the log
 │   ├── StorageFailed     this node's disk failed or is full
-│   ├── NotKnownToAll     a member of the group may not know yet what the command says
+│   ├── NotKnownToAll     a member of the group may not support the command yet
 │   └── Stopping          this node is shutting down
-├── TooLarge              the command is larger than what nodes can send each other: it never can be done
-├── MembershipRefused     the change of members is not possible; says why
-└── OutcomeUnknown        it may or may not have been done: neither success nor failure
+├── TooLarge              the command does not fit into a peer message, so it can never be executed
+├── MembershipRefused     the membership change is not possible
+└── OutcomeUnknown        the command may or may not have been executed
 """
 
 
 class RaftError(Exception):
-    """Base of everything that `RaftNode.propose` and `RaftNode.read_index` raise on purpose."""
+    """Base class of the expected errors of `RaftNode.propose` and `RaftNode.read_index`."""
 
 
 class NotDone(RaftError):
-    """The command was certainly not carried out and never will be: sending it again is safe."""
+    """The command was not executed and never will be. A retry is safe."""
 
 
 class NoLeader(NotDone):
-    """No leader was known for as long as the caller was willing to wait."""
+    """No leader became known before the request's deadline."""
 
 
 class StillLoading(NoLeader):
@@ -32,36 +32,38 @@ class StillLoading(NoLeader):
 
 
 class NoQuorum(NotDone):
-    """The leader has not heard from a majority of the group lately."""
+    """A majority of the group's voters is unreachable."""
 
 
 class Overloaded(NotDone):
-    """A bound on what may wait was reached; later is better than more often."""
+    """A limit on pending requests was reached. The client should back off before it retries."""
 
 
 class TooLarge(RaftError):
-    """The command does not fit a message between nodes: it was not done and never can be."""
+    """The command does not fit into a peer message. It was not executed, and a retry cannot succeed."""
 
 
 class StorageFailed(NotDone):
-    """The disk of this node refused a write, or is full."""
+    """This node's disk has failed or is full."""
 
 
 class NotKnownToAll(NotDone):
-    """The command is newer than the version that all members of the group have agreed on (`raft.versions`)."""
+    """The command needs a newer log version than the group currently uses (`raft.versions`)."""
 
     def __init__(self) -> None:
         super().__init__("not every node of the group knows this yet; upgrade all of them first")
 
 
 class MembershipRefused(RaftError):
-    """The change of members is not possible as things are; the text says why."""
+    """The membership change is not possible in the current state. The message gives the reason."""
 
 
 class Stopping(NotDone):
-    """This node has been told to stop and takes nothing new."""
+    """This node is shutting down and accepts no new requests."""
 
 
 class OutcomeUnknown(RaftError):
-    """Leadership was lost or time ran out with the command on its way. It may be carried out later, or never:
-    only a retry with the same idempotency key tells. Never report it as a failure."""
+    """The leader was lost or the deadline passed while the command was in flight. It may still be executed.
+
+    Only a retry with the same idempotency key reveals the outcome. Never report this error as a definite failure.
+    """

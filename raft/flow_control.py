@@ -1,22 +1,22 @@
-"""The gate into the logs of a node: each command goes in at once, waits for its turn, or is refused as overload.
+"""Limits the commands that enter a node's Raft logs. A command is proposed at once, waits, or is rejected.
 
-    what                                            at most                                       and beyond that
-    commands of one client on their way to a group  `ALONE_MAX`; beside others `BESIDE_MAX`       wait for their turn
-    large commands on their way to a group          `LARGE_BYTES_MAX`                             wait for their turn
-    those that wait for their client's turn         `proposals_max` and `proposals_bytes_max`     are refused
-    all commands of a group at this node            the same two (`RaftNode.propose`)             are refused
-    what a leader has appended and not committed    `uncommitted_bytes_max` (`raft.core.config`)  is refused
-    what it keeps for a follower that catches up    `catch_up_bytes_max` (`raft.core.config`)     is refused
+    commands                                     limit                                         above the limit
+    in flight, of one client in one group        `ALONE_MAX`, or `BESIDE_MAX`  wait
+    in flight, large, in one group               `LARGE_BYTES_MAX`                             wait
+    waiting because of a client's quota          `proposals_max` and `proposals_bytes_max`     rejected
+    pending at this node, in one group           the same two (`RaftNode.propose`)             rejected
+    appended by the leader but not committed     `uncommitted_bytes_max` (`raft.core.config`)  rejected
+    retained for a follower that is catching up  `catch_up_bytes_max` (`raft.core.config`)     rejected
 
-Whoever asks one thing waits behind all commands that are on their way into the log already. So one client has a
-bounded number of them there, and far fewer while others ask at this node too. Others are those who ask little:
-clients that each ask much share the log as it comes, and none of them makes another one slow down.
+A new command waits behind all commands that are in flight (proposed and not finished). So each client has a quota
+of commands in flight. The quota is much smaller while another, light client uses this node. A client is light if it
+has few commands in flight, and heavy otherwise. Heavy clients do not reduce each other's quota.
 
-A command of a megabyte occupies the event loops, the streams and the disks of all members for many milliseconds.
-Where dozens are put into the log at once, everything else waits behind all of them, and their own time runs out on
-the way. So a node lets few bytes of them into the log at a time, and small commands pass between them.
+A command of one megabyte occupies the event loops, streams and disks of all members for many milliseconds. Dozens
+of them at once would delay all other commands, and would time out themselves. So a node limits the bytes of large
+commands in flight, and small commands overtake the large commands that wait.
 
-A command that waits here has certainly not been carried out.
+A command that is still waiting in this module has definitely not been executed.
 """
 
 import asyncio
@@ -28,19 +28,20 @@ from typing import Any, TypeVar
 from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX
 from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
-#: Commands of one client that may be on their way into the log of one group, and back.
+#: Maximum number of commands that one client has in flight in one group.
 ALONE_MAX = 512
-#: The same while others ask at this node, too. Who never has as many is one of those who ask little.
+#: The lower maximum while another, light client is active. A client that reaches this number counts as heavy.
 BESIDE_MAX = 16
-#: What a client did so long ago says what it does now.
+#: A client counts as heavy, or as an active light client, for this long after its last such activity.
 BESIDE_SECONDS = 1.0
-#: Larger commands take turns, bytes.
+#: A command of more bytes than this counts as large.
 SMALL_BYTES_MAX = 64 << 10
-#: What one node has of them on their way through the log of one group, and back, bytes; a larger one goes alone.
+#: Maximum bytes of large commands that a node has in flight in one group. A command above this size runs alone.
 LARGE_BYTES_MAX = 1 << 20
-#: A command whose turn does not come in this time is refused: its client gives up soon after.
+#: A command that waits longer than this is rejected, because its client will time out soon.
 TURN_SECONDS_MAX = 2.5
-#: So many of one client's for each command that is back: thousands at one time would hold up everybody.
+#: Maximum number of a client's overdue commands that are rejected each time one of its commands finishes. Rejecting
+#: thousands at once would block the event loop.
 REFUSED_MAX = 4
 
 Result = TypeVar("Result")
@@ -48,17 +49,18 @@ Propose = Callable[[], Coroutine[Any, Any, Result]]
 
 
 class Line:
-    """Commands that wait for their turn, first come, first served."""
+    """A FIFO list of commands that wait to be proposed."""
 
     __slots__ = ("_called", "_refusal", "_waiting")
 
     def __init__(self) -> None:
-        #: Number of commands that were called and whose tasks have not resumed yet. New commands wait behind them.
+        #: Number of commands that were admitted but whose tasks have not resumed yet. New commands wait behind
+        #: them.
         self._called = 0
-        #: The error with which all waiting commands are being refused, a few in each turn of the loop; else None.
+        #: Set while all waiting commands are being rejected with this error, a few in each loop iteration.
         self._refusal: NotDone | None = None
-        #: What tells each that its turn has come, its size, and since when it waits. Made for the first one: most
-        #: clients never ask so much.
+        #: The future, size and arrival time of each waiting command. Created lazily, because most clients never
+        #: wait.
         self._waiting: deque[tuple[asyncio.Future[None], int, float]] | None = None
 
     @property
@@ -66,7 +68,7 @@ class Line:
         return bool(self._waiting or self._called)
 
     async def _wait(self, size: int, leave: Callable[[], None]) -> None:
-        """Return once it is called. Whoever has gone by then is made to `leave`."""
+        """Waits until the command is admitted. Calls `leave` if the task is cancelled after it was admitted."""
         loop = asyncio.get_running_loop()
         turn: asyncio.Future[None] = loop.create_future()
         if self._waiting is None:
@@ -77,7 +79,7 @@ class Line:
             self._called -= 1
         except asyncio.CancelledError:
             if turn.done() and not turn.cancelled() and turn.exception() is None:
-                # Its turn had come in this very moment.
+                # The command was admitted just before the cancellation, so its slot must be freed.
                 self._called -= 1
                 leave()
             raise
@@ -87,7 +89,7 @@ class Line:
         turn.set_result(None)
 
     def refuse_waiting(self, why: NotDone) -> None:
-        """A command has waited for a leader in vain: those behind it are not to wait as long, one after the other."""
+        """Rejects all waiting commands after one command found no leader, so that they do not time out one by one."""
         if self._refusal is None and self._waiting:
             self._refusal = why
             self._refuse_some(why)
@@ -104,8 +106,10 @@ class Line:
 
 
 class LargeCommands(Line):
-    """The large commands of one node for one group. `bytes_max` is what they may take in memory, waiting ones
-    included."""
+    """Limits the large commands of one group at this node.
+
+    `bytes_max` limits their total size in memory, including the commands that wait.
+    """
 
     __slots__ = ("_bytes_max", "_under_way_bytes", "_waiting_bytes")
 
@@ -116,12 +120,11 @@ class LargeCommands(Line):
         self._waiting_bytes = 0
 
     def in_turn(self, size: int, propose: Propose[Result]) -> Coroutine[Any, Any, Result]:
-        """To be awaited: what `propose` returns, called once a command of so many bytes may go into the log, perhaps
-        at once.
+        """Calls `propose` as soon as `size` bytes fit into the limit. Returns a coroutine that yields the result.
 
         Raises:
-            Overloaded: too much waits, or its turn did not come in time.
-            NoLeader, NoQuorum: a command before it waited for a leader in vain.
+            Overloaded: too many bytes are waiting, or the command waited too long.
+            NoLeader, NoQuorum: an earlier command found no leader in time.
         """
         on_its_way = None
         if not self.has_waiting and self._fits(size):
@@ -133,7 +136,7 @@ class LargeCommands(Line):
         if on_its_way is None:
             await self._wait_turn(size)
             on_its_way = self._begin(size, propose)
-        # Who stops waiting for it does not take it back out of the log.
+        # Cancelling the caller does not remove the command from the log, so its bytes must still be counted.
         return await asyncio.shield(on_its_way)
 
     def _begin(self, size: int, propose: Propose[Result]) -> asyncio.Task[Result]:
@@ -160,7 +163,7 @@ class LargeCommands(Line):
             self._waiting_bytes -= size
 
     def _leave(self, size: int) -> None:
-        """A command is back from the log, or does not go there: call the next ones, as far as they fit."""
+        """Frees the bytes of a finished or cancelled command, and admits as many waiting commands as fit."""
         self._under_way_bytes -= size
         while self._waiting and self._refusal is None:
             turn, size, _ = self._waiting[0]
@@ -176,14 +179,14 @@ class LargeCommands(Line):
 
 
 class Asker:
-    """One client: whether it asks much, of any group."""
+    """Tracks whether one client is heavy, which means that it has many commands in flight in any group."""
 
     __slots__ = ("_groups", "_much_s")
 
     def __init__(self) -> None:
-        #: Of so many groups it does now.
+        #: Number of groups in which the client is heavy now.
         self._groups = 0
-        #: When it last did.
+        #: The time at which the client was last heavy.
         self._much_s = -BESIDE_SECONDS
 
     def on_much(self) -> None:
@@ -198,11 +201,13 @@ class Asker:
 
 
 class Sharing:
-    """Who asks little at this node, as far as it matters: the last two of them; and what waits for its client's turn.
+    """Holds the state that all client quotas of a node share.
+
+    Remembers when the last two light clients were active, and limits the commands that wait because of a quota.
 
     Args:
-        count_max: commands that may wait.
-        bytes_max: what these may take.
+        count_max: maximum number of waiting commands.
+        bytes_max: maximum total size of the waiting commands.
     """
 
     __slots__ = ("_before_s", "_bytes", "_bytes_max", "_client", "_count", "_count_max", "_last_s")
@@ -215,18 +220,18 @@ class Sharing:
         self._last_s = self._before_s = -BESIDE_SECONDS
 
     def on_command(self, client: object) -> None:
-        """`client`, who asks little, puts a command into the log."""
+        """Records a command of a light client."""
         if client is not self._client:
             self._client, self._before_s = client, self._last_s
         self._last_s = asyncio.get_running_loop().time()
 
     def has_others(self, client: object) -> bool:
-        """Whether somebody else than `client` asks little here."""
+        """Returns True if a light client other than `client` was active recently."""
         last_s = self._before_s if client is self._client else self._last_s
         return asyncio.get_running_loop().time() - last_s < BESIDE_SECONDS
 
     def add_waiting(self, size: int) -> None:
-        """Raises: Overloaded."""
+        """Counts a waiting command. Raises Overloaded if a limit is reached."""
         if self._count >= self._count_max or (self._bytes and self._bytes + size > self._bytes_max):
             raise Overloaded("this node has too many requests under way")
         self._count += 1
@@ -238,8 +243,10 @@ class Sharing:
 
 
 class Share(Line):
-    """The commands of one client for one group. For each that `may_begin` or has waited for its turn, `leave` is
-    called once it is back from the log."""
+    """Limits the commands that one client has in flight in one group.
+
+    After `may_begin` returns True or `wait_turn` returns, the caller must call `leave` when the command finishes.
+    """
 
     __slots__ = ("_client", "_count", "_sharing")
 
@@ -247,21 +254,21 @@ class Share(Line):
         super().__init__()
         self._sharing = sharing
         self._client = client
-        #: On their way.
+        #: Number of commands in flight.
         self._count = 0
 
     def may_begin(self) -> bool:
-        """Whether a command goes at once; else it is to wait for its turn."""
+        """Takes a slot and returns True if the command can be proposed now. Otherwise the caller must wait."""
         if self.has_waiting or self._count >= self._max():
             return False
         self._begin()
         return True
 
     async def wait_turn(self, size: int) -> None:
-        """Wait with a command of so many bytes.
+        """Waits for a slot for a command of `size` bytes.
 
         Raises:
-            NotDone: its turn does not come in time, nobody leads, or too much waits at this node.
+            NotDone: the wait took too long, there is no leader, or too many commands wait at this node.
         """
         self._sharing.add_waiting(size)
         try:
@@ -270,11 +277,11 @@ class Share(Line):
             self._sharing.remove_waiting(size)
 
     def leave(self) -> None:
-        """One is back. Whoever may go now goes: more than one where the others have gone."""
+        """Frees a slot and admits waiting commands. Several are admitted if the quota has grown in the meantime."""
         if self._count == BESIDE_MAX:
             self._client.on_less()
         self._count -= 1
-        # Not when it began: it may have been the first of many.
+        # Classify the client when a command finishes. At its start, a command may be the first of a large burst.
         if not self._client.asks_much():
             self._sharing.on_command(self._client)
         if self._waiting and self._refusal is None:

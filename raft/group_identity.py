@@ -1,14 +1,20 @@
-"""Which life of its group data is of: a name that is made when a group begins, and anew at each restore of a backup.
+"""Creates and compares group identities, which distinguish the separate histories of a Raft group's log.
 
-    r0006449c1d2e3f-9c0d1e77a1b2       kind, microseconds since 1970 when it was made, chance; both hexadecimal. Of
-                                       a restored one the last eight digits are a checksum of the backup
+A group gets an identity (`life` in the code) when it is created, and a new identity at each restore of a backup:
 
-A backup can be restored twice, and a disk of one life can find itself beside disks of another: their logs have the
-same beginning, and equal terms and indexes with other entries in them. So who is of another life is not heard and
-does not count (`raft.transport.identity`). A group gets its name from its first leader and it is part of the
-configuration; a restored group has it from the first moment. Until it is committed here nothing is compared, with
-one exception, which is the rule of this file: all data of a *restored* life says so, hence data that says nothing is
-of another one. What holds no log yet is of any.
+    r0006449c1d2e3f-9c0d1e77a1b2
+
+The parts are the kind (`g` or `r`), the creation time in microseconds since 1970, and random digits. Both numbers
+are hexadecimal. After a restore, the last eight digits are the checksum of the backup.
+
+A backup can be restored twice, and disks from both restores can end up in one cluster. Their logs have a common
+prefix, followed by different entries with the same index and term. This breaks Raft's Log Matching property. So a
+node ignores the requests and replies of a peer with a different identity (`raft.transport.identity`).
+
+A new group gets its identity from its first leader, as part of the configuration. A restored group has its identity
+from the start. Until a node has committed the identity, it is unknown and matches any identity, with one exception:
+restored data always records its identity, so an unknown identity never matches a restored identity. A node with an
+empty log matches every identity.
 """
 
 import re
@@ -19,11 +25,11 @@ from random import Random
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 
-#: First letter of a life: given to a group by its leader, or made by a restore.
+#: The first letter of an identity: assigned by the group's leader, or created by a restore.
 _GIVEN, _RESTORED = "g", "r"
-#: Of a node whose log is empty: it can become part of any life.
+#: The identity of a node with an empty log. It matches every identity.
 ANY_LIFE = "*"
-#: Of data that does not say, or whose group has not agreed on a life yet.
+#: The data records no identity, or the group has not committed an identity yet.
 UNKNOWN_LIFE = ""
 
 _FORM = re.compile(r"[gr][0-9a-f]{14}-[0-9a-f]{12}", re.ASCII)
@@ -31,19 +37,19 @@ _TIME = slice(1, 15)
 
 
 def given_life(*, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM) -> str:
-    """A life for a group that has none, which no other group has or had."""
+    """Returns a new, unique identity for a group that has no identity yet."""
     return f"{_GIVEN}{wall_us():014x}-{random.randbytes(6).hex()}"
 
 
 def restored_life(
     checksum: int, *, wall_us: Callable[[], int] = wall_us, random: Random = SYSTEM_RANDOM
 ) -> str:
-    """A life for the group that begins from a backup with this checksum, which no other restore has or had."""
+    """Returns a new, unique identity for a group that is restored from the backup with this checksum."""
     return f"{_RESTORED}{wall_us():014x}-{random.randbytes(2).hex()}{checksum:08x}"
 
 
 def is_restored_from(life: str, checksum: int) -> bool:
-    """Whether `restored_life` made it of this checksum."""
+    """Returns True if `restored_life` created the identity from this checksum."""
     return is_life(life) and is_restored(life) and life.endswith(f"{checksum:08x}")
 
 
@@ -52,24 +58,23 @@ def is_life(text: str) -> bool:
 
 
 def is_restored(life: str) -> bool:
-    """Whether it was made by a restore, so that all data of it says so."""
     return life.startswith(_RESTORED)
 
 
 def made_us(life: str) -> int:
-    """Wall clock when it was made, microseconds since 1970."""
+    """Returns the creation time of the identity, in microseconds since 1970."""
     return int(life[_TIME], 16)
 
 
 def may_be_the_same(one: str, other: str) -> bool:
-    """Whether data of these two can be of one group."""
+    """Returns True if data with these two identities can belong to the same group."""
     if one == other or ANY_LIFE in (one, other):
         return True
     return UNKNOWN_LIFE in (one, other) and not is_restored(one) and not is_restored(other)
 
 
 def described_life(life: str) -> str:
-    """For an operator."""
+    """Describes an identity for an operator."""
     if not is_life(life):
         return "it does not say which"
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(made_us(life) / 1_000_000))

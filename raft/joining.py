@@ -1,29 +1,32 @@
-"""How a node with an empty data directory comes to take part, and how a group notices a disk that was wiped.
+"""Admits a node with an empty data directory to its Raft group, and detects a member whose disk was wiped.
 
-    empty ──everybody that answers is empty too, and with this node a majority──> founder of a new group
-      │ ^── asked again, until one of these happens
-      ├──the id is no member's, and the node may make itself one──> a learner, whose id is unbound
-      ├──the leader finds the id unbound, or bound to this very directory──> takes part
-      └──the id is no member's, or bound to another directory──> refused, until an operator removes or adds it
+The configuration binds each member's id to one data directory (an incarnation). An empty node polls its peers:
 
-A node takes part once its data directory holds anything: whoever holds nothing may have voted and acknowledged what
-it no longer knows. The rule of the file: an empty node's core is fed nothing, and it is admitted by a leader only
-when the entry that binds its id is committed by others.
+    empty ──all peers that reply are empty, and form a majority with this node──> founder of a new group
+      ├──the id is not a member, and the node may add itself──> learner with an unbound id
+      ├──the leader finds the id unbound, or bound to this directory──> admitted
+      └──the id is not a member, or is bound to another directory──> rejected until an operator adds or replaces it
 
-A leader also gives its group a life (`raft.group_identity`) where it has none, and a node that is of another one says so.
+A node with any data participates at once. An empty node may have forgotten votes that it granted and entries that
+it acknowledged. So its core receives no input until it is admitted, and a leader admits it only after the other
+members have committed the entry that binds its id.
 
-Why this is safe: a node that was removed and added again is a new server to Raft. What needs an argument is an empty
-node that takes over the id of a voter X that was not bound yet. Let B be the entry that binds it, in term T. X's old
-disk was gone before B was made, and nothing from that id counts for B. So a majority without X holds B.
+The leader also assigns a group identity (`raft.group_identity`) if the group has no identity yet. A node whose data
+has a different identity reports the mismatch.
 
-- No committed entry is lost. Take an entry that X helped to commit. Its majority shares a node s other than X with
-  B's. If the entry is older than B, B's leader had it, and so has everybody who holds B. If its term is later than T
-  and s held it first, s would have refused B. If s held B first, the entry's leader held B, and so did X's old disk:
-  impossible.
-- No second leader in a term. The new node never votes in a term up to T. Take a candidate for whom X voted in a
-  later term. If it won, its voters and B's majority share a node other than X, which held B before it voted. So the
-  candidate held B, which did not exist yet: impossible.
-- Founders. If a majority is empty, no majority holds a committed entry.
+Safety: a node that was removed and added again is a new server to Raft. The case that needs a proof is an empty
+node that takes over the id of a voter X that was not bound yet. Let B be the entry that binds the id, and T its
+term. X's old disk was lost before B was created, and no reply from that id counts towards committing B. So a
+majority without X stores B.
+
+- No committed entry is lost. Let E be an entry that X helped to commit. The majorities of E and B share a node S
+  other than X. If E is older than B, then B's leader had E, and so does every node that stores B. Now let E's term
+  be later than T. If S had stored E first, it would have rejected B. If S had stored B first, then E's leader had
+  B, and so did X's old disk, which is impossible.
+- No term has two leaders. The new node never votes in a term up to and including T. Suppose that X voted for a
+  candidate in a later term, and the candidate won. Its voters and B's majority share a node other than X, which
+  stored B before it voted. So the candidate had B, although B did not exist yet, which is impossible.
+- Founding is safe. If a majority of the nodes is empty, no majority stores a committed entry.
 """
 
 import asyncio
@@ -50,57 +53,57 @@ from mufakat_server.raft.storage import Recovered
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
 
-#: Pause between two rounds of questions while this node is empty, and while its id is not bound yet.
+#: Pause between rounds of join requests while this node is empty or its id is not bound yet.
 ASK_SECONDS = 0.1
-#: How often a node that takes part sees after its binding.
+#: Interval at which an admitted node checks that its id is still bound to its directory.
 CHECK_SECONDS = 1.0
-#: Without a leader for so long, a node asks the others whether it is a member still.
+#: After this time without a leader, a node asks its peers whether it is still a member.
 LEADERLESS_SECONDS_MAX = 2.0
-#: How long a leader may take to bind an id before the asker is told to ask again.
+#: Maximum time that the leader spends on binding an id before it replies `WAIT`.
 BIND_SECONDS_MAX = 0.8
 
-#: Verdicts: "I am empty, too", "take part", "you may not", "ask again, or ask the leader", "other data than mine".
+#: Verdicts: the peer is empty too; admitted; rejected; retry or ask the leader; the group identities differ.
 EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
-#: What a node that is of another cluster is taken to say, whatever it said.
+#: The local verdict for any reply from a node of another cluster.
 OTHER_CLUSTER = "other cluster"
-#: What a node of `fc3f489` is taken to say where it would admit this one, or begin a group with it: how the log began
-#: it cannot tell, and by which rules this node would have to go.
+#: The local verdict for `ADMITTED` or `EMPTY` from a node of release `fc3f489`. That release cannot report the
+#: initial log version, so this node would not know which rules to apply the entries with.
 TOO_OLD = "too old"
 
 logger = get_logger("raft.admission")
 
 
 class JoinRequest(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """`node` with the data directory `incarnation` asks whether it may take part."""
+    """Asks whether `node`, with the data directory `incarnation`, may participate in the group."""
 
     node: NodeId
     incarnation: str
-    #: `host:port` for clients.
+    #: The node's client address, `host:port`.
     address: str
-    #: Whether it shall become a member, where it is none.
+    #: True if the leader should add the node when it is not a member.
     joins: bool = False
 
 
 class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     verdict: str
-    #: The answerer's term. The one who is admitted begins in it, having voted for `leader`.
+    #: The term of the replying node. An admitted node starts in this term, with its vote set to `leader`.
     term: Term = 0
     leader: NodeId = NOBODY
-    #: Where the leader is reached, where the answerer knows.
+    #: The leader's address, if the replying node knows it.
     address: str = ""
     reason: str = ""
     #: The leader's commit index. Only nodes of earlier releases read it.
     commit_index: Index = 0
-    #: Of who admits: the version that the group's log began with (`raft.versions`).
+    #: Set with `ADMITTED`: the log version that the group's log began with (`raft.versions`).
     begins: int = FIRST_VERSION
 
 
-#: Asks the node with an id at an address; None where no answer came.
+#: Sends a join request to the node with this id and address. Returns None if there is no reply.
 Ask = Callable[[NodeId, str, JoinRequest], Awaitable[JoinReply | None]]
 
 
 def is_empty(recovered: Recovered) -> bool:
-    """Whether a data directory holds nothing, so that its node must be admitted before it takes part."""
+    """Returns True if the data directory has no Raft state, so that the node must be admitted first."""
     return recovered.hard_state == HardState() and recovered.snapshot is None and not recovered.entries
 
 
@@ -112,11 +115,12 @@ async def answer(
     known: int = FIRST_VERSION,
     given: str = "",
 ) -> JoinReply:
-    """What this node says to an asker whose data is of `life`. Only a leader admits.
+    """Returns the reply to a join request. Only a leader admits a node.
 
     Args:
-        known: the version of the log that the asker knows (`raft.versions`).
-        given: what the group is to have for a life, where it has none.
+        life: the group identity of the requester's data.
+        known: the highest log version that the requester supports (`raft.versions`).
+        given: the identity to assign to the group if it has no identity yet.
     """
     core = node.core
     if not node.admitted or _knows_no_group(core):
@@ -136,7 +140,7 @@ async def answer(
     try:
         node.versions.check(request.node, known)
     except ConfigurationBusy:
-        # That is known once the change below can be made, which looks again.
+        # The required version is not known yet. `change_here` below checks it again.
         pass
     except ConfigurationRefused as refusal:
         return JoinReply(REFUSED, reason=str(refusal))
@@ -144,7 +148,7 @@ async def answer(
     if not is_member:
         change = MemberChange(ADD, request.node, request.address)
         added = await node.membership.change_here(change, give_up, known=known)
-        # It asks again, and is bound then.
+        # The node repeats its request, and its id is bound then.
         return JoinReply(REFUSED if added.outcome == "refused" else WAIT, core.state.term, reason=added.reason)
     change = MemberChange(BIND, request.node, request.address, request.incarnation)
     reply = await node.membership.change_here(change, give_up, life=given, known=known)
@@ -159,8 +163,11 @@ async def answer(
 
 
 def _knows_no_group(core: RaftCore) -> bool:
-    """Whether this node, which takes part, is a founder whose group may not have begun: it holds no entry, and has
-    heard no leader. (Who joins a group knows no members before its first entry.)"""
+    """Returns True if this admitted node is a founder whose group may not exist yet.
+
+    Such a node has no entries and has never seen a leader. It differs from a node that joins an existing group,
+    which knows no voters before its first entry.
+    """
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 
@@ -190,18 +197,19 @@ def _reasons(replies: Mapping[NodeId, JoinReply], *verdicts: str) -> list[str]:
 
 
 class Joining:
-    """Sees to it that one replica takes part when it may, and that the group knows its data directory.
+    """Gets one replica admitted to its group, and keeps its id bound to its data directory.
 
     Args:
-        founders: id to address of the nodes that a new group begins with, this one included where it is one.
-        joins: this node is to be added to a group that there is: it never founds one.
-        joins_itself: while its disk is empty, the leader makes it a member where it is none. Never later: who was
-            removed must not come back by a restart.
-        ask: how another node is asked.
-        knows_lives: whether a peer runs now, in a version that knows what a group's life is.
-        keep_life: notes the life beside the log, durably; raises OSError. Called in a thread.
-        begin_version0: prepares this empty replica for a log that began with version 0; raises OSError.
-        wall_us, random: what the life is made of that this node gives its group.
+        founders: the ids and addresses of the initial voters of a new group, including this node if it is a
+            founder.
+        joins: True if this node joins an existing group and must never found a group.
+        joins_itself: True if the leader should add this node as a member. This applies only while the disk is
+            empty, so that a removed node cannot return by restarting.
+        ask: sends a join request to another node.
+        knows_lives: returns True if a peer is connected and its release supports group identities.
+        keep_life: saves the group identity durably next to the log. Runs in a thread and may raise OSError.
+        begin_version0: prepares this empty replica for a log that began with version 0. May raise OSError.
+        wall_us, random: the clock and the random number generator for a new group identity.
     """
 
     def __init__(
@@ -232,12 +240,12 @@ class Joining:
         self._founders = founders
         self._may_found = not joins and node.id in founders
         self._ask = ask
-        #: The leader and where it is, as others told.
+        #: The leader's id and address, as reported by peers.
         self._hint: tuple[NodeId, str] = (NOBODY, "")
         self._leader_seen_s = 0.0
 
     async def run(self) -> None:
-        """Runs as long as the node does."""
+        """Runs until the node stops."""
         self._leader_seen_s = asyncio.get_running_loop().time()
         while not self._node.admitted:
             await self._seek()
@@ -245,7 +253,7 @@ class Joining:
             await self._note_life()
             await self._keep_bound()
 
-    # Empty
+    # Before admission
 
     async def _seek(self) -> None:
         node = self._node
@@ -275,7 +283,8 @@ class Joining:
         self._admit(reply.term, reply.leader, "the leader took this node in")
 
     def _founds(self, replies: Mapping[NodeId, JoinReply]) -> bool:
-        """Whether a majority of the first voters is as empty as this one, and nobody answers who is not."""
+        """Returns True if this node may found the group: all replies are `EMPTY`, and a majority of founders is
+        empty."""
         if not self._may_found or any(reply.verdict != EMPTY for reply in replies.values()):
             return False
         empty = 1 + sum(1 for founder in self._founders if founder != self._node.id and founder in replies)
@@ -302,10 +311,10 @@ class Joining:
         self._node.hindrance = ""
         self._node.admit(term, vote)
 
-    # Taking part
+    # After admission
 
     async def _keep_bound(self) -> None:
-        """See that the configuration names this node's directory and address; ask for it where it does not."""
+        """Checks that the configuration has this node's directory and address, and requests an update if not."""
         node, request, loop = self._node, self._request, asyncio.get_running_loop()
         configuration, leader = node.core.configuration, node.core.state.leader
         now_s = loop.time()
@@ -327,7 +336,7 @@ class Joining:
         replies = await self._ask_all(self._request)
         refusals = _reasons(replies, REFUSED)
         if not refusals and node.core.state.leader == NOBODY:
-            # Who has a leader need not care who else is about.
+            # Peers with another identity or cluster id do not matter while this node has a leader.
             refusals = _reasons(replies, OTHER_LIFE, OTHER_CLUSTER)
         if refusals:
             self._hinder(refusals[0])
@@ -336,7 +345,10 @@ class Joining:
         await asyncio.sleep(CHECK_SECONDS if refusals or leader == NOBODY else ASK_SECONDS)
 
     def _life_to_give(self, configuration: Configuration) -> str:
-        """What this leader is to give its group for a life; empty where it has one, or a member could not read it."""
+        """Returns the identity that this leader should assign to its group.
+
+        Returns "" if the group already has an identity, or if a member might be unable to read it.
+        """
         others = (member for member in configuration.members if member != self._node.id)
         if configuration.life or not all(map(self._knows_lives, others)):
             return ""
@@ -345,21 +357,22 @@ class Joining:
         return given_life(wall_us=self._wall_us, random=self._random)
 
     async def _note_life(self) -> None:
-        """Have the life that is committed stand beside the log."""
+        """Saves the committed group identity in a file next to the log."""
         life = self._node.life
         if life == self._kept_life or not is_life(life):
             return
         try:
             await asyncio.to_thread(self._keep_life, life)
         except OSError as error:
-            # The log has it; without the file, a restart begins without knowing it.
+            # The identity is still in the log. Without the file, the node just does not know it right after a
+            # restart.
             logger.warning("the group's life was not noted", group=self._node.group, error=str(error))
         self._kept_life = life
 
-    # Both
+    # Before and after admission
 
     async def _ask_all(self, request: JoinRequest) -> dict[NodeId, JoinReply]:
-        """Everybody's answer, by id; where several told of a leader elsewhere, its answer too."""
+        """Sends the request to all known nodes and to the last reported leader. Returns the replies by node id."""
         node = self._node
         addresses = {**dict(node.core.configuration.addresses), **self._founders}
         addresses.pop(node.id, None)

@@ -1,7 +1,7 @@
-"""What only the leader's service knows, asked at any node of the group.
+"""Lets any node of a group query information that only the service on the leader has.
 
-The rule of this file: it is for showing, not for deciding. The leader answers from its memory, without a log entry
-and without a round: it led by its own knowledge when it answered, and no more is promised.
+Use the replies only for display, never for decisions. The leader replies from memory, without a log entry or a
+quorum check. The only guarantee is that the node believed it was the leader when it replied.
 """
 
 from collections.abc import Callable
@@ -12,16 +12,16 @@ from mufakat_server.raft.peer_messages import Transport
 
 
 class LeaderQueries:
-    """The questions of one node's service to the service of the leader."""
+    """Sends queries from this node's service to the same service on the leader."""
 
     def __init__(self, node: NodeView, transport: Transport) -> None:
         self._node = node
         self._transport = transport
-        #: The service's own answer where this node leads; empty where it has none.
+        #: The service's handler, called when this node is the leader. Returns empty bytes if it has no reply.
         self.answer: Callable[[bytes], bytes] = lambda question: b""
 
     async def ask(self, question: bytes) -> bytes:
-        """The answer of whoever leads; empty where nobody is known to, or none came."""
+        """Returns the leader's reply, or empty bytes if no leader is known or no reply arrived."""
         leader = self._node.core.state.leader
         if leader == self._node.id:
             return self.answer_here(question)
@@ -33,5 +33,5 @@ class LeaderQueries:
             return b""
 
     def answer_here(self, question: bytes) -> bytes:
-        """For the transport: a question arrived. Empty where this node does not lead."""
+        """Handles a query at this node. Returns empty bytes if this node is not the leader."""
         return self.answer(question) if self._node.core.state.role is Role.LEADER else b""

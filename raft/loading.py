@@ -1,13 +1,14 @@
-"""What a node still has to load after its start: its snapshot into the machine, then the log behind that.
+"""Tracks the startup of a node, which restores its snapshot and then replays the log entries after it.
 
-    start ──snapshot restored──> replay ──the last entry that the disk held is applied──> loaded
-      └── it votes, follows and leads from here on
+    start ──snapshot restored──> replay ──the last entry from disk is applied──> loaded
+      └── the node votes, follows and leads from this point on
 
-Elections do not wait for the machine: what a vote promises is on the disk. So a group whose nodes were all killed has
-a leader long before the first machine is whole, and each node replays what is committed at once. Where another node
-has its machine, that one leads: a node that restores its own lets it campaign first.
+Elections do not wait for the state machine, because a vote depends only on the state on disk. So after all nodes
+were killed, the group has a leader long before the first state machine is restored, and each node can replay the
+committed entries immediately. A node that is still restoring delays its campaign, so that a loaded node is elected
+if possible.
 
-Clients are served later still, after the node's first linearizable read (`raft.startup_read`).
+Clients are served only after the node's first linearizable read (`raft.startup_read`).
 """
 
 from collections.abc import Callable
@@ -22,7 +23,7 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.storage import Recovered
 
-#: Why a node is not ready until its startup read has completed (`raft.startup_read`).
+#: The reason why a node is not ready before its startup read has completed (`raft.startup_read`).
 CATCHING_UP = "it has just started and is catching up with the group"
 
 
@@ -38,7 +39,7 @@ class _Node(NodeView, Protocol):
 
 
 def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random: Random) -> RaftCore:
-    """The protocol, as the disk left it."""
+    """Creates the Raft core from the state that was recovered from disk."""
     return RaftCore(
         config.core,
         Configuration(voters=tuple(sorted(config.voters))),
@@ -51,7 +52,7 @@ def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random
 
 
 class Loading:
-    """How far a node is with what its disk held; `RaftNode.is_loading` until it holds all of it."""
+    """Keeps `RaftNode.is_loading` true until the state machine contains everything that was on disk."""
 
     def __init__(self, node: _Node, recovered: Recovered) -> None:
         self._node = node
@@ -64,35 +65,35 @@ class Loading:
             node.expect(self._snapshot)
 
     def begin(self) -> None:
-        """The node takes part from now on."""
+        """Starts restoring the snapshot, if there is a snapshot. Called when the node starts."""
         if self._snapshot is not None:
             self._node.snapshotter.load(self._snapshot)
         self.look()
 
     def look(self) -> None:
-        """End it where the machine holds all."""
+        """Clears `is_loading` if the snapshot is restored and all recovered entries are applied."""
         node = self._node
-        # A leader may have replaced the end of the log by a shorter one.
+        # A leader may have truncated the end of the recovered log.
         last = min(self._last, node.core.log.last_index)
         if node.snapshotter.restoring is None and node.applier.applied_index >= last:
             node.is_loading = False
 
     @property
     def hindrance(self) -> str:
-        """What this node does before it can serve, and how much of that is done; empty where it does not load."""
+        """The current loading step and its progress, or "" if the node is not restoring or replaying."""
         node = self._node
         if not node.is_loading:
             return ""
         if node.snapshotter.restoring is not None:
             return node.snapshotter.hindrance
         if node.core.log.commit_index <= node.applier.applied_index:
-            # A leader has to say first which entries are committed.
+            # The replay is waiting for a leader to report which entries are committed.
             return ""
         done = (node.applier.applied_index - self._first) / max(1, self._last - self._first)
         return f"the log is being replayed: {done:.0%}"
 
     def refusal(self) -> StillLoading | None:
-        """The error for a request that timed out because the node is starting; None if that is not the cause."""
+        """Returns the error for a request that timed out because the node is starting, or None in other cases."""
         node = self._node
         is_catching_up = not node.is_current and node.core.state.leader != NOBODY
         cause = self.hindrance or (CATCHING_UP if is_catching_up else "")

@@ -1,11 +1,13 @@
-"""Changes of a group's members: asked at any node, carried out by the leader, one server at a time (thesis 4).
+"""Changes the members of a Raft group, one server at a time (thesis 4).
 
-    change ──leading──> proposed ──committed──> done
-       │ ^──────────── not leading any more, another change under way, no leader yet
-       └──following──> put to the leader, whose answer it is
+Any node accepts a change, and the leader executes it:
 
-A change says how things shall be, not what to do: asking again for what is so already is answered as done. So
-whoever did not hear an answer asks again, and a leader that died half-way is no special case.
+    change ──on the leader──> proposed ──committed──> done
+       │ ^──────────── retry: leadership was lost, another change is in progress, or there is no leader yet
+       └──on a follower──> forwarded to the leader, whose reply is returned
+
+A change describes the desired state, so it is idempotent: it succeeds if the configuration already matches. A
+caller that got no reply can simply retry, and a leader that crashes during a change needs no special handling.
 """
 
 import asyncio
@@ -23,18 +25,18 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply, Transport
 from mufakat_server.raft.versions import Versions
 
-#: How long a change may take, the handover of a leader that is to be removed included.
+#: Time limit for a change, including the leadership transfer if the leader is removed.
 CHANGE_SECONDS_MAX = 8.0
-#: How long a leader may take to hand over before it removes itself while leading.
+#: Time limit for that transfer. Afterwards the leader proposes its own removal while it is still the leader.
 HANDOVER_SECONDS_MAX = 1.0
-#: Pause between two looks whether a change is committed, or can be proposed by now.
+#: Polling interval while a change waits to be proposed or committed.
 POLL_SECONDS = 0.01
-#: How often a leader that hands over looks whether it still leads.
+#: Polling interval while a leader waits for its leadership transfer to complete.
 HANDOVER_POLL_SECONDS = 0.005
 
 ADD = "add"
 REMOVE = "remove"
-#: The leader binds an id to a data directory, and notes where it is reached.
+#: Binds a member's id to its data directory, and records its address.
 BIND = "bind"
 
 logger = get_logger("raft.membership")
@@ -52,36 +54,36 @@ class _Node(NodeView, Protocol):
 
 
 class Membership:
-    """What a `RaftNode` does about its group's members."""
+    """Executes the membership changes of one `RaftNode`."""
 
     def __init__(self, node: _Node, transport: Transport) -> None:
         self._node = node
         self._transport = transport
-        #: Why nothing can be changed here any more.
+        #: Set by `fail_all`. No change is possible afterwards.
         self._ended: RaftError | None = None
-        #: The bounds of the changes that were asked of this node and are under way, in the order of their coming.
+        #: The timeouts of the changes in progress, in order of arrival. The dict is used as an ordered set.
         self._bounds: dict[asyncio.Timeout, None] = {}
 
     def fail_all(self, error: RaftError) -> None:
-        """This node takes no further turn: no change that is under way waits any longer."""
+        """Ends the wait of all changes in progress. Called when the node stops running."""
         self._ended = error
         for bound in self._bounds:
-            # One whose time is over has not left yet.
+            # An expired timeout stays in the dict until its task resumes, and cannot be rescheduled.
             if not bound.expired():
                 bound.reschedule(self._time())
 
     async def change(self, change: MemberChange) -> bool:
-        """Bring the change about, whoever leads. False where it was so already.
+        """Executes the change through the current leader. Returns False if the configuration already matched.
 
         Raises:
-            MembershipRefused: it is not possible; the text says why.
-            NoLeader: nobody led, so it is certainly not done.
-            OutcomeUnknown: it may or may not have been done; asking again is safe.
-            RaftError: this node has closed.
+            MembershipRefused: the change is not possible. The message gives the reason.
+            NoLeader: there was no leader, so the change was definitely not made.
+            OutcomeUnknown: the change may or may not have been made. A retry is safe.
+            RaftError: this node is closed.
         """
         if self._node.closed is not None:
             raise self._node.closed
-        #: Whether this request may have brought the change about.
+        #: True if an attempt of this request may have made the change.
         asked = False
         try:
             async with asyncio.timeout(CHANGE_SECONDS_MAX) as bound:
@@ -108,11 +110,11 @@ class Membership:
     async def change_here(
         self, change: MemberChange, give_up: float | None = None, *, life: str = "", known: int | None = None
     ) -> MemberChangeReply:
-        """Carry the change out where this node leads.
+        """Executes the change if this node is the leader.
 
         Args:
-            life: what the group gets with it, where it has none.
-            known: the version of the log that the member says it knows, where it has just said so.
+            life: the identity to assign to the group with this change, if the group has no identity yet.
+            known: the highest log version that the member supports, if its join request has just reported it.
         """
         node = self._node
         give_up = self._time() + CHANGE_SECONDS_MAX if give_up is None else give_up
@@ -127,12 +129,12 @@ class Membership:
                 if change.action == BIND:
                     node.versions.check(change.member, known)
                 if wanted == core.configuration:
-                    # In the log is not enough: until it is committed it may still be undone.
+                    # The matching configuration can still be overwritten until it is committed.
                     committed = await self._committed(core.configurations.latest_index, None, give_up)
                     return MemberChangeReply("same" if committed else "unknown")
                 if change.action == ADD:
                     node.versions.check(change.member, known)
-                # Before it hands over, too: what is refused leaves everything as it is.
+                # Check before the leadership transfer, so that a rejected change has no side effects.
                 answering.check_removal(core, wanted, after_ms=asked_ms)
                 if change.action == REMOVE and change.member == node.id and not handed_over:
                     handed_over = True
@@ -164,7 +166,7 @@ class Membership:
             return MemberChangeReply("unknown")
 
     async def _committed(self, index: Index, term: Term | None, give_up: float) -> bool:
-        """Wait until the entry at `index`, of `term` where given, is committed. False where it may never be."""
+        """Waits until the entry at `index` is committed, with `term` if given. Returns False if that is uncertain."""
         core = self._node.core
         while core.log.commit_index < index:
             if self._time() > give_up or self._ended is not None or (term is not None and core.state.term != term):
@@ -180,10 +182,10 @@ class Membership:
 def _after(
     current: Configuration, change: MemberChange, life: str, addresses: Mapping[NodeId, str]
 ) -> Configuration:
-    """The configuration as the change wants it. `addresses`: where the settings say that nodes are reached.
+    """Returns the configuration after the change. `addresses` are the node addresses from the settings.
 
     Raises:
-        ConfigurationRefused: it cannot be so.
+        ConfigurationRefused: the change is not possible.
     """
     is_member = change.member in current.members
     if change.action == REMOVE:
@@ -201,10 +203,10 @@ def _after(
 
 
 def _check_address(current: Configuration, change: MemberChange, addresses: Mapping[NodeId, str]) -> None:
-    """A member to be added is where it is known to be, or anywhere where nobody else is.
+    """Checks the address of a member that is being added.
 
     Raises:
-        ConfigurationRefused: it is known elsewhere, or another member is there.
+        ConfigurationRefused: the member is known at a different address, or another member has this address.
     """
     known = {member: current.address_of(member) or addresses.get(member, "") for member in current.members}
     member, address = change.member, change.address
@@ -212,7 +214,7 @@ def _check_address(current: Configuration, change: MemberChange, addresses: Mapp
     if here == address:
         return
     if here:
-        # The node would put its own address back, and where settings name one, that one is used.
+        # The node would set its own address again, and an address from the settings has priority anyway.
         raise ConfigurationRefused(
             f"the group knows {member} at {here}, and a member's address is what its own settings say. If it has "
             f"moved, restart it with a MUFAKAT_CLUSTER that names its new address, and the nodes whose "
@@ -228,8 +230,11 @@ def _check_address(current: Configuration, change: MemberChange, addresses: Mapp
 
 
 async def hand_over(node: _Node, within_seconds: float) -> bool:
-    """Hand leadership to the connected voter with the longest log, within a bound, before this node stops or leaves
-    the group (thesis 3.10). False where it still leads: there is nobody else, or nobody took it."""
+    """Transfers leadership to the connected voter with the highest match index (thesis 3.10).
+
+    Called before this node stops or leaves the group. Returns False if there is no such voter, or if the transfer
+    did not complete in time.
+    """
     loop = asyncio.get_running_loop()
     connected = node.connected_peers()
     successors = [peer for peer in node.core.configuration.voters if peer in connected]
@@ -240,7 +245,7 @@ async def hand_over(node: _Node, within_seconds: float) -> bool:
         return False
     give_up = loop.time() + within_seconds
     while node.core.state.role is Role.LEADER and loop.time() < give_up:  # noqa: ASYNC110
-        # A poll with a bound: one place needs to know, and an event for it would burden every change.
+        # Poll, because only this function waits for the role, and an event would add cost to every role change.
         await asyncio.sleep(HANDOVER_POLL_SECONDS)
     return node.core.state.role is not Role.LEADER
 

@@ -1,11 +1,11 @@
-"""RaftNode: one replica of one group, driven by asyncio.
+"""Runs one replica of a Raft group on the asyncio event loop.
 
-Everything that happens (messages, completions of the disk, proposals, reads, time) is put into an inbox, and one
-callback, `_run`, takes a turn (`raft.driver`) for all of it. It never awaits. What arrives while the disk works is
-the next batch; there is no timer, task, lock or fsync per entry.
+Messages, disk completions, proposals and reads are collected in inboxes. One callback, `_run`, processes all of
+them in a turn of the driver (`raft.driver`) and never awaits. Input that arrives while the disk is busy forms the
+next batch. There is no timer, task, lock or fsync per entry.
 
-A node answers a proposal when it has itself applied the entry, whoever leads, so a client that wrote through a
-node can read its write there.
+A node returns the result of a proposal after it has applied the entry itself, even if it is a follower. So a client
+can read its own writes at the node that it wrote through.
 """
 
 import asyncio
@@ -49,31 +49,32 @@ from mufakat_server.raft.storage import Recovered, Storage
 from mufakat_server.raft.transport.limits import COMMAND_BYTES_MAX, check_limits
 from mufakat_server.raft.versions import Versions
 
-#: What listeners hear, with the error that everybody is told from now on, when this node takes no more requests.
+#: Announced when this node stops accepting requests. The event body is the error that new requests get.
 CLOSED_TOPIC = "raft.closed"
-#: How long a stopping node may take for what `before_leaving` holds, and to hear what became of the commands that are
-#: under way.
+#: Time limit for a stopping node to run the `before_leaving` hooks and to finish its pending commands.
 PARTING_SECONDS_MAX = 1.0
-#: Submissions that may wait for the disk before messages are no longer made to wait behind them.
+#: When this many disk submissions are pending, messages that would only wait for earlier writes are dropped.
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 
 class RaftNode(Driver):
-    """One replica. `start` it inside a running loop; `stop` hands leadership over first.
+    """One replica of a group. Call `start` inside a running event loop.
 
     Args:
-        machine: an empty one. The node restores it from the newest snapshot in `storage`, while it takes part.
-        on_fatal: told once of an error that this process must not survive (a storage error, a bug).
-        admitted: False where the disk is empty and nobody has said yet that this node may take part.
-        incarnation: of the disk's data; the group binds this node's id to it. Empty: nobody asks for it.
-        life: which life of the group the disk's data is of, where a file says so.
+        machine: an empty state machine. The node restores it from the newest snapshot in `storage`, and already
+            participates in the group during the restore.
+        on_fatal: called once with an error that must end the process, such as a storage error or a bug.
+        admitted: False if the disk is empty, so that the node must first be admitted (`raft.joining`).
+        incarnation: the id of the data directory, to which the group binds this node's id. Empty disables the
+            check.
+        life: the group identity from the data directory, if a file records it (`raft.group_identity`).
     """
 
-    #: Whether the machine holds everything that the group had committed when this node started.
+    #: True once the state machine contains everything that the group had committed when this node started.
     is_current = False
-    #: This turn has handed messages to the transport.
+    #: True if the transport has messages from this turn that were not flushed yet.
     _has_sent = False
 
     def __init__(
@@ -97,7 +98,7 @@ class RaftNode(Driver):
         super().__init__(recovered_core(config, recovered, clock_ms(), random), machine, clock_ms, random)
         self.config = config
         self.group = config.group
-        #: The clock of leases and timeouts.
+        #: The clock for leases and timeouts.
         self.now_ms = clock_ms
         self.disk = disk
         self._transport = transport
@@ -112,41 +113,41 @@ class RaftNode(Driver):
         self._startup_read = StartupRead(self)
         self.admitted = admitted
         self.incarnation = incarnation
-        #: Once it is known it never changes; see `life`. Where log and file differ, the log is right.
+        #: The group identity, which never changes once it is known. The log has priority over the file.
         self._life = self.core.log.snapshot.configuration.life or life
-        #: Why this node takes no part, where the group has said so or has not said anything yet (raft.joining).
+        #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by `raft.joining`.
         self.hindrance = ""
-        #: Told of every configuration that is used from now on.
+        #: Called with the new configuration after each change.
         self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
         self._configuration = self.core.configuration
         self._messages: list[PeerMessage] = []
         self._durable: list[tuple[Persist, tuple[PeerMessage, ...]]] = []
         self._lost_peers: list[NodeId] = []
-        #: Requests that came by POST and whose reply goes back on it: (peer, sequence) -> future.
+        #: Requests that arrived by POST and wait for their reply: (peer, sequence) -> future.
         self._rpcs: dict[tuple[NodeId, int], asyncio.Future[Message | None]] = {}
         self._scheduled = False
-        #: No further turn is taken.
+        #: True once the node runs no more turns.
         self._has_ended = False
         self._last_wake_ms = clock_ms()
         self._stall_ms = config.core.election_timeout_min_ms // 2
-        #: How often the process stood still for longer than it may.
+        #: Number of times that the process was paused for more than half an election timeout.
         self.stalls = 0
         self._alarm = Alarm(clock_ms, self.wake)
         self._wake_ms = min(WAKE_MS, self._stall_ms // 2)
-        #: Until when this node may serve, as last computed; 0 since something has happened that could change it.
+        #: Cached expiry of the read lease. Reset to 0 by every event that could change the lease.
         self._serves_until_ms = 0
         self.started_ms = clock_ms()
-        #: Why nothing is accepted any more; None while this node serves.
+        #: The error for new requests after the node has closed; None while it accepts requests.
         self.closed: RaftError | None = None
-        #: What a stopping node still does after it has taken its last request.
+        #: Hooks that `stop` runs after the node has closed for new requests.
         self.before_leaving: list[Callable[[], Awaitable[None]]] = []
         self._is_parting = False
-        #: The disk has no room, and writes wait for some.
+        #: True while writes wait for free disk space.
         self.is_disk_full = False
         self.elections, self._state_log = ElectionRecords(self.core), StateLog(self)
         self._large_commands = LargeCommands(config.proposals_bytes_max)
 
-    # For clients of the group
+    # Methods for the group's clients
 
     def propose(
         self,
@@ -157,18 +158,19 @@ class RaftNode(Driver):
         shares: bool = False,
         has_turn: bool = False,
     ) -> Coroutine[Any, Any, Any]:
-        """To be awaited: replicate `command` and return its answer once this node has applied it. It is on its way
-        before what is proposed after this call; only large commands are passed by others (`raft.flow_control`).
+        """Proposes `command`. Returns a coroutine that yields the result after this node has applied the command.
+
+        Commands are queued in call order, except that others may overtake a large command (`raft.flow_control`).
 
         Args:
-            parting: it withdraws something for a client that has gone. A node that is stopping still takes it.
-            on_undelivered: gets the answer if the awaiting task was cancelled and the command was carried out all the same.
-            shares: it may stand in one entry with others (`raft.proposals`).
-            has_turn: it is not to wait for large commands before it.
+            parting: the command cleans up after a disconnected client, so a stopping node still accepts it.
+            on_undelivered: called with the result if the awaiting task was cancelled but the command was executed.
+            shares: the command may share a log entry with other commands (`raft.proposals`).
+            has_turn: the command does not wait for earlier large commands.
 
         Raises:
-            NoLeader, NoQuorum, Overloaded, TooLarge, Stopping, StorageFailed: certainly not done.
-            OutcomeUnknown: it may or may not have been done, now or later.
+            NoLeader, NoQuorum, Overloaded, TooLarge, Stopping, StorageFailed: the command was not executed.
+            OutcomeUnknown: the command may have been executed, or may still be executed later.
         """
         size = len(command)
         if size > SMALL_BYTES_MAX and not has_turn:
@@ -188,7 +190,7 @@ class RaftNode(Driver):
         else:
             place_by_ms, settle_by_ms = now_ms + config.leader_wait_ms, now_ms + config.request_timeout_ms
             self.proposals.add(Proposal(command, future, place_by_ms, settle_by_ms, on_undelivered, shares))
-            if not self._scheduled:  # Else most of a busy turn's commands would call it for nothing.
+            if not self._scheduled:  # Hot path: skip the call if a turn is already scheduled.
                 self.wake()
         return self._outcome(future, now_ms, on_undelivered)
 
@@ -199,16 +201,16 @@ class RaftNode(Driver):
             result = await future
         except asyncio.CancelledError:
             if on_undelivered is not None and not future.cancelled() and future.exception() is None:
-                # The answer was there, and the task was cancelled before it came to hear it.
+                # The result was ready, but the task was cancelled before it resumed.
                 on_undelivered(future.result())
             raise
         self._observe_propose_seconds((self.now_ms() - since_ms) / 1000)
         return result
 
     async def read_index(self) -> None:
-        """Return when this node's machine holds everything that was committed when this was called.
+        """Waits until this node's state machine contains everything that was committed at the time of the call.
 
-        The caller reads the machine with no await in between. Raises NoLeader, Overloaded, Stopping.
+        The caller must then read the state machine without another await. Raises NoLeader, Overloaded or Stopping.
         """
         if self.closed is not None:
             raise self.closed
@@ -220,23 +222,26 @@ class RaftNode(Driver):
         await future
 
     def may_serve_locally(self) -> bool:
-        """Whether this node's read lease is valid at this moment. Ask after the value was picked up, and answer
-        with no await in between."""
+        """Returns True if this node's read lease is valid now.
+
+        Read the cached value first, then call this method, then respond without an await in between.
+        """
         now_ms = self.now_ms()
         if now_ms >= self._serves_until_ms:
             self._serves_until_ms = leases.known_until_ms(self.core, now_ms)
         return now_ms < self._serves_until_ms
 
     def removal_unknown_ms(self) -> int:
-        """What this node applied this long ago is certainly known to every node that serves by a read lease."""
+        """Returns the time after which an entry applied here is known to every node that serves under a read lease.
+        """
         return leases.removal_unknown_ms(self.core)
 
     def applied_time_ms(self) -> int:
-        """Cluster time of the last entry that this node has applied."""
+        """Returns the cluster time of the last entry that this node has applied."""
         return self.applier.applied_time_ms
 
     def cluster_time_ms(self) -> int:
-        """This node's estimate of the group's clock, for answers such as remaining times; never for apply."""
+        """Estimates the current cluster time, for responses such as a remaining TTL. Never use it in `apply`."""
         return self.core.estimated_time_ms(self.now_ms())
 
     def status(self) -> NodeStatus:
@@ -247,7 +252,7 @@ class RaftNode(Driver):
         return self.core.state.role is Role.LEADER
 
     def silence_ms(self, member: NodeId) -> int | None:
-        """Leader: how long `member` has not answered; None where this node does not lead or knows no such member."""
+        """Returns the time since `member` last responded, or None if this node is not its leader."""
         progress = self.core.progress.get(member)
         return None if progress is None else self.now_ms() - progress.acked_sent_ms
 
@@ -257,7 +262,7 @@ class RaftNode(Driver):
 
     @property
     def life(self) -> str:
-        """Which life of the group this node's data is of, as far as that is committed (`raft.group_identity`)."""
+        """The committed group identity of this node's data, or `ANY_LIFE` if the log is empty."""
         if not self._life:
             log = self.core.log
             self._life = self.core.configurations.at(log.commit_index).life
@@ -269,20 +274,21 @@ class RaftNode(Driver):
         peers = (peer for peer in self.core.configuration.members if peer != self.id)
         return tuple(peer for peer in peers if self._transport.is_connected(peer))
 
-    # For the transport
+    # Methods for the transport
 
     def receive(self, message: PeerMessage) -> None:
-        """A peer's message arrived."""
+        """Queues a message from a peer for the next turn."""
         self._messages.append(message)
         if type(message) is not AppendEntriesReply or not self.core.may_wait(message):
             self.wake()
 
     async def call(self, message: Message, timeout_s: float) -> Message | None:
-        """A peer's request arrived by POST: its reply, or None where there is none in time or this node has ended."""
+        """Handles a request that arrived by POST. Returns the reply, or None on timeout or if the node has stopped.
+        """
         if self._has_ended:
             return None
         key = (message.sender, message.sequence)
-        # Of an earlier run of the sender.
+        # A pending request with the same key was sent before the sender restarted.
         if (earlier := self._rpcs.pop(key, None)) is not None:
             settle(earlier, None)
         future: asyncio.Future[Message | None] = self._loop.create_future()
@@ -298,27 +304,26 @@ class RaftNode(Driver):
                 del self._rpcs[key]
 
     def peer_lost(self, peer: NodeId) -> None:
-        """The connection to `peer` broke or was refused."""
+        """Reports that the connection to `peer` broke or was refused."""
         self._lost_peers.append(peer)
         self.wake()
 
     def is_known_to_hold(self, peer: NodeId, index: Index) -> bool:
-        """Whether this node leads, and knows that the log of `peer` is equal to its own up to `index`."""
+        """Returns True if this node is the leader and the match index of `peer` is at least `index`."""
         progress = self.core.progress.get(peer)
         return progress is not None and index <= progress.match_index
 
-    # From start to stop
+    # Starting and stopping
 
     def start(self) -> None:
-        """Begin to take part, and to load what the disk held."""
+        """Starts participating in the group and loading the recovered state."""
         self.disk.start()
         self.loading.begin()
         self._last_wake_ms = self.now_ms()
         self.wake()
 
     async def stop(self, handover_s: float = 1.0) -> None:
-        """Stop taking requests, finish what was begun, hand leadership over if this node has it, answer everybody who
-        still waits, and close the disk."""
+        """Rejects new requests, drains pending commands, transfers leadership, fails the rest and closes the disk."""
         if self.closed is None:
             self._is_parting = True
             self._close(Stopping("this node is stopping; ask another one"))
@@ -332,8 +337,11 @@ class RaftNode(Driver):
         await self.disk.close()
 
     async def _part(self) -> None:
-        """Finish what was begun, within a bound. Clients hear what became of their commands; else a message could be
-        delivered to nobody. What is left undone the leader does: it ends the waits of a node that has gone."""
+        """Runs the `before_leaving` hooks and waits for the pending commands, within a time limit.
+
+        Clients should receive their results, or a queue message could be delivered without reaching its consumer.
+        The leader cleans up the rest: it cancels the waiting requests of a node that is absent.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(PARTING_SECONDS_MAX):
                 await asyncio.gather(*(each() for each in self.before_leaving))
@@ -342,33 +350,33 @@ class RaftNode(Driver):
         self._is_parting = False
 
     def admit(self, term: Term, vote: NodeId) -> None:
-        """This node, which holds nothing, takes part from `term` on, having voted for `vote` in it."""
+        """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
         self.core.admit(term, vote, self.now_ms())
-        # The vote that it begins with was given before, by who had its id.
+        # Reset the history, because the initial vote stands in for the id's previous owner and is not an election.
         self.elections = ElectionRecords(self.core)
         self.admitted = True
         self.wake()
 
     def propose_configuration(self, configuration: Configuration) -> Index:
-        """As `RaftCore.propose_configuration`, which see."""
+        """See `RaftCore.propose_configuration`."""
         self.wake()
         return self.core.propose_configuration(configuration, self.now_ms())
 
     def transfer_leadership(self, to: NodeId) -> bool:
-        """Begin to hand leadership to `to`. False where that is not possible now."""
+        """Starts a leadership transfer to `to`. Returns False if that is not possible now."""
         started = self.core.transfer_leadership(to, self.now_ms())
         self.wake()
         return started
 
     def disk_full(self, full: bool) -> None:
-        """The disk has no room, or has room again. A leader without room hands the group to others."""
+        """Records whether the disk is full. A leader with a full disk steps down."""
         self.is_disk_full = full
         if full:
             self.core.stalled(self.now_ms())
         self.wake()
 
     def fail(self, error: BaseException) -> None:
-        """This replica must not go on: answer whoever waits, tell the process."""
+        """Stops the replica after a fatal error: fails all pending requests and calls `on_fatal`."""
         if isinstance(self.closed, StorageFailed):
             return
         failed = StorageFailed("this node's storage failed; ask another one")
@@ -381,7 +389,7 @@ class RaftNode(Driver):
         self.applier.announce(CLOSED_TOPIC, why)
 
     def _end(self, error: RaftError) -> None:
-        """Take no further turn, and let nobody wait for one."""
+        """Stops running turns and fails everything that waits for a turn."""
         self._has_ended = True
         self.proposals.fail_all(error)
         self.reads.fail_all(error)
@@ -398,7 +406,7 @@ class RaftNode(Driver):
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
-        """One turn for all that has arrived. Runs to completion, never awaits."""
+        """Runs one turn for all pending input. Runs to completion and never awaits."""
         if self._has_ended:
             return
         try:
@@ -406,14 +414,14 @@ class RaftNode(Driver):
             self._serves_until_ms = 0
             now_ms = self.now_ms()
             if now_ms - self._last_wake_ms > self._stall_ms:
-                # SIGSTOP, or a starved machine: drop leadership before reading what piled up.
+                # After SIGSTOP or CPU starvation, step down before processing the input that has piled up.
                 self.stalls += 1
                 self.core.stalled(now_ms)
             self._last_wake_ms = now_ms
             messages, self._messages = self._messages, []
             lost_peers, self._lost_peers = self._lost_peers, []
             if not self.admitted:
-                # The core of a node that is not admitted is fed nothing; requests are refused in time.
+                # The core gets no input before the node is admitted, but requests must still time out.
                 self.expire(now_ms)
                 self._alarm.set(now_ms + self._wake_ms, now_ms)
                 return
@@ -448,7 +456,7 @@ class RaftNode(Driver):
                 due_ms = min(due_ms, now_ms + max(1, machine_due_ms - self.core.cluster_time_ms(now_ms)))
         self._alarm.set(due_ms, now_ms)
 
-    # What a turn needs (raft.driver)
+    # Implementation of `Driver`
 
     def feed_completions(self, now_ms: int) -> None:
         durable, self._durable = self._durable, []
@@ -475,12 +483,12 @@ class RaftNode(Driver):
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
         if persist is None:
             if self.disk.statistics().waiting >= DISK_WAITING_MAX:
-                # On a disk that is full or hangs every heartbeat adds another reply. Beyond the limit they are as
-                # good as lost on the way, which costs nothing but another try.
+                # On a full or hanging disk, each heartbeat queues another reply. Dropping a reply is safe: it looks
+                # like a lost message, and the sender retries.
                 return
             persist = _BARRIER
         if self._has_sent:
-            # Before the disk's thread wants the interpreter: the others' disks can begin as well.
+            # Flush before the disk thread competes for the GIL, so that the peers can write in parallel.
             self._has_sent = False
             self._transport.flush()
         self.disk.submit(persist, partial(self._on_durable, persist, messages))

@@ -1,6 +1,6 @@
-"""The interface through which the parts of a `RaftNode` use their node, without importing it.
+"""Defines the interface through which the parts of a `RaftNode` use their node without importing it.
 
-A part that needs more than this extends the protocol in its own module.
+A part that needs more members extends the protocol in its own module.
 """
 
 from collections.abc import Callable

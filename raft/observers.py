@@ -1,4 +1,4 @@
-"""Who hears how the links to the peers do. This is the only way on which their numbers leave `raft/`."""
+"""Defines the callbacks that report metrics of the peer links. This is the only way in which `raft` exports them."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -7,18 +7,18 @@ from mufakat_server.raft.core.types import NodeId
 
 
 def _ignore(*_: object) -> None:
-    """Nobody counts it."""
+    """The default callback, which does nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observers:
-    """Each is called on the event loop, for every message of its kind, so it must be quick."""
+    """The callbacks run on the event loop for every matching message, so they must be fast."""
 
-    #: `(op, seconds)`: a request was answered.
+    #: `(op, seconds)`: a request got its reply.
     rpc: Callable[[str, float], None] = _ignore
-    #: `(peer, seconds)`: a heartbeat was answered over the streams. Its answer waits for no disk.
+    #: `(peer, seconds)`: a heartbeat got its reply over the streams. The reply does not wait for a disk write.
     round_trip: Callable[[NodeId, float], None] = _ignore
-    #: `(peer, count)`: so many messages certainly did not leave.
+    #: `(peer, count)`: `count` messages were dropped without being sent.
     dropped: Callable[[NodeId, int], None] = _ignore
 
 

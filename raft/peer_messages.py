@@ -1,6 +1,6 @@
-"""What the nodes of a group tell each other: the core's messages, commands for the leader, pieces of snapshots.
+"""Defines the messages between nodes beyond those of the core: forwarded commands, snapshot chunks, member changes.
 
-How they become bytes is in `raft.transport.codec`, and how large they may be in `raft.transport.limits`.
+See `raft.transport.codec` for the encoding and `raft.transport.limits` for the size limits.
 """
 
 from dataclasses import dataclass
@@ -11,20 +11,23 @@ from msgspec import Struct
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
 from mufakat_server.raft.core.types import Index, NodeId, Term
 
-#: Commands and bytes that one `Forward` carries at most; the first command always fits. On a slow line a large one
-#: holds up all of its commands, and what other groups have to say.
+#: Maximum commands and bytes in one `Forward`. The first command always fits. On a slow link, a large message
+#: delays all of its commands and the messages of other groups.
 FORWARD_COMMANDS_MAX = 1024
 FORWARD_BYTES_MAX = 256 << 10
 
-#: Why a leader takes no forward: `REFUSED_NOT_LEADING` is tried again elsewhere, `REFUSED_OVERLOADED` is told
-#: to the client.
+#: Reasons why a node rejects a `Forward`. The sender retries after `REFUSED_NOT_LEADING`, and returns
+#: `REFUSED_OVERLOADED` to the client.
 REFUSED_NOT_LEADING = "not_leading"
 REFUSED_OVERLOADED = "overloaded"
 
 
 class Forward(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=10):
-    """Commands for the leader to propose. `batch` is unique over restarts of the sender. Without commands it says
-    that clients of the sender wait for what is in the log already: they hear of its commit at once."""
+    """Commands that a follower asks the leader to propose. `batch` is unique across restarts of the sender.
+
+    A message without commands asks the leader to report immediately when the existing entries are committed,
+    because clients of the sender are waiting for them.
+    """
 
     sender: NodeId
     to: NodeId
@@ -33,7 +36,7 @@ class Forward(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, 
 
 
 class ForwardReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=11):
-    """The batch stands at `index` and following, in `term`; or `refused` says why it stands nowhere."""
+    """The batch was appended in `term`, starting at `index`. If `refused` is set, nothing was appended."""
 
     sender: NodeId
     to: NodeId
@@ -43,13 +46,13 @@ class ForwardReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     refused: str = ""
 
 
-#: What travels by `send`: nobody waits for an answer to it.
+#: The one-way messages of `Transport.send`.
 PeerMessage = Message | Forward | ForwardReply
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A piece of a snapshot file on its way. `message` is what the core will be told once all of it is there."""
+    """A part of a snapshot file. The follower's core receives `message` when the file is complete."""
 
     message: InstallSnapshot
     snapshot_id: str
@@ -62,8 +65,12 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunkReply:
-    """Where to go on; or the core's reply, once the whole is durable or was not needed, or where the leader's term is
-    over; or why nothing is taken at present."""
+    """The follower's reply to a chunk. Only one of these fields applies:
+
+    next_offset  the offset at which the leader should continue
+    reply        the core's reply, if the snapshot is durable or not needed, or if the leader's term is stale
+    refusal      the reason why the follower cannot accept the snapshot now
+    """
 
     next_offset: int
     reply: InstallSnapshotReply | AppendEntriesReply | None = None
@@ -71,40 +78,40 @@ class SnapshotChunkReply:
 
 
 class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """How the members shall be: `member` among them, reached at `address`; or not among them."""
+    """A request to add, remove or bind `member`. The actions are defined in `raft.membership`."""
 
     action: str
     member: NodeId
-    #: `host:port` for clients; the peer port follows from it.
+    #: The client address, `host:port`. The peer port is derived from it.
     address: str = ""
-    #: Of `BIND` only.
+    #: Set only for `BIND`.
     incarnation: str = ""
 
 
 class MemberChangeReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What became of a change at the node that it was put to."""
+    """The outcome of a `MemberChange` at the node that received it."""
 
-    #: "done", "same" (it was so already), "refused", "elsewhere" (this node does not lead) or "unknown".
+    #: "done", "same" (nothing to change), "refused", "elsewhere" (this node is not the leader) or "unknown".
     outcome: str
-    #: Why it was refused, in a sentence.
+    #: A sentence that explains a "refused" outcome.
     reason: str = ""
 
 
 class Transport(Protocol):
-    """How a node reaches its peers. What asks a peer raises ConnectionError or TimeoutError where no answer came."""
+    """Connects a node to its peers. The async methods raise ConnectionError or TimeoutError if no reply arrives."""
 
     def send(self, message: PeerMessage) -> bool:
-        """Hand over a message without blocking. False where it is certain that it was not sent."""
+        """Queues a message without blocking. Returns False if the message was definitely not sent."""
 
     def flush(self) -> None:
-        """Let what was handed over leave: one call for all messages of a turn."""
+        """Sends the queued messages. One call covers all messages of a turn."""
 
     def is_connected(self, peer: NodeId) -> bool: ...
 
     async def send_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply: ...
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
-        """Put a change to the leader."""
+        """Sends a membership change to the leader."""
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
-        """Put a service's question to the leader's."""
+        """Sends a service's query to the same service on the leader."""

@@ -1,14 +1,15 @@
-"""Commands on their way into the log: from this node's clients, and from followers that forward theirs.
+"""Tracks proposed commands until they are applied, and forwards the commands of a follower to the leader.
 
-    arrived ──leading──> placed in the log ──applied here──> answered
-       │ ^────────────── refused, or another term's entry stands at the place
-       └──following──> forwarded ──place named──> placed
+    arrived ──on the leader──> appended at a log position ──applied here──> completed
+       │ ^──────────────────── retry: not the leader, or an entry of another term was committed at that index
+       └──on a follower──> forwarded ──the leader reports the log position──> appended
 
-A command is answered "not done" only while it certainly is not: before it has a place. A forward whose leader is
-lost before it named the place has an unknown outcome, and so has one whose time runs out in the log.
+A log position is an index and a term. A command fails with `NotDone` only if it definitely has no log position. It
+fails with `OutcomeUnknown` if the leader is lost before it reports the position, or if the deadline passes while
+the command is in the log.
 
-Numbers of batches start at a random one, and an answer counts only if it comes from the node that was asked: what
-another leader, or a message to an earlier run of this node, brings says nothing about a batch of this run.
+Batch numbers start at a random value, and a reply counts only if it comes from the node that received the batch. So
+a reply from another leader, or a reply from before this node restarted, is never matched to a current batch.
 """
 
 from asyncio import Future, get_running_loop
@@ -40,35 +41,35 @@ from mufakat_server.raft.peer_messages import (
 Send = Callable[[Forward | ForwardReply], bool]
 
 
-#: What a command under way takes in memory beside its bytes: the proposal, its future and its places.
+#: Memory of a pending command in addition to its bytes: the proposal, its future and its lookup entries.
 PROPOSAL_OVERHEAD_BYTES = 500
-#: Commands without a leader that are refused in one turn.
+#: Maximum number of commands that one turn fails because they found no leader.
 EXPIRED_PER_TURN_MAX = 256
-#: Commands that share an entry, and their bytes. An entry is applied in one go, however long its commands take.
+#: Maximum commands and bytes in a shared entry. Applying an entry cannot be interrupted, so entries must be small.
 SHARING_MAX = 8
 SHARING_BYTES_MAX = 32 << 10
 
 
 class Proposal(Struct, eq=False):
-    """One command on its way into the log."""
+    """A pending command."""
 
     command: bytes
     future: Future[Any]
-    #: Until when it may look for a leader; after that it has certainly not been done.
+    #: Deadline for reaching a leader. A command that misses it was definitely not executed.
     place_by_ms: int
-    #: Until when its outcome may stay open; after that it is unknown.
+    #: Deadline for the result. A command that misses it has an unknown outcome.
     settle_by_ms: int
-    #: Told the result where whoever awaited it has gone. None: that matters to nobody, or it is settled.
+    #: Called with the result if the awaiting task was cancelled. Reset to None when the proposal completes.
     on_undelivered: Callable[[Any], None] | None = None
-    #: Whether it may share an entry with others (`Proposals.join`).
+    #: True if the command may share an entry with other commands (`Proposals.join`).
     shares: bool = False
-    #: Where its entry stands, counted from the first of those that were proposed with it.
+    #: The index of the command's entry, relative to the first entry of its batch.
     offset: int = 0
-    #: Its place among those that share the entry; None: it has the entry for itself.
+    #: The position of the command within a shared entry, or None if the entry is not shared.
     part: int | None = None
 
     def settle(self, result: Any) -> None:
-        """`result` is the answer to its entry."""
+        """Completes the proposal. `result` is the result of the whole entry."""
         if self.part is not None:
             result = result[self.part]
         if not self.future.done():
@@ -84,24 +85,24 @@ class Proposal(Struct, eq=False):
 
 
 class PlacedProposals:
-    """Proposals that have a place in the log, by index. Two of different terms may hold the same index."""
+    """The proposals that have a log position, by index. Proposals of different terms can have the same index."""
 
     def __init__(self) -> None:
         self.by_index: dict[Index, list[tuple[Term, Proposal]]] = {}
-        #: Heap of `(deadline, number, place, proposal)`. A proposal that lost its place gets the next after younger
-        #: proposals got theirs.
+        #: Heap of `(deadline, number, index, proposal)`. A FIFO queue is not enough, because a retried proposal is
+        #: appended after younger proposals.
         self.by_deadline: list[tuple[int, int, Index, Proposal]] = []
         self._numbers = count()
 
     def add(self, first: Index, term: Term, proposals: list[Proposal]) -> None:
-        """Their entries have the places from `first` on."""
+        """Records that the entries of a batch were appended in `term`, starting at index `first`."""
         for proposal in proposals:
             index = first + proposal.offset
             self.by_index.setdefault(index, []).append((term, proposal))
             heappush(self.by_deadline, (proposal.settle_by_ms, next(self._numbers), index, proposal))
 
     def take_up_to(self, index: Index) -> list[Proposal]:
-        """A snapshot replaced the log up to `index`: what became of these is not known here."""
+        """Removes and returns the proposals up to and including `index`."""
         gone = [place for place in self.by_index if place <= index]
         return [proposal for place in gone for _, proposal in self.by_index.pop(place)]
 
@@ -112,8 +113,10 @@ class PlacedProposals:
         return everything
 
     def expire(self, now_ms: int) -> list[Proposal]:
-        """Fail proposals whose deadline has passed. Returns those that were still waiting for their entry: they are
-        forgotten, because that entry may never be applied."""
+        """Fails the proposals whose deadline has passed.
+
+        Removes and returns the proposals that were still waiting for their entry, which may never be applied.
+        """
         gone = []
         waiting = self.by_deadline
         while waiting:
@@ -126,13 +129,13 @@ class PlacedProposals:
                 proposal.fail(
                     OutcomeUnknown("no quorum confirmed the request in time; it may still be carried out")
                 )
-            # Most were applied, and have left their place.
+            # Most proposals were applied and have already left `by_index`.
             if index in self.by_index and self._forget(index, proposal):
                 gone.append(proposal)
         return gone
 
     def _forget(self, index: Index, proposal: Proposal) -> bool:
-        """False where it had left its place before."""
+        """Removes a proposal from `by_index`. Returns False if it was already removed."""
         waiting = self.by_index[index]
         kept = [row for row in waiting if row[1] is not proposal]
         if kept:
@@ -143,32 +146,33 @@ class PlacedProposals:
 
 
 class Proposals:
-    """All commands that this node is answerable for, and where each stands."""
+    """All pending commands of this node's clients."""
 
     def __init__(self, core: RaftCore, send: Send, random: Random = SYSTEM_RANDOM) -> None:
         self._core = core
         self._send = send
-        #: Makes one command of several that may share an entry: it carries them out in their order, and its answer is
-        #: the list of theirs. The wiring sets it, where any are proposed so.
+        #: Combines commands into one command that executes them in order and returns the list of their results. The
+        #: application must set it if any proposal has `shares`.
         self.join: Callable[[Sequence[bytes]], bytes]
-        #: Without a place: newly arrived, or waiting for a leader to be known.
+        #: Proposals without a log position, which are new or wait for a leader.
         self.arrived: deque[Proposal] = deque()
-        #: Sent to a leader that has not named their places yet: batch -> (leader, proposals).
+        #: Batches that were forwarded and have no log position yet: batch -> (leader, proposals).
         self._forwarded: dict[int, tuple[NodeId, list[Proposal]]] = {}
         self._last_batch = random.getrandbits(61)
         self.placed = PlacedProposals()
-        #: Applied here, but not released by the leader yet (groups with leases): index -> (proposals, result).
+        #: Applied proposals whose results the leader has not released yet (`raft.withheld`): index -> (proposals,
+        #: result).
         self.withheld: dict[Index, tuple[list[Proposal], Any]] = {}
-        #: Number of unanswered commands, and the bytes of memory that they take.
+        #: Number of pending commands and their memory use.
         self.count = self.memory_bytes = 0
-        #: Somebody waits until none is under way.
+        #: The future that `wait_settled` awaits.
         self._settling: Future[None] | None = None
 
     def __len__(self) -> int:
         return self.count
 
     async def wait_settled(self) -> None:
-        """Return once nothing is under way."""
+        """Waits until no command is pending."""
         if self.count:
             self._settling = get_running_loop().create_future()
             await self._settling
@@ -179,7 +183,7 @@ class Proposals:
         self.arrived.append(proposal)
 
     def feed(self, now_ms: int) -> None:
-        """Give everything that has no place one, here or through the leader, as far as one is known."""
+        """Appends the proposals in `arrived` to the log, or forwards them. Does nothing if no leader is known."""
         state = self._core.state
         if state.role is not Role.LEADER and state.leader == NOBODY:
             return
@@ -198,7 +202,7 @@ class Proposals:
             self._forward(batch, state.leader)
 
     def on_forward(self, message: Forward, now_ms: int) -> None:
-        """A follower's clients' commands: place them and name the place."""
+        """Appends the commands that a follower forwarded, and replies with their log position."""
         if not message.commands:
             self._core.hurry_commit(message.sender)
             return
@@ -211,13 +215,13 @@ class Proposals:
         self._send(ForwardReply(self._core.id, message.sender, message.batch, term, index, refused))
 
     def want_commit(self) -> None:
-        """Following: clients here wait for what the log holds. Have the leader tell at once that it is committed."""
+        """Follower only: asks the leader to report immediately when the existing entries are committed."""
         state = self._core.state
         if state.role is not Role.LEADER and state.leader != NOBODY:
             self._send(Forward(self._core.id, state.leader, 0, ()))
 
     def on_forward_reply(self, message: ForwardReply, applied_index: Index) -> None:
-        """The leader named the place of a batch, or refused it."""
+        """Records the log position of a forwarded batch, or handles its rejection."""
         leader, proposals = self._forwarded.get(message.batch, (NOBODY, []))
         if leader != message.sender:
             return
@@ -225,20 +229,22 @@ class Proposals:
         if message.refused:
             self._on_refused(proposals, message.refused)
         elif message.index <= applied_index:
-            # Applied before its name arrived; what became of it was not noted.
+            # The entry was applied before the reply arrived, so its result was not kept.
             self._fail(proposals, OutcomeUnknown("the leader's answer was overtaken"))
         else:
             self.placed.add(message.index, message.term, proposals)
 
     def on_leader_lost(self, leader: NodeId) -> None:
-        """The way to `leader` broke, or another leads: whether it took what it was sent is unknown."""
+        """Fails the batches forwarded to a lost or replaced leader, because it may or may not have appended them."""
         for batch in [batch for batch, (asked, _) in self._forwarded.items() if asked == leader]:
             _, proposals = self._forwarded.pop(batch)
             self._fail(proposals, OutcomeUnknown("the leader was lost while it had the request"))
 
     def on_applied(self, answers: Iterable[Answer]) -> bool:
-        """Entries were applied here: answer whoever they are of. True where proposals look for a place again,
-        because another leader's entry stands at theirs."""
+        """Completes the proposals of applied entries.
+
+        Returns True if a proposal must be retried, because an entry of another term was committed at its index.
+        """
         answered: list[tuple[list[Proposal], Any]] = []
         has_lost = False
         for index, term, result in answers:
@@ -260,18 +266,20 @@ class Proposals:
         return has_lost
 
     def settle_released(self) -> None:
-        """Give the answers that the leader has released meanwhile."""
+        """Completes the withheld proposals that the leader has released."""
         released = self._core.leases.released(self.withheld)
         if released:
             self._settle(list(map(self.withheld.pop, released)))
 
     def on_snapshot_installed(self, index: Index) -> None:
-        """A leader's snapshot stands for everything up to `index`: what became of these is not known here."""
+        """Fails the proposals that a snapshot up to `index` covers, because their results are not known here."""
         self._fail(self.placed.take_up_to(index), OutcomeUnknown("the outcome is in a snapshot"))
 
     def expire(self, now_ms: int, why_no_leader: Callable[[], RaftError]) -> bool:
-        """Answer whoever's time is over. True where so many had waited for a leader that the next turn has to go on:
-        each answer wakes a task."""
+        """Fails the proposals whose deadline has passed.
+
+        Returns True if the limit per turn was reached and another turn is needed. Each failure wakes a task.
+        """
         if self.placed.by_deadline:
             gone = self.placed.expire(now_ms)
             if gone:
@@ -291,7 +299,7 @@ class Proposals:
         return len(late) == EXPIRED_PER_TURN_MAX
 
     def fail_all(self, error: RaftError) -> None:
-        """The node stops: `error` for what has no place, unknown for the rest."""
+        """Fails all proposals: with `error` if they were not appended or forwarded, otherwise with OutcomeUnknown."""
         unknown = OutcomeUnknown("this node stopped before the outcome was known")
         for proposals, _ in self.withheld.values():
             self._fail(proposals, unknown)
@@ -321,8 +329,11 @@ class Proposals:
                 self.arrived.extend(proposals)
 
     def _entries(self, batch: list[Proposal]) -> list[bytes]:
-        """What is to stand in the log for these. Neighbours that may share an entry do: it costs three nodes much the
-        same for one command as for eight."""
+        """Returns the data of the log entries for a batch, and sets `offset` and `part` of each proposal.
+
+        Adjacent commands share an entry if they allow it. Replicating an entry to three nodes costs about the same
+        for one command as for eight.
+        """
         entries: list[bytes] = []
         for shares, neighbours in groupby(batch, attrgetter("shares")):
             for run in split([*neighbours], SHARING_MAX if shares else 1, SHARING_BYTES_MAX):
@@ -349,25 +360,25 @@ class Proposals:
             proposal.fail(error)
 
     def _leave(self, proposals: list[Proposal]) -> None:
-        """They stand nowhere any more."""
+        """Removes finished proposals from the counters."""
         self.count -= len(proposals)
         for proposal in proposals:
             self.memory_bytes -= len(proposal.command) + PROPOSAL_OVERHEAD_BYTES
         if not self.count:
-            # Nobody waits for a deadline, so `expire` may not be called before the next command.
+            # `expire` is not called while no command is pending, so it would not clear the heap.
             self.placed.by_deadline.clear()
             if self._settling is not None and not self._settling.done():
                 self._settling.set_result(None)
 
 
 def _refusal_code(refusal: ProposalRefused) -> str:
-    """Whether another try may find a leader, or the client is told to slow down."""
+    """Maps the core's error to a code that means either "retry with the next leader" or "overloaded"."""
     retry = isinstance(refusal, NotLeading | TransferInProgress)
     return REFUSED_NOT_LEADING if retry else REFUSED_OVERLOADED
 
 
 def split(proposals: list[Proposal], count_max: int, bytes_max: int) -> list[list[Proposal]]:
-    """Cut these into runs that keep both bounds; a command that is larger than all of them may be has its own."""
+    """Splits the proposals into runs within both limits. A command above `bytes_max` gets a run of its own."""
     runs, start, size = [], 0, 0
     for position, proposal in enumerate(proposals):
         added = len(proposal.command)

@@ -1,11 +1,13 @@
-"""This node's linearizable reads on their way through ReadIndex (thesis 6.4).
+"""Tracks this node's linearizable reads through the ReadIndex protocol (thesis 6.4).
 
-    new ──ask──> asked under a context ──ReadState──> known index ──applied──> answered
+    new ──ask──> requested with a context ──ReadState──> index known ──index applied──> completed
 
-All reads that are new when the node asks share one context. A refusal or a lost leader sends them back to new:
-asking again under a new context is always safe. After silence the node asks again, but still accepts the first
-answer, because a round trip may be long. An answer is valid for all reads that were asked before its question.
-Contexts start at a random number, so that an answer to an earlier run of the node is never taken for one to this.
+All new reads share one request, which is identified by a context number. After a rejection or the loss of the
+leader, the reads become new again: a new request with a new context is always safe. If no reply arrives, the node
+sends another request but still accepts the first reply, because the round trip may be slow. A reply is valid for
+all reads that were waiting when its request was sent.
+
+Contexts start at a random number, so that a reply from before a restart is never matched to a current request.
 """
 
 from asyncio import Future
@@ -18,25 +20,25 @@ from mufakat_server.raft.core.ready import ReadState
 from mufakat_server.raft.core.types import NOBODY, Index
 from mufakat_server.raft.errors import NoLeader, RaftError
 
-#: An unanswered question is asked again after this time.
+#: A request without a reply is repeated after this time.
 ASK_AGAIN_MS = 150
 
 Read = tuple[Future[None], int]
 
 
 class ReadIndexClient:
-    """Reads that wait, and where each stands."""
+    """The pending reads of one node."""
 
     def __init__(self, clock_ms: Callable[[], int], random: Random = SYSTEM_RANDOM) -> None:
         self._clock_ms = clock_ms
         self._context = random.getrandbits(61)
         self._new: list[Read] = []
-        #: First context -> (last asked at, reads), lowest context first.
+        #: Context of the first request -> (time of the last request, reads), ordered by context.
         self._asked: dict[int, tuple[int, list[Read]]] = {}
-        #: Whether a question has had no answer for `ASK_AGAIN_MS`.
+        #: True if a request has had no reply for `ASK_AGAIN_MS`.
         self._is_overdue = False
         self._known: list[tuple[Index, list[Read]]] = []
-        #: Reads that wait, wherever they stand.
+        #: Number of pending reads, in all states.
         self.count = 0
 
     def __len__(self) -> int:
@@ -47,7 +49,7 @@ class ReadIndexClient:
         self._new.append((future, give_up_ms))
 
     def ask(self, core: RaftCore, now_ms: int) -> None:
-        """Put all new reads to the leader under one context, where one is known."""
+        """Sends one ReadIndex request for all new and overdue reads, if a leader is known."""
         if not (self._new or self._is_overdue) or core.state.leader == NOBODY:
             return
         self._context += 1
@@ -58,7 +60,7 @@ class ReadIndexClient:
         core.read(self._context, now_ms)
 
     def ask_again(self) -> None:
-        """The leader changed or was lost: unanswered questions are put anew."""
+        """Marks all requested reads as new. Called when the leader has changed or was lost."""
         for _, reads in self._asked.values():
             self._new.extend(reads)
         self._asked.clear()
@@ -67,12 +69,12 @@ class ReadIndexClient:
         if not state.index:
             self._new.extend(self._asked.pop(state.context, (0, []))[1])
             return
-        # A higher context than the last one belongs to an earlier run.
+        # A context above the current context comes from before a restart.
         while self._asked and (first := next(iter(self._asked))) <= state.context <= self._context:
             self._known.append((state.index, self._asked.pop(first)[1]))
 
     def serve(self, applied_index: Index) -> None:
-        """Answer the reads whose index has been applied here."""
+        """Completes the reads whose index has been applied at this node."""
         if not self._known:
             return
         waiting = []
@@ -87,8 +89,10 @@ class ReadIndexClient:
         self._known = waiting
 
     def expire(self, now_ms: int, why: Callable[[], RaftError | None] = lambda: None) -> None:
-        """Give up on reads whose time is over; ask again what got no answer. `why` gives the reason where that is not
-        the leader."""
+        """Fails the reads whose deadline has passed, and marks requests without a reply for a retry.
+
+        `why` returns the error to fail them with, or None for the default, NoLeader.
+        """
         for context in [c for c, (asked_ms, _) in self._asked.items() if now_ms - asked_ms > ASK_AGAIN_MS]:
             if kept := [read for read in self._asked[context][1] if not self._gave_up(read, now_ms, why)]:
                 self._asked[context], self._is_overdue = (now_ms, kept), True

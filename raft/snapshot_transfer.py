@@ -1,13 +1,13 @@
-"""A snapshot's way from the leader to a follower (paper 7), in pieces of its file, each with its CRC.
+"""Transfers a snapshot file from the leader to a follower, in chunks with a CRC each (Raft paper, section 7).
 
-    leader    sends the newest file, from where the follower says that it goes on; to each follower one at a time, the
-              one that the core asked for last
-    follower  gathers the pieces in a file beside; the last one hands the message to the core like any other
+    leader    sends its newest file, starting at the offset that the follower requests. Each follower has at most
+        one active transfer, which is the transfer that the core requested last.
+    follower  writes the chunks to a temporary file. After the last chunk, its core receives the InstallSnapshot.
 
-The rule of the file: every transfer ends. The follower answers each piece with where to go on, with its core's reply,
-or with why it takes none. The leader stops at such a refusal, at a connection that breaks, at answers that lead no
-further, and once its core wants the transfer no more. After a failure the core hears of it only when a pause is over,
-which doubles with each failure: it asks for the next try at once.
+Every transfer terminates. The follower replies to each chunk with the next offset, the core's reply or a rejection.
+The leader stops after a rejection, a broken connection or too many replies without progress, or when its core no
+longer needs the transfer. The core retries a failed transfer immediately, so a failure is reported to the core only
+after an exponential backoff.
 """
 
 import asyncio
@@ -28,11 +28,12 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 
-#: Bytes of a snapshot file in one message.
+#: Maximum size of a chunk.
 CHUNK_BYTES = 256 << 10
-#: Answers of one transfer that may lead no further; the first question where to begin may be one.
+#: Maximum number of replies without progress in one transfer. The reply to the first, empty chunk can be one of
+#: them.
 SETBACKS_MAX = 4
-#: Pause after a transfer that failed; doubles with each one up to the upper bound.
+#: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05
 PAUSE_SECONDS_MAX = 5.0
 
@@ -53,26 +54,27 @@ class TransferNode(NodeView, Protocol):
 
 
 class TransferFailed(Exception):
-    """The follower did not get the snapshot; the text says why."""
+    """The follower did not receive the snapshot. The message gives the reason."""
 
 
 class SnapshotSending:
-    """Leader: the transfers under way."""
+    """The leader's side of snapshot transfers."""
 
     def __init__(self, node: TransferNode, storage: Storage, transport: Transport) -> None:
         self._node = node
         self._storage = storage
         self._transport = transport
-        #: To each follower the transfer that counts: an earlier one ends when it notices that it is not here.
+        #: The active transfer to each follower. A transfer stops when it finds that it was replaced here.
         self._under_way: dict[NodeId, InstallSnapshot] = {}
-        #: The last pause after a failure, and what was logged of it: each reason once until a transfer succeeds.
+        #: The last backoff and the last logged error for each follower. The same error is not logged twice in a
+        #: row.
         self._pause_seconds: dict[NodeId, float] = {}
         self._logged: dict[NodeId, str] = {}
-        #: Transfers that reached their end.
+        #: Number of completed transfers.
         self.sent = 0
 
     def begin(self, message: InstallSnapshot) -> Coroutine[None, None, None]:
-        """Take on a transfer to the follower that the core names; what is returned carries it out."""
+        """Makes `message` the active transfer to its follower. Returns the coroutine that performs the transfer."""
         self._under_way[message.to] = message
         return self._run(message)
 
@@ -97,7 +99,7 @@ class SnapshotSending:
             node.receive(reply)
 
     async def _stream(self, message: InstallSnapshot) -> InstallSnapshotReply | AppendEntriesReply | None:
-        """The follower's answer; None where the transfer is not wanted any more."""
+        """Sends the chunks. Returns the reply of the follower's core, or None if the transfer is no longer needed."""
         disk, core = self._node.disk, self._node.core
         reader = await disk.run_aside(self._storage.open_snapshot)
         if reader is None:
@@ -134,7 +136,7 @@ class SnapshotSending:
         await asyncio.sleep(pause)
 
     def _report(self, message: InstallSnapshot, *, delivered: bool) -> None:
-        """Tell the core, unless it has gone over to something else."""
+        """Reports the outcome to the core, unless the core no longer needs this transfer."""
         wanted = self._is_wanted(message)
         if self._under_way.get(message.to) is message:
             del self._under_way[message.to]
@@ -147,19 +149,19 @@ class SnapshotSending:
 
 
 class SnapshotReceiving:
-    """Follower: what a leader sends."""
+    """The follower's side of snapshot transfers."""
 
     def __init__(self, node: TransferNode, storage: Storage) -> None:
         self._node = node
         self._storage = storage
-        #: The snapshot that pieces came of last.
+        #: The InstallSnapshot of the last chunk.
         self._message: InstallSnapshot | None = None
-        #: Its size in bytes, where the disk has no room for it; else 0.
+        #: The size of that snapshot in bytes if the disk has no space for it; otherwise 0.
         self._no_room_bytes = 0
 
     @property
     def hindrance(self) -> str:
-        """Why this node lacks what a leader has begun to send; empty where it lacks nothing of it."""
+        """The reason why a snapshot from the leader is still incomplete, or "" if no snapshot is pending."""
         if self._message is None or not snapshotting.would_install(self._node.core, self._message):
             return ""
         if self._no_room_bytes:
@@ -170,10 +172,10 @@ class SnapshotReceiving:
         return "the leader's snapshot is being received"
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        """A piece of a leader's snapshot arrived. An empty piece asks where to begin.
+        """Handles a chunk from the leader. An empty chunk asks for the offset at which to start.
 
         Raises:
-            DiskClosed: this node takes nothing more.
+            DiskClosed: this node's disk queue has failed or is closed.
         """
         run_aside, storage = self._node.disk.run_aside, self._storage
         if not snapshotting.would_install(self._node.core, chunk.message):

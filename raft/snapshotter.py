@@ -1,14 +1,14 @@
-"""Snapshots of one replica: taken, sent to a follower, received and put into effect (paper 7, thesis 5).
+"""Takes, sends, receives and restores the snapshots of one replica (Raft paper, section 7; thesis 5).
 
-    take       the machine's copy is made in one go and encoded in slices on the event loop, so that heartbeats
-               pass between them; a thread writes the file; then the log behind it is dropped
-    send       the newest file goes to the follower in chunks, from where it left off (raft.snapshot_transfer)
-    receive    chunks go to a file beside; the last one hands the message to the core like any other
-    restore    once the log is reset to it, the machine is rebuilt on a thread while the node goes on answering
-               heartbeats; committed entries wait until that is done
-    load       the same at the start of a node, from its own snapshot (raft.loading)
+    take     The state machine is copied in one step. The copy is encoded in slices on the event loop, so that
+        heartbeats are not delayed. A thread writes the file, and then the log is compacted.
+    send     The newest file is sent to a follower in chunks, and can be resumed (`raft.snapshot_transfer`).
+    receive  Chunks go to a temporary file. After the last chunk, the core receives the InstallSnapshot.
+    restore  After the log is reset to the snapshot, a thread rebuilds the state machine. The node still replies to
+        heartbeats, but committed entries wait until the restore is done.
+    load     A restore from the node's own snapshot at startup (`raft.loading`).
 
-One of each at a time. What fails is given up and begins again at the next occasion.
+Only one operation of each kind runs at a time. A failed operation is abandoned and retried at the next opportunity.
 """
 
 import asyncio
@@ -31,23 +31,23 @@ from mufakat_server.raft.snapshot_transfer import SnapshotReceiving, SnapshotSen
 from mufakat_server.raft.storage import Storage, StorageError
 from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
-#: Chunks encoded and not written yet.
+#: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: A snapshot of so many bytes takes as long as one unit of the applier's work, or less. A large one is not taken
-#: again before as much work was done: else a busy node would do little besides.
+#: Snapshotting this many bytes takes at most as long as one work unit of the applier. The work threshold grows with
+#: the snapshot size, so that a busy node with a large state does not spend most of its time on snapshots.
 BYTES_PER_WORK = 128
-#: After a snapshot that could not be taken, the next try waits for this many further entries.
+#: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
 
 logger = get_logger("raft.snapshots")
 
 
 class _Ending(Enum):
-    """What the writing thread is told behind the last chunk."""
+    """The marker that the writer thread receives after the last chunk."""
 
-    #: The copy is encoded to its end.
+    #: All chunks were encoded.
     WHOLE = auto()
-    #: It was given up on the way.
+    #: The snapshot was aborted.
     ABANDONED = auto()
 
 
@@ -55,7 +55,7 @@ _Encoded = Queue[bytes | _Ending]
 
 
 class SnapshotAbandoned(StorageError):
-    """The snapshot being taken was given up; the log is as before."""
+    """The snapshot in progress was aborted. The log is unchanged."""
 
 
 class _Node(TransferNode, Protocol):
@@ -69,34 +69,34 @@ class _Node(TransferNode, Protocol):
 
 
 class Snapshotter:
-    """What `RaftNode` delegates to; all methods run on its event loop."""
+    """Manages the snapshots of a `RaftNode`. All public methods run on the node's event loop."""
 
     def __init__(self, node: _Node, storage: Storage, transport: Transport) -> None:
         self._node = node
         self._storage = storage
         self._sending = SnapshotSending(node, storage, transport)
         self._receiving = SnapshotReceiving(node, storage)
-        #: A snapshot is being taken.
+        #: True while a snapshot is being taken.
         self.taking = False
         self._not_before: Index = 0
-        #: The applier's work when the last copy was made, and the bytes of the last snapshot.
+        #: `Applier.work` at the last snapshot or restore, and the size of the last snapshot in bytes.
         self._work_before = self._bytes = 0
-        #: The log in memory begins earlier than it would without followers that are catching up.
+        #: True while the in-memory log retains extra entries for followers that are catching up.
         self.keeps_more = False
-        #: The snapshot that the machine is being rebuilt from; None while it is whole.
+        #: The snapshot that the state machine is being restored from, or None.
         self.restoring: SnapshotMeta | None = None
-        #: Of this node's own, from which it started.
+        #: This node's own snapshot, which it loaded at startup.
         self._own: SnapshotMeta | None = None
-        #: The share of it that the machine has read. Written by the thread that restores.
+        #: The fraction of the snapshot that the state machine has read. The restoring thread sets it.
         self._restored_share = 0.0
         self._is_stopping = False
         self._tasks: set[asyncio.Task[None]] = set()
-        #: Counted for the status page.
+        #: Counters for the status page.
         self.taken = self.installed = 0
 
     @property
     def sent(self) -> int:
-        """Snapshots that reached a follower."""
+        """Number of snapshots that were delivered to followers."""
         return self._sending.sent
 
     async def stop(self) -> None:
@@ -109,8 +109,10 @@ class Snapshotter:
     # Taking
 
     def copy(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
-        """The machine's state as of the last applied entry, and where in the log that is: a copy, to be drained in
-        slices while newer entries are applied. None while there is nothing that could be named so."""
+        """Copies the state machine as of the last applied entry. Returns the snapshot's metadata and its chunks.
+
+        The chunks may be consumed while newer entries are applied. Returns None if no snapshot is possible now.
+        """
         node = self._node
         index = node.applier.applied_index
         if self.restoring is not None or node.core.log.term_at(index) is None:
@@ -121,7 +123,7 @@ class Snapshotter:
         return meta, node.machine.snapshot()
 
     def maybe_take(self) -> bool:
-        """Begin a snapshot where the log behind the last one has grown beyond its bounds."""
+        """Starts a snapshot if the log since the last snapshot exceeds a threshold. Returns True if it started."""
         node = self._node
         index = node.applier.applied_index
         if self.taking or index < self._not_before or node.is_loading:
@@ -142,7 +144,7 @@ class Snapshotter:
     async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         node = self._node
         encoded: _Encoded = node.disk.threads.queue(ENCODED_MAX)
-        # On disk nothing is read again behind a snapshot: what followers need is sent from memory.
+        # The disk needs no entries for lagging followers, because they are served from the in-memory log.
         retain_from = self._retain_from(meta.index)
         writing = asyncio.ensure_future(
             node.disk.save_snapshot(meta, _drain(encoded), compact_index=retain_from - 1)
@@ -162,7 +164,7 @@ class Snapshotter:
                 _abandon(encoded)
         self.taken += 1
         if meta.index > node.core.log.snapshot.index:
-            # Else a leader's has come meanwhile, and the log begins behind that.
+            # Otherwise a newer snapshot from the leader was installed in the meantime.
             retain_from, needed_from = self._retain_from(meta.index), catching_up.needed_from(node.core)
             self.keeps_more = needed_from < retain_from
             node.core.snapshot_taken(meta, min(retain_from, needed_from))
@@ -176,14 +178,14 @@ class Snapshotter:
         self._bytes = size
 
     def _retain_from(self, index: Index) -> Index:
-        """Where the log may begin once a snapshot stands for everything up to `index`."""
+        """Returns the first index that the log must retain after a snapshot up to `index`."""
         config = self._node.config
         return self._node.core.log.first_within(
             index, entries_max=config.snapshot_retain_entries, bytes_max=config.snapshot_retain_bytes_max
         )
 
     def release_log(self) -> None:
-        """Forget what was kept for followers that have caught up by now, or are waited for no more."""
+        """Drops the extra entries retained for followers, once these have caught up or are no longer waited for."""
         core = self._node.core
         retain_from = self._retain_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
@@ -193,7 +195,7 @@ class Snapshotter:
     # Sending and receiving
 
     def send(self, message: InstallSnapshot) -> None:
-        """Stream the newest snapshot to the follower that the core names; the core is told how that ended."""
+        """Starts sending the newest snapshot to `message.to`. The outcome is reported to the core."""
         self._start(self._sending.begin(message), f"send a snapshot to {message.to}")
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
@@ -202,7 +204,7 @@ class Snapshotter:
 
     @property
     def hindrance(self) -> str:
-        """Why this node has not taken in all that a leader's snapshot brings; empty where it has."""
+        """The state of a snapshot that is being received or restored, or "" if there is no such snapshot."""
         if self.restoring is None:
             return self._receiving.hindrance
         whose = "this node's" if self.restoring is self._own else "the leader's"
@@ -211,12 +213,12 @@ class Snapshotter:
     # Restoring
 
     def load(self, snapshot: SnapshotMeta) -> None:
-        """At the start: build the machine from this snapshot of the node's own. Entries wait until that is done."""
+        """Restores the state machine from this node's own snapshot at startup."""
         self._own = snapshot
         self.restore(snapshot)
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """The log now begins at `snapshot`: rebuild the machine from its file. Entries wait until that is done."""
+        """Rebuilds the state machine from `snapshot`, the new start of the log. Committed entries wait until then."""
         again = self.restoring is not None
         self.restoring = snapshot
         self._node.proposals.on_snapshot_installed(snapshot.index)
@@ -245,7 +247,7 @@ class Snapshotter:
         self._node.machine.restore(self._observed(loaded[1], self._storage.snapshot_bytes))
 
     def _observed(self, chunks: Iterator[bytes], size: int) -> Iterator[bytes]:
-        """The same chunks, on the restoring thread. A node that stops does not wait for the rest of them."""
+        """Yields the chunks and records the progress, on the restoring thread. Aborts if the node is stopping."""
         read = 0
         for chunk in chunks:
             if self._is_stopping:
@@ -263,13 +265,13 @@ class Snapshotter:
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
-        # A disk queue that failed has told the node already.
+        # If the disk queue has failed, it has already reported the error to the node.
         if error is not None and not isinstance(error, DiskClosed):
             self._node.fail(error)
 
 
 async def _encode(chunks: Iterator[bytes], encoded: _Encoded, writing: asyncio.Future[None]) -> bool:
-    """Drain `chunks` into the writer's queue, a slice at a time. False where the writer gave up first."""
+    """Moves the chunks into the writer's queue, in time slices. Returns False if the writer stopped first."""
     whole: Iterator[bytes | _Ending] = chain(chunks, (_Ending.WHOLE,))
     async for chunk in in_slices(whole):
         while encoded.full() and not writing.done():  # noqa: ASYNC110 - the other end is a thread
@@ -281,7 +283,7 @@ async def _encode(chunks: Iterator[bytes], encoded: _Encoded, writing: asyncio.F
 
 
 def _abandon(encoded: _Encoded) -> None:
-    """Let the writer end without a snapshot: whatever waits to be written no longer matters."""
+    """Tells the writer to abort the snapshot. Discards queued chunks if the queue is full."""
     while True:
         try:
             encoded.put_nowait(_Ending.ABANDONED)
@@ -292,7 +294,7 @@ def _abandon(encoded: _Encoded) -> None:
 
 
 def _drain(encoded: _Encoded) -> Iterator[bytes]:
-    """The chunks, on the writing thread. A copy that was given up must not end like a whole one."""
+    """Yields the chunks on the writer thread. Raises if the snapshot was aborted, so no partial file is kept."""
     while (item := encoded.get()) is not _Ending.WHOLE:
         if item is _Ending.ABANDONED:
             raise SnapshotAbandoned("the snapshot was given up")

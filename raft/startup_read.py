@@ -1,7 +1,8 @@
-"""The linearizable read that a node completes after its start, before it is ready.
+"""Performs the linearizable read that a node must complete after its start, before it is ready.
 
-A node's own disk does not show what the group has committed. The commit index is not stored, and the group went on
-while the node was down. Until the read completes, the state machine may have an old log version and old settings.
+A node's own disk does not show what the group has committed. The commit index is not stored, and the group
+continued while the node was down. Until the read completes, the state machine may have an old log version and old
+settings.
 """
 
 import asyncio
@@ -37,7 +38,7 @@ class StartupRead:
         self._completed_ms: int | None = None
 
     def advance(self, now_ms: int) -> None:
-        """Start the read, or finish. Called after each turn until the node is current."""
+        """Starts the read, or checks whether it is done. Called after each turn until the node is current."""
         node = self._node
         if self._read is None and node.core.state.leader != NOBODY:
             self._read = asyncio.get_running_loop().create_future()
@@ -50,7 +51,7 @@ class StartupRead:
             return
         if self._completed_ms is None:
             self._completed_ms = now_ms
-        # A new group raises its log version in its first moments. Until then it would refuse newer commands.
+        # A new group raises its log version right after it starts. Until then it would reject newer commands.
         if node.versions.is_about_to_rise() and now_ms < self._completed_ms + RAISE_WAIT_MS_MAX:
             return
         node.is_current = True

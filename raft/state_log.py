@@ -1,8 +1,8 @@
-"""What a replica writes to the log of its own accord: who leads its group, and whether its disk has room.
+"""Logs changes of a replica's state: the current leader, and whether the disk is full.
 
-The rule of the file: what was told is compared every now and then with what is so, and only a difference is a line.
-A network or a disk that flaps cannot fill a log: between two lines of one kind there is a pause, after which what is
-so then is told, with the number of changes in between.
+The current state is periodically compared with the last logged state, and only a difference is logged. Messages of
+one kind are rate-limited, so a flapping network or disk cannot flood the log. The next message reports the state at
+that time, and a message about the leader also reports the number of changes that were skipped.
 """
 
 
@@ -13,13 +13,13 @@ from mufakat_server.raft.core.types import NOBODY, NodeId, Term
 from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.status import why_no_leader
 
-#: Between two lines about the leader; an election takes about as long.
+#: Minimum interval between messages about the leader. An election takes about this long.
 LEADER_PAUSE_MS = 1_000
-#: Between two lines that the disk is full. That it has room again is told at once.
+#: Minimum interval between "disk is full" messages. The recovery is logged immediately.
 FULL_PAUSE_MS = int(SPARSE_SECONDS * 1000)
-#: It looks no more often than this: a turn that is asked costs more than a line that comes a little later.
+#: Minimum interval between checks. A check in every turn would cost more than a slightly late message is worth.
 LOOK_MS = 20
-#: A group is without a leader for longer than it should be once as many elections could have failed in a row.
+#: A warning is logged if the group has no leader for this many election timeouts.
 ELECTIONS_MAX = 4
 
 logger = get_logger("raft.node")
@@ -35,26 +35,26 @@ class _Node(NodeView, Protocol):
 
 
 class StateLog:
-    """Lines about one replica."""
+    """Logs the state changes of one replica."""
 
     def __init__(self, node: _Node) -> None:
         self._node = node
-        #: When to call `observe` next, at a turn's end.
+        #: The earliest time for the next call of `observe`.
         self.due_ms = node.now_ms()
         self._leaderless_ms_max = ELECTIONS_MAX * node.core.config.election_timeout_max_ms
-        #: Who was told to lead, and in which term; None where it was told last that nobody does.
+        #: The last logged leader and term, or None if the last message reported that there is no leader.
         self._told: tuple[NodeId, Term] | None = (NOBODY, 0)
-        #: `leader_changes` of the core when that was told.
+        #: The core's `leader_changes` at the time of that message.
         self._changes_told = 0
         self._leader_due_ms = node.now_ms()
-        #: Since when this replica has known no leader; None while it knows one.
+        #: The time since which this replica has known no leader, or None while it knows a leader.
         self._leaderless_since_ms: int | None = None
         self._full_told = False
         self._full_since_ms = 0
         self._full_due_ms = node.now_ms()
 
     def observe(self, now_ms: int) -> None:
-        """A turn has ended, `due_ms` or later."""
+        """Logs the changes since the last call. Called at the end of a turn, at `due_ms` or later."""
         self.due_ms = now_ms + LOOK_MS
         state = self._node.core.state
         if state.leader == NOBODY:
@@ -81,7 +81,7 @@ class StateLog:
             self._leaderless_since_ms = now_ms
         leaderless_ms = now_ms - self._leaderless_since_ms
         node = self._node
-        # A node that was removed hears of no leader, and should not.
+        # It is normal for a removed node to have no leader.
         if self._told is None or leaderless_ms < self._leaderless_ms_max or not node.is_member:
             return
         self._told = None

@@ -1,9 +1,11 @@
-"""The protocol that a service's machine implements, and what `apply` may know.
+"""Defines the interface of a replicated state machine, and the context that `apply` receives.
 
-`apply` is a pure function of the log: it never reads a clock, a random number, the environment or the order of
-a set. Time is the entry's cluster time. What it wants told to the clients of *this* node (a waiter was
-granted, a queue has a message) it appends to `context.events`; every node of the group applies every entry, so
-the node that a client waits at hears of it without a message.
+`apply` must be a pure function of the log. It must not depend on a clock, randomness, the environment or the
+iteration order of a set. The only time is the entry's cluster time.
+
+To notify clients, for example that a lock was granted or a queue has a message, `apply` appends to
+`context.events`. Every node applies every entry, so the node at which a client waits sees the event without a
+network message.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,57 +15,63 @@ from msgspec import Struct
 
 from mufakat_server.raft.core.types import Index
 
-#: The version of the log (`raft.versions`) that every node knows, also one that says nothing: that of a group which
-#: nobody ever raised.
+#: The log version (`raft.versions`) of a group that was never upgraded. A node that reports no version supports it.
 FIRST_VERSION = 1
-#: That of a group which `fc3f489` began and nobody has raised yet. Its nodes know no other.
+#: The log version of a group that release `fc3f489` created, until it is upgraded. That release supports no other.
 VERSION_0 = 0
 
 
 class ApplyContext(Struct):
-    """What an entry brings along besides its bytes."""
+    """The metadata of the entry that is being applied, and the side outputs of applying it."""
 
-    #: Position of the entry in the log; a machine uses it as a version or a fencing token.
+    #: The entry's log index. State machines use it as a version or a fencing token.
     index: Index
-    #: Cluster time of the entry, milliseconds; never falls from one entry to the next.
+    #: The entry's cluster time in milliseconds. It never decreases from one entry to the next.
     time_ms: int
     #: `(topic, body)` pairs for this node's listeners, in order. Replicated state must not depend on them.
     events: list[tuple[str, Any]] = []
-    #: `(waiter, answer)`: what became of requests that were answered "waiting", or that what they were granted was
-    #: taken back. For what stands around the machine and keeps answers.
+    #: `(waiter, result)` pairs: the final result of a request that first got the result "waiting", or the
+    #: cancellation of its grant. The wrapper that stores responses for idempotency keys reads them.
     decided: list[tuple[str, Any]] = []
-    #: Version of the group's log at this entry: what an entry does may depend on it, as it does for every replica.
+    #: The group's log version at this entry. It is the same on every replica, so `apply` may depend on it.
     version: int = FIRST_VERSION
-    #: Which of the commands is carried out that share the entry, from 0 on. Time has come with the first.
+    #: The position of the current command within a shared entry, from 0. Time advances only with the first command.
     part: int = 0
-    #: What the entry cost besides one and its events, in things of about that cost; see `spend`.
+    #: Work units that `spend` has added. The entry itself and each event are counted separately, as one unit each.
     work: int = 0
-    #: What the entry has done of work that later entries can go on with, as its machine counts it. Unlike `work` it
-    #: decides what is left to them, so replicated state depends on it.
+    #: Steps of resumable work that this entry has done, as counted by the state machine. Unlike `work`, this count
+    #: decides how much is left for later entries, so replicated state depends on it.
     steps: int = 0
 
     def spend(self, things: int) -> None:
-        """So many things were handled that no event tells of. A node's turn ends once it has done so much
-        (`raft.driver.TURN_WORK_MAX`); replicated state must not depend on it."""
+        """Records work units for items that produced no event.
+
+        The total limits the length of a turn (`raft.driver.TURN_WORK_MAX`). Replicated state must not depend on it.
+        """
         self.work += things
 
 
 class StateMachine(Protocol):
-    """What a group replicates."""
+    """The replicated state of a Raft group."""
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
-        """Carry out one committed command and return its answer. Things that fell due by `context.time_ms`
-        happen first. Raises only for a command that no version of this code ever wrote: the node then stops."""
+        """Executes a committed command and returns its result. Deadlines up to `context.time_ms` are handled first.
+
+        Raises only for a command that no release of this code can have written. The node then stops.
+        """
 
     def advance(self, context: ApplyContext) -> None:
-        """Let cluster time reach `context.time_ms`: expire and deliver what fell due."""
+        """Advances cluster time to `context.time_ms`, and handles the expirations and deliveries that are due."""
 
     def next_due_ms(self) -> int | None:
-        """Cluster time at which `advance` will next have something to do; None where nothing is pending."""
+        """Returns the cluster time at which `advance` next has work to do, or None if nothing is scheduled."""
 
     def snapshot(self) -> Iterator[bytes]:
-        """A point-in-time copy, made before this returns; the iterator then encodes it in slices of at most
-        a few milliseconds and may be drained while newer entries are applied."""
+        """Copies the state before it returns. The iterator encodes the copy in slices of at most a few
+        milliseconds.
+
+        The iterator may be consumed while newer entries are applied.
+        """
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the whole state by what `snapshot` produced."""
+        """Replaces the whole state with the output of `snapshot`."""

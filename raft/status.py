@@ -17,7 +17,7 @@ from mufakat_server.raft.proposals import Proposals
 from mufakat_server.raft.read_index import ReadIndexClient
 from mufakat_server.raft.snapshotter import Snapshotter
 
-#: A node that lacks more than this of the entries that it knows the leader to have committed is not ready to serve.
+#: A node is not ready if it has more unapplied entries than this, among those that it knows to be committed.
 READY_LAG_MAX = 1000
 
 
@@ -44,15 +44,15 @@ class _Node(NodeView, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """A moment of one replica."""
+    """The status of one replica at a point in time."""
 
     group: str
     core: CoreStatus
     applied_index: Index
     cluster_time_ms: int
-    #: Empty where the node can serve; otherwise why it cannot.
+    #: The reason why the node cannot serve, or "" if it is ready.
     not_ready_reason: str
-    #: Peers that a connection stands to.
+    #: The peers to which this node has an open connection.
     connected: tuple[NodeId, ...]
     proposals: int
     reads: int
@@ -60,26 +60,25 @@ class NodeStatus:
     uptime_ms: int
     log_bytes: int
     snapshot_index: Index
-    #: Where members are reached, as `(id, host:port)`, as far as the configuration knows.
+    #: The members' addresses from the configuration, as `(id, host:port)`.
     addresses: tuple[tuple[NodeId, str], ...] = ()
-    #: Which life of the group the data is of; empty while that is not known.
+    #: The group identity (`raft.group_identity`), or "" while it is unknown.
     life: str = ""
-    #: What the log, and the commands under way, take in memory.
+    #: Memory use of the log and of the pending commands.
     log_memory_bytes: int = 0
     proposals_bytes: int = 0
-    #: What this node is in its group, by the configuration that it uses: "voter", "learner" or "none".
+    #: This node's membership in its latest configuration: "voter", "learner" or "none".
     membership: str = "voter"
-    #: Entries that it knows to be committed and has not applied yet.
+    #: Number of entries that are known to be committed but are not applied here yet.
     lag: int = 0
-    #: The disk has no room, and writes wait for some.
+    #: True while writes wait for free disk space.
     disk_full: bool = False
-    #: For how long it may still answer reads from what it holds, by its read lease; 0: not now. None where the group
-    #: has no read leases.
+    #: Remaining time of the read lease, or 0 if the lease is not valid. None if the group has no read leases.
     read_lease_ms: int | None = None
-    #: Snapshots that reached a member whole, and those of a leader that this node took over.
+    #: Number of snapshots that were delivered to followers, and that were installed from a leader.
     snapshots_sent: int = 0
     snapshots_received: int = 0
-    #: At the leader: how many entries of its log each peer is not known to hold, as `(id, entries)`. Empty elsewhere.
+    #: Leader only: the number of entries by which each peer's match index lags, as `(id, entries)`.
     replication_lags: tuple[tuple[NodeId, int], ...] = ()
 
     @property
@@ -120,7 +119,7 @@ class NodeStatus:
 
 def _membership(node: _Node, core: CoreStatus) -> str:
     if not node.admitted:
-        # Its settings may name it, but its disk is empty and the group has not taken it in.
+        # The settings may list the node as a voter, but its disk is empty and the group has not admitted it.
         return "none"
     if node.id in core.voters:
         return "voter"
@@ -153,8 +152,8 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
         return "this node is a learner still; it votes, and serves, once it has caught up"
     if node.id not in core.voters:
         return "this node is no member of the group"
-    # What this node has applied may be older than its disk, and tells of the one who had its id before. This holds
-    # over a restart, too, after which nobody has to take it in.
+    # Until the entry that binds this disk is applied, the applied state may describe the previous node with this
+    # id. The check also works after a restart, when the node has data and needs no admission.
     applied = node.core.configurations.at(node.applier.applied_index)
     if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
         return "what the group had when it came to know this node's disk is not applied here yet"
@@ -162,7 +161,7 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
 
 
 def why_no_leader(node: NodeView) -> RaftError:
-    """What a client is told whose request found no leader in time."""
+    """Returns the error for a request that found no leader in time."""
     voters = node.core.configuration.voters
     reachable = len(set(voters) & {node.id, *node.connected_peers()})
     if reachable <= len(voters) // 2:

@@ -1,14 +1,17 @@
-"""Which kinds of entries the members of a group know, so that none is proposed that one of them could not carry out.
+"""Tracks the log version of a group, so that no entry is proposed that a member could not apply.
 
-What a node knows is one whole number, the *version of the log*; what stands behind it only the service's code knows.
-A group's version is in its replicated state and only ever rises: an entry raises it, and what is new waits for that.
+The log version is an integer that stands for a set of entry kinds. Only the services know what each version
+contains. A group's version is part of its replicated state and never decreases. An entry raises it, and new kinds
+of commands are available only after that entry:
 
-    every member says that it knows 2 ──the leader's entry──> on its way ──applied──> in force: 2
-      │ ^── one that is not connected, or knows less, keeps the version where it is
-      └──from the entry on──> who knows less is not taken in, nor made a voter
+    all members report support for 2 ──the leader appends an entry──> pending ──applied──> version 2 is in force
 
-The rule of the file: whether all members know a version, and the entry that raises to it, are one step of the leader,
-and so are whether a node knows enough, and the configuration that takes it in. In between the other could happen.
+A member that is disconnected or supports less keeps the version from rising. Once the entry is appended, a node
+that supports less is neither admitted nor promoted to voter.
+
+The leader checks the members' versions and appends the entry in one step, without an await. Likewise, it checks a
+new node's version and appends the configuration in one step. Otherwise, either change could invalidate the other's
+check.
 """
 
 from collections.abc import Callable
@@ -20,24 +23,25 @@ from mufakat_server.raft.state_machine import FIRST_VERSION
 
 
 class Versions:
-    """What a `RaftNode` does about its group's version. The wiring sets the first three."""
+    """Manages the log version for a `RaftNode`. The application sets the public attributes."""
 
     def __init__(self, node: NodeView) -> None:
         self._node = node
-        #: What this node knows.
+        #: The highest version that this node supports.
         self.known = FIRST_VERSION
         #: The version that the group's log began with.
         self.begins = FIRST_VERSION
-        #: The version that this node's machine has applied.
+        #: Returns the version that this node's state machine has applied.
         self.in_force: Callable[[], int] = lambda: FIRST_VERSION
-        #: What the process says that runs now as this member, on the disk that the group knows; None where none is
-        #: connected. A member that is away may come back with less than it knew before.
+        #: Returns the version that a connected member reports, if it runs on the data directory that the group
+        #: knows. Otherwise returns None, because a disconnected member may come back with an older release.
         self.said: Callable[[NodeId], int | None] = lambda member: None
-        #: The version that this node proposed last, and the term in which it did.
+        #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)
 
     def to_raise(self) -> int | None:
-        """Leader: the version that every member knows, where that is more than is in force or on its way."""
+        """Leader only: returns the version that all members support, if it is above the current and pending
+        version."""
         if self._node.core.state.role is not Role.LEADER:
             return None
         lowest = self._known_to_all()
@@ -47,7 +51,7 @@ class Versions:
             return None
 
     def is_about_to_rise(self) -> bool:
-        """Whether all members are connected to this node and know a higher version than the one in force."""
+        """Returns True if all members are connected to this node and support a version above the current version."""
         return self._known_to_all() > max(self.in_force(), FIRST_VERSION)
 
     def _known_to_all(self) -> int:
@@ -56,13 +60,13 @@ class Versions:
         return min((FIRST_VERSION if version is None else version for version in said), default=FIRST_VERSION)
 
     def raise_to(self, version: int, command: bytes) -> Index:
-        """Leader: append the entry that raises the group to what `to_raise` gave, with no await in between.
+        """Leader only: appends the entry that raises the version. Call it right after `to_raise`, without an await.
 
         Raises:
             NotLeading, TransferInProgress, TooMuchUncommitted, FollowerBehind: nothing was appended.
         """
         node = self._node
-        # Not as a client's command: another leader might append it, among members that it has taken in meanwhile.
+        # Bypass `RaftNode.propose`. It could forward the command to a new leader that has admitted other members.
         assert version == self.to_raise(), "the version that every member knows now"
         index = node.core.propose([command], node.now_ms())
         self._proposed = (node.core.state.term, version)
@@ -70,12 +74,14 @@ class Versions:
         return index
 
     def check(self, member: NodeId, known: int | None = None) -> None:
-        """Leader: `member`, which says that it knows this version, may be taken in. None: as far as it has said
-        anything.
+        """Leader only: checks that `member`, which supports version `known`, may be admitted.
+
+        If `known` is None, uses the version that the member reports on its connection. Passes if there is no
+        report.
 
         Raises:
-            ConfigurationRefused: it knows less than the group needs; the text says which version it must know.
-            ConfigurationBusy: what the group needs is not known yet.
+            ConfigurationRefused: the member's version is too low. The message gives the required version.
+            ConfigurationBusy: the required version is not known yet.
         """
         known = self.said(member) if known is None else known
         needed = self._needed()
@@ -86,7 +92,8 @@ class Versions:
             )
 
     def held_back(self) -> frozenset[NodeId]:
-        """Leader: the learners that may not vote yet: they have not said that they know what the group needs."""
+        """Leader only: returns the learners that must not be promoted, because they do not report the needed
+        version."""
         core = self._node.core
         if core.state.role is not Role.LEADER:
             return frozenset()
@@ -98,10 +105,10 @@ class Versions:
         return frozenset(each for each in learners if (self.said(each) or FIRST_VERSION) < needed)
 
     def _needed(self) -> int:
-        """Leader: what a member must know, an entry that is on its way included.
+        """Leader only: returns the version that a member must support, including a pending raise.
 
         Raises:
-            ConfigurationBusy: this node has not applied all that former leaders left; one may have raised it.
+            ConfigurationBusy: entries of earlier terms are not all applied yet, and they may raise the version.
         """
         node = self._node
         if node.applier.applied_index < node.core.term_start_index:

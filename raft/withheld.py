@@ -1,8 +1,9 @@
-"""Answers that must wait although their entry is applied: what a service with leases asks of its driver.
+"""Connects the core's read leases with a service that withholds responses until stale cached copies are unusable.
 
-In a group with read leases (`raft.core.leases`) an answer is given only when no node can serve any more what the
-entry replaced. The service knows which nodes that may be; the core knows how far each has applied and when its
-lease ends; the driver brings the two together and lets the leader publish the outcome.
+In a group with read leases (`raft.core.leases`), the response to a write is withheld until no node can serve the
+old value. The service knows which nodes may have cached that value. The core knows how far each node has applied
+the log, and when its lease expires. The driver combines the two, and the leader publishes which responses are
+released.
 """
 
 from collections.abc import Callable
@@ -17,32 +18,36 @@ IsDone = Callable[[NodeId, Index], bool]
 
 
 class Withheld(Protocol):
-    """The leader's account of who must be waited for. Hears of entries by `RaftNode.subscribe`."""
+    """Tracks, on the leader, the nodes that each response waits for. Gets its input from `RaftNode.subscribe`."""
 
     def begin(self) -> None:
-        """This node begins to lead: what earlier leaders waited for is covered by the wait after an election."""
+        """Called when this node becomes the leader. The wait after an election covers the waits of earlier leaders.
+        """
 
     def end(self) -> None:
-        """This node leads no more."""
+        """Called when this node is no longer the leader."""
 
     def waiting(self, is_done: IsDone) -> tuple[tuple[Index, ...], frozenset[NodeId]]:
-        """The entries whose answers are held, and the nodes that they wait for. `is_done(node, index)` says whether
-        a node has applied the entry at `index` or can serve nothing older any more."""
+        """Returns the indexes of the entries whose responses are withheld, and the nodes that they wait for.
+
+        `is_done(node, index)` is True if the node has applied the entry at `index`, or can no longer serve older
+        data.
+        """
 
 
 class Publisher:
-    """What the driver does around its applies so that the service's account and the core's releases agree."""
+    """Keeps the service's `Withheld` tracker and the core's releases consistent. The driver calls it in each turn."""
 
     def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._is_done: IsDone = partial(leases.is_done, core)
-        #: First index of the leadership that an account is kept for; 0 where none is.
+        #: The first index of the term in which this node leads, or 0 if it is not the leader.
         self._led_from = 0
-        #: Everything up to here is published as released, and no node is waited for.
+        #: All entries up to this index are published as released, and wait for no node.
         self._settled_index: Index = 0
 
     def before_apply(self, withheld: Withheld) -> None:
-        """A leadership that began or ended since the last apply begins or ends the account."""
+        """Starts or ends the tracking if this node has gained or lost leadership since the last call."""
         leads_from = self._core.term_start_index if self._core.state.role is Role.LEADER else 0
         if leads_from == self._led_from:
             return
@@ -53,7 +58,7 @@ class Publisher:
             withheld.end()
 
     def after_apply(self, withheld: Withheld) -> None:
-        """Leader: publish what is released by now. Leases also end by time, so this is called in every turn."""
+        """Leader only: publishes the released entries. Called in every turn, because leases also expire with time."""
         applied_index = self._core.applied_index
         if not self._led_from or applied_index == self._settled_index:
             return

@@ -1,4 +1,4 @@
-"""Long work on the event loop, a slice at a time, so that heartbeats and clients pass between the slices."""
+"""Splits long work on the event loop into slices, so that heartbeats and client requests are not delayed."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
@@ -8,15 +8,14 @@ from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX
 
 Item = TypeVar("Item")
 
-#: How long the event loop works before it lets others run, and how long it rests then: half of its time is left
-#: to clients, and a loop that sleeps now and then is woken sooner on a busy machine than one that never does.
+#: The length of a slice, and of the pause after it. Clients get half of the loop's time. On a busy host, a process
+#: that sleeps regularly is also scheduled sooner than a process that never sleeps.
 SLICE_SECONDS = 0.002
 PAUSE_SECONDS = 0.002
 
 
 async def in_slices(items: Iterable[Item]) -> AsyncIterator[Item]:
-    """The same items; after each `SLICE_SECONDS` of making them the loop is given away for a moment. Time that the
-    consumer spends waiting counts as given away only if it sleeps itself."""
+    """Yields the items, and sleeps after every `SLICE_SECONDS`. The consumer's time counts towards the slice."""
     loop = asyncio.get_running_loop()
     until = loop.time() + SLICE_SECONDS
     for item in items:
@@ -27,7 +26,7 @@ async def in_slices(items: Iterable[Item]) -> AsyncIterator[Item]:
 
 
 async def in_turns(items: Iterable[Item]) -> AsyncIterator[Item]:
-    """The same items, a few in each turn of the loop: for what wakes or cancels a task for each of them."""
+    """Yields a few items in each event loop iteration. Use it when each item wakes or cancels a task."""
     for count, item in enumerate(items, 1):
         yield item
         if not count % WOKEN_PER_TURN_MAX:

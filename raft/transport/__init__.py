@@ -1,1 +1,1 @@
-"""How messages travel between the nodes of a group."""
+"""Transports messages between the nodes of a Raft group."""

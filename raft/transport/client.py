@@ -1,18 +1,19 @@
-"""The way to one peer: a persistent stream for most messages, POSTs for those that must not queue behind it.
+"""Sends messages to one peer: most over a persistent stream, and by POST those that must not queue behind the
+stream.
 
-    stream    one WebSocket that this node opens to the peer's listener; carries this node's messages to it, of
-              all groups, many to a frame: what a turn sends leaves at its end (`flush`), unless the stream is full.
-              The answers come on the stream that the peer opens.
-    POST      votes always; heartbeats while the stream is down or backed up. The reply is the response. What asks
-              about entries that are on their way must not overtake them: the peer would refuse it, and be sent all
-              of them again.
+    stream  A WebSocket that this node opens to the peer's listener. It carries this node's messages for all groups,
+        many in each frame. Queued messages are written at the end of a turn of the driver (`flush`), unless the
+        stream is full. Replies arrive on the stream that the peer opens.
+    POST    Used for all vote requests, and for heartbeats while the stream is down or backed up. The HTTP response
+        contains the reply. A heartbeat must not overtake the entries that its `prev_log_index` refers to: the peer
+        would reject it, and the leader would send all those entries again.
 
-What needs an answer is sent only while the peer's own stream to this node stands: an answer that could not come would
-leave a request's outcome unknown.
+`Forward` and `ReadIndex` are sent only while the peer's stream to this node is open. Otherwise the reply could not
+arrive, and the outcome of the request would be unknown.
 
-A message that cannot leave now is dropped, as the protocol allows, and the sender is told. When the stream breaks
-or falls silent (`raft.transport.stream`), or a connection is refused, the groups hear `peer_lost` at once: it is how
-a dead leader is noticed.
+A message that cannot be sent now is dropped, which Raft allows, and `send` returns False. If the stream breaks or
+times out (`raft.transport.stream`), or a connection is refused, `peer_lost` is called on each group immediately.
+This is how a dead leader is detected quickly.
 """
 
 import asyncio
@@ -60,37 +61,37 @@ from mufakat_server.raft.transport.identity import CLUSTER_HEADER, said_frame, s
 from mufakat_server.raft.transport.send_queue import LANE_MAX, Waiting
 from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS, TEXT, Stream
 
-#: Bytes that wait for the stream, or that it has taken and not sent yet, above which heartbeats go by POST.
+#: The stream counts as backed up when more bytes than this are queued or buffered for it.
 BACKLOG_BYTES_MAX = 256 << 10
-#: What the kernel takes of the stream before it can send it. By itself it takes megabytes: on a slow line they hold
-#: up all that comes later, and nobody sees them here.
+#: Limit on the unsent bytes in the kernel's socket buffer. By default the kernel accepts megabytes. On a slow link
+#: they delay all later messages, and this module cannot see that backlog.
 KERNEL_BYTES_MAX = 64 << 10
-#: Calls by POST under way to one peer.
+#: Maximum number of concurrent POST requests to one peer.
 POSTS_MAX = 16
-#: Of these, heartbeats of one group. On a slow line more of them would take the room of the entries.
+#: Maximum number of heartbeats of one group among them. On a slow link, more would take bandwidth from the entries.
 HEARTBEATS_MAX = 4
 POST_TIMEOUT_S = 1.0
 CONNECT_TIMEOUT_S = 1.0
-#: For one piece of a snapshot; the last one's answer waits for the follower's disk.
+#: Timeout for one snapshot chunk. The reply to the last chunk waits for the follower's disk.
 CHUNK_TIMEOUT_S = 30.0
-#: Pause before the stream is opened again after a failure; doubles up to the upper bound.
+#: Backoff before reconnecting the stream. It doubles with each failure, up to the maximum.
 RECONNECT_MIN_S = 0.02
 RECONNECT_MAX_S = 0.5
-#: Requests on the stream whose answer time is being taken.
+#: Maximum number of requests on the stream whose latency is being measured.
 TIMED_MAX = 1024
 
-#: Messages whose sender waits for an answer on the peer's stream.
+#: Messages whose sender waits for a reply on the peer's stream.
 _NEED_ANSWERS = (Forward, ReadIndex)
 
 Answer = TypeVar("Answer")
 
 logger = get_logger("raft.transport")
-#: For what a peer can cause as often as it likes.
+#: Rate-limited log for events that a peer can trigger at any rate.
 sparse_log = SparseLog(logger)
 
 
 class _Opened(aiohttp.ClientWebSocketResponse):
-    """A WebSocket that aiohttp has opened, for a `Stream` to take over."""
+    """An aiohttp WebSocket that exposes its transport, so that a `Stream` can take over the connection."""
 
     def __init__(self, reader: Any, writer: Any, *others: Any, **options: Any) -> None:
         super().__init__(reader, writer, *others, **options)
@@ -98,17 +99,17 @@ class _Opened(aiohttp.ClientWebSocketResponse):
 
 
 class PeerLink:
-    """This node's connection to one peer, shared by its groups.
+    """This node's connection to one peer, shared by all groups.
 
     Args:
-        url: of the peer's listener, such as `http://127.0.0.1:18001`.
-        tls: how the nodes speak TLS; None: they do not.
-        headers: what this node says of itself with every request (`raft.transport.identity`).
-        lives: which life of its group each group's data is of, as of now.
-        cluster: which cluster this node is of.
-        is_trusted: whether `(group, peer, headers of the answer)` is whom the group knows under that id: what a disk
-            that was replaced answers must not count.
-        silence_ms: for so long nothing may be acknowledged before the stream counts as broken.
+        url: the URL of the peer's listener, such as `http://127.0.0.1:18001`.
+        tls: the TLS settings, or None for plain connections.
+        headers: the headers that identify this node in every request (`raft.transport.identity`).
+        lives: returns the current group identity of each of this node's groups.
+        cluster: this node's cluster id.
+        is_trusted: takes `(group, peer, response headers)`, and returns True if the peer has the data directory
+            that the group knows for its id. Replies from a replaced disk must not count.
+        silence_ms: the stream counts as broken if sent data is not acknowledged for this long.
     """
 
     def __init__(
@@ -135,24 +136,24 @@ class PeerLink:
         self._receivers = receivers
         self._is_trusted = is_trusted
         self._observers = observers
-        #: Messages that wait for the stream.
+        #: The messages that are queued for the stream.
         self.waiting = Waiting()
         self._stream: Stream | None = None
-        #: What this node has said of itself on the stream last.
+        #: The last identity frame that this node sent on the stream.
         self._said = ""
-        #: The cluster that it has said there, once nothing else that it says can change any more.
+        #: The cluster id in that frame, once all group identities are final; otherwise None.
         self._said_for_good: str | None = None
-        #: Streams that the peer has open to this node: the way of its answers.
+        #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0
-        #: Whether the peer reads the cluster time in an AppendEntries: `fc3f489` does not.
+        #: True if the peer can read the cluster time in an AppendEntries. Release `fc3f489` cannot.
         self.is_told_time = False
-        #: Set where another try to connect is worth while at once.
+        #: Set to end the reconnect backoff early.
         self._retry = asyncio.Event()
         self._session: aiohttp.ClientSession | None = None
         self._task: asyncio.Task[None] | None = None
-        #: Calls by POST under way, with their group and operation.
+        #: The POST requests in progress, with their group and operation.
         self._posts: dict[asyncio.Task[None], tuple[str, str]] = {}
-        #: When each left, and whether it is a heartbeat.
+        #: The AppendEntries that wait for a reply: (group, sequence) -> (send time, is a heartbeat).
         self._timed: OrderedDict[tuple[str, int], tuple[float, bool]] = OrderedDict()
 
     @property
@@ -160,19 +161,20 @@ class PeerLink:
         return self._stream is not None
 
     def start(self, on_failure: Callable[[BaseException], None]) -> None:
-        """Open the stream and keep it open. A bug in the task that does so reaches `on_failure`."""
+        """Opens the stream and keeps it open. An unexpected error of the background task is passed to `on_failure`.
+        """
         self._session = aiohttp.ClientSession(
             headers=self._headers,
             timeout=aiohttp.ClientTimeout(total=POST_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
             ws_response_class=_Opened,
-            # A peer that has moved is at another address under the same name.
+            # No DNS cache, because a peer can move to another IP address under the same name.
             connector=aiohttp.TCPConnector(socket_factory=self._new_socket, ttl_dns_cache=0),
         )
         self._task = asyncio.create_task(self._keep_connected(), name=f"stream to {self.peer}")
         self._task.add_done_callback(lambda task: self._on_task_done(task, on_failure))
 
     def _new_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
-        """Whoever waits for an answer hears of it when the peer has lost power meanwhile."""
+        """Creates a socket with TCP keepalive, so that a pending request fails if the peer loses power."""
         made = socket.socket(*address[:3])
         probe_when_quiet(made, self._silence_ms)
         return made
@@ -186,8 +188,7 @@ class PeerLink:
             await self._session.close()
 
     def send(self, group: str, message: PeerMessage) -> bool:
-        """Send by whichever way suits the message; False where it certainly does not leave. On the stream it leaves
-        with the next `flush`."""
+        """Sends a message by POST, or queues it for the next `flush`. Returns False if the message was dropped."""
         if isinstance(message, RequestVote):
             return self._start_post(group, "request_vote", message)
         if isinstance(message, AppendEntries) and not self.is_told_time:
@@ -217,7 +218,7 @@ class PeerLink:
         return True
 
     def flush(self) -> None:
-        """Write what waits to the stream, as far as it takes it. Once it has room again, the rest follows."""
+        """Writes queued messages until the stream is full. Called again when the stream has capacity."""
         stream, waiting = self._stream, self.waiting
         while waiting.size and stream is not None and not stream.is_full:
             if self._said_for_good != self._cluster.id:
@@ -231,27 +232,27 @@ class PeerLink:
             stream.write(BINARY, frame)
 
     def _say(self, stream: Stream) -> None:
-        """Tell the peer what this node says of itself, where it has changed."""
+        """Sends this node's group identities and cluster id to the peer, if they have changed."""
         lives, cluster = self._lives(), self._cluster.id
         now = said_frame(lives, cluster)
         if now != self._said:
             self._said = now
             stream.write(TEXT, now.encode())
-        # A life that is known never changes.
+        # A known group identity never changes.
         self._said_for_good = cluster if all(map(is_life, lives.values())) else None
 
     def on_peer_streams(self, count: int) -> None:
-        """The peer opened a stream to this node, or one of its streams ended; `count` are left."""
+        """Records that the number of streams from the peer to this node has changed to `count`."""
         lost = self._peer_streams and not count
         if count > self._peer_streams:
-            # It runs: no need to wait any longer before the next try to reach it.
+            # The peer is running, so reconnect now.
             self._retry.set()
         self._peer_streams = count
         if lost:
             self._tell_lost()
 
     def on_reply(self, group: str, message: AppendEntriesReply) -> None:
-        """This peer's reply arrived on its stream: take the time of the request."""
+        """Measures the latency of the request whose reply arrived on the peer's stream."""
         timed = self._timed.pop((group, message.sequence), None)
         if timed is not None:
             began, is_heartbeat = timed
@@ -311,10 +312,10 @@ class PeerLink:
         self._receivers[group].receive(reply)
 
     async def send_chunk(self, group: str, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        """Send a piece of a snapshot and return the peer's answer.
+        """Sends a snapshot chunk and returns the peer's reply.
 
         Raises:
-            ConnectionError, TimeoutError: there was none, or none that could be read.
+            ConnectionError, TimeoutError: no valid reply arrived.
         """
         started = time.perf_counter()
         body = await self._ask(group, "install_snapshot", encode_chunk(chunk), CHUNK_TIMEOUT_S)
@@ -323,19 +324,19 @@ class PeerLink:
         return answer
 
     async def change_members(self, group: str, change: MemberChange) -> MemberChangeReply:
-        """Put a change of members to the peer. Raises as `send_chunk`."""
+        """Sends a membership change to the peer. Raises the same errors as `send_chunk`."""
         timeout_s = CHANGE_SECONDS_MAX + POST_TIMEOUT_S
         body = await self._ask(group, "members", encode_change(change), timeout_s, is_trust_needed=False)
         return self._decoded(decode_change_reply, body)
 
     async def inquire(self, group: str, question: bytes) -> bytes:
-        """Put a service's question to the peer. Raises as `send_chunk`."""
+        """Sends a service's query to the peer. Raises the same errors as `send_chunk`."""
         return await self._ask(group, "inquiry", question, POST_TIMEOUT_S)
 
     async def _ask(
         self, group: str, operation: str, data: bytes, timeout_s: float, *, is_trust_needed: bool = True
     ) -> bytes:
-        """Post to the peer and return the answer's body. Raises as `send_chunk`."""
+        """Sends a POST request and returns the response body. Raises the same errors as `send_chunk`."""
         if self._session is None:
             raise ConnectionError("not started")
         url = f"{self._way.url}/raft/{group}/{operation}"
@@ -352,7 +353,7 @@ class PeerLink:
             raise ConnectionError(f"{self.peer}: {error!r}") from error
 
     def _decoded(self, decode_answer: Callable[[bytes], Answer], body: bytes) -> Answer:
-        """Raises ConnectionError where the body cannot be read."""
+        """Decodes a response body. Raises ConnectionError if the body is malformed."""
         try:
             return decode_answer(body)
         except WireError as error:
@@ -362,7 +363,7 @@ class PeerLink:
         return self._is_trusted(group, self.peer, response.headers)
 
     def _is_of_other_cluster(self, headers: Mapping[str, str]) -> bool:
-        """Whether this answer, or refusal, comes from a node that is of another cluster."""
+        """Returns True, and logs a warning, if these response headers come from a node of another cluster."""
         said = headers.get(CLUSTER_HEADER, "")
         if not self._cluster.is_other(said):
             return False
@@ -391,7 +392,8 @@ class PeerLink:
                 if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
                     sparse_log.warning("no TLS with the peer", self.peer, peer=self.peer, error=str(error.os_error))
                 self._tell_lost()
-                # Who refuses has been reached; 400 is the answer of a port that wants TLS.
+                # An HTTP error proves that the peer was reached, except for 400, which a port that requires TLS
+                # returns.
                 is_reached = isinstance(error, aiohttp.WSServerHandshakeError) and error.status != 400
                 if not is_reached and self._way.maybe_change():
                     continue
@@ -407,7 +409,7 @@ class PeerLink:
             self._tell_lost()
 
     async def _use(self, opened: _Opened) -> None:
-        """Let messages leave on this stream until it breaks."""
+        """Sends messages on this stream until it breaks."""
         connection = opened.transport.get_extra_info("socket")
         break_on_silence(connection, self._silence_ms)
         if connection is not None:
@@ -427,12 +429,13 @@ class PeerLink:
             await opened.close()
 
     def _on_unexpected(self, kind: int, data: bytearray) -> bool:
-        """The peer sends nothing here."""
+        """Logs a message that arrived on the outgoing stream, where the peer should send nothing."""
         sparse_log.warning("unexpected data on the stream", self.peer, peer=self.peer)
         return True
 
     def _tell_lost(self) -> None:
-        """Messages may be lost. The groups send again what still matters, so what waits here would come twice."""
+        """Reports the lost peer to all groups. Drops the queued messages, because the groups resend what they need.
+        """
         self._drop_waiting()
         for receiver in self._receivers.values():
             receiver.peer_lost(self.peer)

@@ -1,11 +1,12 @@
-"""Messages as msgpack lists: `[tag, field, field, ...]`, as their classes say (`raft.core.messages`).
+"""Encodes peer messages as msgpack lists, `[tag, field, field, ...]`, in the field order of `raft.core.messages`.
 
-An entry is `[term, time_ms, kind, data]` there, and its index follows from `prev_log_index`. A snapshot's meta is one
-list with its configuration. A frame of the stream is `[[group, message], ...]`.
+An entry is `[term, time_ms, kind, data]`, and its index is derived from `prev_log_index`. A snapshot's metadata and
+configuration form one flat list. A frame of the stream is `[[group, message], ...]`:
 
-The rule of the file: nothing from the network is trusted to have the right shape. msgspec checks the types of all
-fields while it reads, and whatever does not fit is a `WireError`. Fields that an earlier version did not know stand
-at the end and have a default.
+    [["lock", [10, "node2", "node1", 7, [b"..."]]]]    a `Forward` (tag 10) from node2 to node1, batch 7
+
+Data from the network is never trusted. msgspec checks the type of every field, and any mismatch raises `WireError`.
+Fields that an earlier release did not have come last and have a default.
 """
 
 from collections import deque
@@ -46,7 +47,7 @@ from mufakat_server.raft.transport.limits import FRAME_BYTES_MAX, FRAME_MESSAGES
 
 
 class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):
-    """A `SnapshotMeta`: its own fields, then those of its configuration."""
+    """The wire format of a `SnapshotMeta`: its own fields, followed by the fields of its configuration."""
 
     index: Index
     term: Term
@@ -60,7 +61,7 @@ class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):
 
 
 def _shape(cls: type[PeerMessage], **forms: Any) -> Any:
-    """The class with these fields in another form."""
+    """Returns a copy of the struct class in which the given fields have different types."""
     described = [
         (field.name, forms.get(field.name, field.type), *([] if field.default is NODEFAULT else [field.default]))
         for field in fields(cls)
@@ -74,10 +75,10 @@ _InstallSnapshot: Any = _shape(InstallSnapshot, snapshot=_Snapshot)
 _ENTRIES_AT = AppendEntries.__struct_fields__.index("entries")
 _PREVIOUS_AT = AppendEntries.__struct_fields__.index("prev_log_index")
 _ENTRY_FIELDS = attrgetter("term", "time_ms", "kind", "data")
-#: Before the messages of a frame: that so many follow, as msgpack says it.
+#: The header of a frame: the msgpack marker "array 16", followed by the number of messages.
 _FRAME_HEAD, _LIST_OF = Layout(">BH"), 0xDC
 FRAME_HEAD_BYTES = _FRAME_HEAD.size
-#: Fields of an `JoinReply` of `fc3f489`, which says neither how far its log is committed nor how that began.
+#: Number of fields in a `JoinReply` of release `fc3f489`, which has neither `commit_index` nor `begins`.
 _VERSION_0_REPLY_FIELDS = 5
 
 _Message: Any = (
@@ -101,12 +102,12 @@ _read_chunk_reply = unpacker(_ChunkReply)
 
 
 def _written(message: PeerMessage) -> Any:
-    """What is packed for it."""
+    """Converts a message to the value that is packed."""
     if type(message) is AppendEntries:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
         if not message.time_ms:
-            # `fc3f489` does not know this field, which is the last.
+            # Release `fc3f489` does not know `time_ms`, which is the last field.
             del row[-1]
         return row
     if type(message) is InstallSnapshot:
@@ -124,14 +125,14 @@ def _snapshot_to_list(snapshot: SnapshotMeta) -> list[Any]:
         configuration.learners,
         configuration.addresses,
         configuration.incarnations,
-        # What is known only where all members read it.
+        # Omit the newer fields unless they are set. They are set only if all members can read them.
         *([configuration.life] if configuration.needs_later_version else []),
         *([configuration.lease_ms] if configuration.lease_ms else []),
     ]
 
 
 def _read(message: Any) -> Any:
-    """The message that was read in this form."""
+    """Converts an unpacked value to a message. The inverse of `_written`."""
     if type(message) is _AppendEntries:
         values = list(astuple(message))
         previous = values[_PREVIOUS_AT]
@@ -145,18 +146,18 @@ def _read(message: Any) -> Any:
 
 
 def encode(message: PeerMessage) -> bytes:
-    """One message as the body of a POST."""
+    """Encodes a message as the body of a POST."""
     return pack_known(_written(message))
 
 
 def decode(data: bytes) -> PeerMessage:
-    """The message in the body of a POST. Raises WireError."""
+    """Decodes the body of a POST. Raises WireError."""
     message: PeerMessage = _read(_read_message(data))
     return message
 
 
 def encode_chunk(chunk: SnapshotChunk) -> bytes:
-    """A piece of a snapshot as the body of a POST."""
+    """Encodes a snapshot chunk as the body of a POST."""
     return pack_known(
         [
             _written(chunk.message),
@@ -177,8 +178,7 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
     row = [reply.next_offset, reply.reply]
-    # Nodes of an earlier version read two fields; a third one is for them an answer that they cannot read, and that
-    # ends their transfer, too.
+    # Earlier releases expect two fields. They cannot decode a reply with `refusal`, which also ends their transfer.
     return pack_known([*row, reply.refusal] if reply.refusal else row)
 
 
@@ -189,13 +189,15 @@ def decode_chunk_reply(data: bytes) -> SnapshotChunkReply:
 
 
 def encode_for(group: str, message: PeerMessage) -> bytes:
-    """A message as it stands in a frame of the stream."""
+    """Encodes a message as one element of a stream frame."""
     return pack_known((group, _written(message)))
 
 
 def take_frame(waiting: deque[bytes]) -> bytes:
-    """Take the next of these, which `encode_for` has encoded, as one frame: the first always, and others as far as a
-    receiver takes them together."""
+    """Pops messages that `encode_for` has encoded and returns them as one frame.
+
+    Takes the first message in any case, and further messages while the frame stays within its limits.
+    """
     taken = [waiting.popleft()]
     size = len(taken[0])
     while waiting and len(taken) < FRAME_MESSAGES_MAX and size + len(waiting[0]) <= FRAME_BYTES_MAX:
@@ -205,11 +207,11 @@ def take_frame(waiting: deque[bytes]) -> bytes:
 
 
 def decode_frame(data: bytes | bytearray) -> list[tuple[str, PeerMessage]]:
-    """The messages of a frame, each with its group. Raises WireError."""
+    """Returns the `(group, message)` pairs of a frame. Raises WireError."""
     return [(group, _read(each)) for group, each in _read_frame(data)]
 
 
-# What nodes say to each other about members, by POST
+# Membership messages, which are sent by POST
 
 encode_change = encode_change_reply = pack_known
 decode_change: Callable[[bytes], MemberChange] = unpacker(MemberChange)
@@ -219,14 +221,17 @@ _read_admission_reply: Callable[[bytes], JoinReply] = unpacker(JoinReply)
 
 
 def encode_admission_request(request: JoinRequest) -> bytes:
-    """Without its last field where that says nothing: earlier releases do not know it."""
+    """Encodes a join request. Omits `joins` if it is False, because earlier releases do not know that field."""
     values = astuple(request)
     return pack_known(values if request.joins else values[:-1])
 
 
 def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
-    """The same of a reply. `to_version0`: `fc3f489` asks. It must be able to read that somebody here has data, or it
-    begins another group."""
+    """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
+
+    Set `to_version0` if the requester runs release `fc3f489`. It must be able to decode that this node has data, or
+    it would found a second group.
+    """
     values = astuple(reply)
     if to_version0 and reply.verdict != EMPTY:
         return pack_known(values[:_VERSION_0_REPLY_FIELDS])

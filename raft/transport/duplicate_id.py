@@ -1,7 +1,7 @@
-"""Two nodes of one name, as from a copied file of settings: the group hears one of them, and the other waits in vain.
+"""Detects two nodes with the same id, which typically results from a copied settings file.
 
-So a node asks at its own address, as the others know it, who is there. Where that is another process, both say so in
-their logs.
+The group accepts only one of the two nodes, and the other would wait forever. So each node sends a request to its
+own configured address. If a different process responds, both nodes log an error.
 """
 
 import asyncio
@@ -16,10 +16,10 @@ from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
 from mufakat_server.raft.transport.peers import ASK_TIMEOUT_S, CONNECT_TIMEOUT_S, peer_url
 
 PATH = "/raft/namesake"
-#: Differs between two processes, also where one's data directory is a copy of the other's.
+#: Identifies a process. It differs between two nodes even if one data directory is a copy of the other.
 BOOT_HEADER = "X-Mufakat-Boot"
-#: Between two questions. Most nodes reach themselves at once, and ask no more. One that cannot reach its own address,
-#: as behind some routers, asks for ever: a namesake may be there one day.
+#: Interval between attempts. Most nodes reach themselves at once and stop. A node that cannot reach its own
+#: address, for example behind some routers, keeps trying, because a duplicate may appear there later.
 ASK_SECONDS = 10.0
 
 log = SparseLog(get_logger("raft.transport"))
@@ -28,15 +28,15 @@ log = SparseLog(get_logger("raft.transport"))
 async def look_for_namesake(
     identity: Identity, tls: PeerTls | None = None, tell: Callable[[str], None] = lambda reason: None
 ) -> None:
-    """Ask who is at this node's address, until it is this node.
+    """Polls this node's configured address until this process itself responds.
 
     Args:
-        tell: is told why this node may be the wrong one, and an empty text once it is not.
+        tell: called with the reason why this node may be misconfigured, and with "" once it has reached itself.
     """
     way = Way(identity.node, peer_url(identity.address), tls)
     headers = {**identity.request_headers(), BOOT_HEADER: identity.boot}
     timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
-    # Each time anew: the address may have come to lead to this node.
+    # Use a new connection for each attempt, because the address may lead to this node by then.
     connector = aiohttp.TCPConnector(force_close=True, ttl_dns_cache=0)
     async with aiohttp.ClientSession(headers=headers, timeout=timeout, connector=connector) as session:
         while not await _meets_itself(session, way, identity, tell):  # noqa: ASYNC110 - no event tells of it
@@ -48,7 +48,7 @@ async def _meets_itself(
 ) -> bool:
     try:
         async with session.get(f"{way.url}{PATH}", **way.options) as answer:
-            # 404: an earlier release, which does not know the question.
+            # 404 comes from an earlier release, which does not have this route.
             if answer.status in (404, 409):
                 log.error(
                     "another node is at the address that MUFAKAT_CLUSTER has for this one",
@@ -68,7 +68,7 @@ async def _meets_itself(
 
 
 def answer_namesake(request: web.Request, identity: Identity) -> web.Response:
-    """Tell a node of the cluster whether it has reached itself."""
+    """Responds with 200 if the request comes from this very process, and with 409 otherwise."""
     if request.headers.get(BOOT_HEADER) == identity.boot:
         return web.Response()
     if request.headers.get(NODE_HEADER) == identity.node:

@@ -1,7 +1,8 @@
-"""The way to one peer: plain, or by TLS with certificates that name the nodes.
+"""Chooses between plain HTTP and TLS for a peer, and checks that a certificate contains the peer's node id.
 
-The rule of the file: with TLS a peer hears the cluster secret only once its certificate has named the node that is
-meant, and is heard only under a name that its certificate has. So a node's certificate speaks for no other one.
+With TLS, a node sends the cluster secret only after the peer's certificate has matched the expected node id. It
+accepts requests only under a node id that the sender's certificate contains. So a node cannot use its certificate
+to impersonate another node.
 """
 
 from collections.abc import Mapping
@@ -14,19 +15,19 @@ from mufakat_server.raft.core.types import NodeId
 
 @dataclass(frozen=True, slots=True)
 class PeerTls:
-    """How the nodes of a cluster speak TLS."""
+    """The TLS settings for connections between nodes."""
 
     tls: Tls
-    #: Some of them may not do so yet.
+    #: True if some nodes may not use TLS yet, so that plain connections are allowed too.
     is_optional: bool = False
 
 
 class Way:
-    """The way to one peer at one address.
+    """The URL and TLS options for reaching one peer.
 
     Args:
-        url: such as `http://127.0.0.1:18001`.
-        tls: None: nothing is encrypted.
+        url: the plain URL, such as `http://127.0.0.1:18001`.
+        tls: the TLS settings, or None for plain connections.
     """
 
     __slots__ = ("_is_encrypted", "_peer", "_tls", "_url")
@@ -43,17 +44,17 @@ class Way:
 
     @property
     def options(self) -> dict[str, Any]:
-        """What a request on this way is made with."""
+        """The keyword arguments for an aiohttp request to the peer."""
         if self._tls is None or not self._is_encrypted:
             return {}
         return {"ssl": self._tls.tls.client, "server_hostname": self._peer}
 
     def maybe_change(self) -> bool:
-        """The peer could not be reached: try it the other way next, as long as it may not speak TLS yet.
+        """Switches between TLS and plain HTTP after a failed connection, if TLS is optional.
 
         Returns:
-            Whether to do so at once. That is only where it was tried by TLS: a peer that was away is so asked by TLS
-            first when it is back.
+            True if the caller should retry immediately, which is only after a failed TLS attempt. So each round of
+                attempts starts with TLS, also when a peer comes back after an outage.
         """
         if self._tls is None or not self._tls.is_optional:
             return False
@@ -62,6 +63,8 @@ class Way:
 
 
 def is_named(certificate: Mapping[str, Any] | None, peer: NodeId) -> bool:
-    """Whether this certificate, as `ssl` shows it, is that of `peer`. None: the connection is not encrypted, which is
-    the listener's to allow."""
+    """Returns True if the certificate (from `getpeercert`) contains the node id `peer`.
+
+    Also returns True for None, which means a plain connection. The listener decides whether those are allowed.
+    """
     return certificate is None or peer.lower() in names_of(certificate)

@@ -1,24 +1,25 @@
-"""What nodes say of themselves in the headers of their requests and answers, and what of it is believed.
+"""Defines the headers that identify a node to its peers, and decides which requests and replies are accepted.
 
-    Authorization             Bearer <cluster secret>: belongs to the cluster
-    X-Mufakat-Node            who it is
-    X-Mufakat-Address         host:port for clients; tells a node that does not know the sender yet where to answer
-    X-Mufakat-Incarnations    lock=<incarnation>,...: the data directory of each of its groups
-    X-Mufakat-Lives           lock=<life>,...: which life of the group its data is of (raft.group_identity)
-    X-Mufakat-Known           which version of the log it knows (raft.versions); of requests only
-    X-Mufakat-Cluster         which cluster it is of, where it knows (raft.cluster_id); refusals say it, too
+    Authorization           Bearer <cluster secret>
+    X-Mufakat-Node          the node id
+    X-Mufakat-Address       the client address (host:port), so that a node can reply to an unknown sender
+    X-Mufakat-Incarnations  lock=<incarnation>,...: the id of each group's data directory
+    X-Mufakat-Lives         lock=<life>,...: the identity of each group (`raft.group_identity`)
+    X-Mufakat-Known         the highest supported log version (`raft.versions`); only in requests
+    X-Mufakat-Cluster       the cluster id, if known (`raft.cluster_id`); also in error responses
 
-What may change while a stream stands, lives and cluster, is also a text frame there, sent before the first message
-and whenever it has changed: lock=<life>,...,cluster=<id>.
+Group identities and the cluster id can change while a stream is open. So they are also sent as a text frame,
+`lock=<life>,...,cluster=<id>`, before the first message and after each change.
 
-Two questions are to be told apart (docs/membership.md):
+Replies and requests have different rules (docs/membership.md):
 
-- Does an *answer* count? Only where the group's configuration, as the one who counts has it, binds the answerer's id
-  to the answerer's data directory, or to none yet.
-- Is a *request* heard? A node whose log is behind may not know its leader yet (thesis 4.1), so a sender that is no
-  member, or another one than is known, is refused only while another leader is heard.
+- A reply counts only if the receiver's configuration binds the sender's id to the sender's data directory, or has
+  not bound that id yet.
+- A request from a non-member or from a different data directory is rejected only while the receiver knows another
+  leader. The reason is that a node whose log is behind may not have its leader in its configuration yet (thesis
+  4.1).
 
-Neither ever where its data is of another life of the group than the data here, or it is of another cluster.
+Neither is ever accepted from a node with a different group identity or cluster id.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,28 +38,28 @@ INCARNATIONS_HEADER = "X-Mufakat-Incarnations"
 LIVES_HEADER = "X-Mufakat-Lives"
 KNOWN_HEADER = "X-Mufakat-Known"
 CLUSTER_HEADER = "X-Mufakat-Cluster"
-#: More digits than a version has.
+#: Upper bound on the number of digits in a version.
 _KNOWN_LENGTH_MAX = 9
-#: The cluster's place in a text frame; no group is called so.
+#: The key of the cluster id in a text frame. No group has this name.
 _CLUSTER = "cluster"
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """This node, as it presents itself."""
+    """The information that this node sends about itself."""
 
     node: NodeId
-    #: `host:port` for clients.
+    #: The client address, `host:port`.
     address: str
     secret: str
-    #: Group to incarnation of its data directory.
+    #: The id of each group's data directory.
     incarnations: Mapping[str, str]
-    #: Group to the life that its data is of, as of now.
+    #: Returns the current identity of each group.
     lives: Callable[[], Mapping[str, str]] = dict
     cluster: ClusterId = field(default_factory=ClusterId)
-    #: Which version of the log this node knows.
+    #: The highest log version that this node supports.
     known: int = FIRST_VERSION
-    #: Which run of its process.
+    #: Identifies this run of the process.
     boot: str = ""
 
     def request_headers(self) -> dict[str, str]:
@@ -75,30 +76,29 @@ class Identity:
 
 
 class Stated:
-    """What a peer says of its data directories, its cluster and itself."""
+    """The information that a peer has sent about itself: data directories, group identities, cluster and version."""
 
     __slots__ = ("_incarnations", "_judged", "_lives", "cluster", "known")
 
     def __init__(self, headers: Mapping[str, str]) -> None:
-        #: Which cluster it is of; empty where it says none.
+        #: The peer's cluster id, or "" if it sent no id.
         self.cluster = headers.get(CLUSTER_HEADER, "")
-        #: Which version of the log it knows.
+        #: The highest log version that the peer supports.
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
-        #: By group what was judged last, behind what that followed from: configuration, leader, and the life of the
-        #: data here. None stands for a life that is known, since it never changes.
+        #: Cache for `judged`: group -> (configuration, leader, local group identity, result). The identity is None
+        #: if it is final, because it then needs no comparison.
         self._judged: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
 
     def says(self, frame: str) -> None:
-        """On a stream, this is what it says from now on."""
+        """Updates the group identities and the cluster id from a text frame of the stream."""
         self._lives = _decode(frame)
         self.cluster = self._lives.pop(_CLUSTER, self.cluster)
         self._judged.clear()
 
     def judged(self, node: RaftNode, peer: NodeId) -> tuple[bool, bool]:
-        """Whether the requests of `peer`, who says this, are heard by this node, and whether its answers count. It is
-        asked of each message, and seldom changes."""
+        """Returns `(requests are accepted, replies count)` for `peer`. Cached, because it runs for every message."""
         core = node.core
         configuration, leader = core.configurations.latest, core.state.leader
         before = self._judged.get(node.group)
@@ -112,23 +112,23 @@ class Stated:
         return judged
 
     def of(self, group: str) -> tuple[str, str]:
-        """Incarnation and life; each empty where nothing is said."""
+        """Returns the peer's incarnation and group identity for `group`. A missing value is ""."""
         return self._incarnations.get(group, ""), self._lives.get(group, UNKNOWN_LIFE)
 
 
 def encode_groups(by_group: Mapping[str, str]) -> str:
-    """The value of one of the headers that say something of each group."""
+    """Encodes a header that has one value for each group, such as `cache=a,lock=b`."""
     return ",".join(f"{group}={value}" for group, value in sorted(by_group.items()))
 
 
 def said_now(lives: Mapping[str, str], cluster: str) -> dict[str, str]:
-    """The headers of what may change while a node runs."""
+    """Returns the headers whose values can change while a node runs."""
     said = {LIVES_HEADER: encode_groups(lives)}
     return {**said, CLUSTER_HEADER: cluster} if cluster else said
 
 
 def said_frame(lives: Mapping[str, str], cluster: str) -> str:
-    """The same as a text frame of a stream."""
+    """Returns the group identities and the cluster id as a text frame for a stream."""
     return encode_groups({**lives, _CLUSTER: cluster} if cluster else lives)
 
 
@@ -137,18 +137,18 @@ def _decode(header: str) -> dict[str, str]:
 
 
 def _decode_known(header: str) -> int:
-    """Nodes of an earlier version say nothing."""
+    """Parses the version header. Earlier releases do not send it."""
     is_number = header.isascii() and header.isdigit() and len(header) <= _KNOWN_LENGTH_MAX
     return int(header) if is_number else FIRST_VERSION
 
 
 def does_answer_count(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
-    """Whether `peer` with this data directory is whom the configuration knows under that id."""
+    """Returns True if replies of `peer` count: its data directory and group identity match what `node` knows."""
     return node.core.configuration.incarnation_of(peer) in ("", incarnation) and may_be_the_same(node.life, life)
 
 
 def is_request_heard(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
-    """Whether a request of `peer` with this data directory is handled."""
+    """Returns True if `node` accepts requests from `peer` with this data directory and group identity."""
     if not may_be_the_same(node.life, life):
         return False
     configuration = node.core.configuration

@@ -1,14 +1,15 @@
-"""How large what nodes send each other may be: each limit follows from the one before, and all are checked at start.
+"""Defines the size limits of peer messages. Each limit follows from the previous limit, and startup checks them
+all.
 
-    packed value     MESSAGE_BYTES_MAX (common.wire): what a receiver takes
-    frame            one message, or several of FRAME_BYTES_MAX together
-    message          one entry or command of any legal size; or several: of an AppendEntries `append_bytes_max`
-                     together, of a Forward FORWARD_BYTES_MAX
-    command          COMMAND_BYTES_MAX: so that it fits a message alone, with all that stands around it
-    request body     the setting `body_bytes_max`: a command takes little more, and where it takes too much all the
-                     same, `propose` refuses it
+    packed value  `MESSAGE_BYTES_MAX` (`common.wire`), the most that a receiver accepts
+    frame         one message, or several messages with a total of `FRAME_BYTES_MAX`
+    message       one entry or command of any legal size, or several with a total of `append_bytes_max`
+        (AppendEntries) or `FORWARD_BYTES_MAX` (Forward)
+    command       `COMMAND_BYTES_MAX`, so that a single command and its overhead fit into a message
+    request body  the setting `body_bytes_max`. A command is only slightly larger than its request body, and
+        `propose` rejects a command that is still too large.
 
-The rule of the file: no message takes more beside its data than is said here (tests/node/test_frames.py).
+No message may have more overhead than the constants below allow. tests/node/test_frames.py checks this.
 """
 
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
@@ -16,28 +17,24 @@ from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.peer_messages import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX
 from mufakat_server.raft.snapshot_transfer import CHUNK_BYTES
 
-#: The most that a message takes in a frame beside its entries, commands and held indexes: numbers and two ids.
+#: Maximum size of a message in a frame, without its entries, commands and withheld indexes: numbers and two ids.
 MESSAGE_OVERHEAD_BYTES = 512
-#: The most that an entry or a command takes in a message beside its data, and a number.
+#: Maximum overhead of an entry or command in a message, and maximum size of a packed number.
 ENTRY_OVERHEAD_BYTES = 32
 NUMBER_BYTES = 9
-#: What the held indexes of a message may take in all: `raft.core.lease_records.HELD_MAX` of them.
+#: Maximum total size of the withheld indexes in a message. There are at most `raft.core.lease_records.HELD_MAX`.
 HELD_BYTES_MAX = 1024 * NUMBER_BYTES
 
-#: Largest command, packed: alone in an AppendEntries it still fits a frame of one message.
+#: Maximum size of a packed command. An AppendEntries with only this command still fits into a frame.
 COMMAND_BYTES_MAX = MESSAGE_BYTES_MAX - (64 << 10)
-#: What the messages of one frame take together, where they are several, and how many they may be. A receiver gets a
-#: frame as a whole, so on a slow line a large one holds up what is in it, and the answers.
+#: Maximum total size and number of the messages in a frame that has several. A receiver processes only complete
+#: frames, so on a slow link a large frame delays all its messages and their replies.
 FRAME_BYTES_MAX = 256 << 10
 FRAME_MESSAGES_MAX = 256
 
 
 def check_limits(config: CoreConfig) -> None:
-    """Whatever a core with these limits sends must fit a frame.
-
-    Raises:
-        ValueError: it need not.
-    """
+    """Raises ValueError if a core with this configuration could send a message that does not fit into a frame."""
     around = MESSAGE_OVERHEAD_BYTES + HELD_BYTES_MAX
     largest = {
         "a command alone": COMMAND_BYTES_MAX + ENTRY_OVERHEAD_BYTES + around,
@@ -47,6 +44,6 @@ def check_limits(config: CoreConfig) -> None:
         "FRAME_BYTES_MAX": FRAME_BYTES_MAX + around,
     }
     for limit, size in largest.items():
-        # A receiver refuses a frame of exactly the limit, too.
+        # A receiver also rejects a frame whose size equals the limit.
         if size >= MESSAGE_BYTES_MAX:
             raise ValueError(f"{limit}: a message may take {size} bytes, and {MESSAGE_BYTES_MAX} are too many")

@@ -1,9 +1,12 @@
-"""This node's links to all others: made and closed as the configurations of its groups change.
+"""Opens and closes this node's links to its peers as the configurations of its groups change.
 
-A peer is linked while a group of this node names it a member; before a group has a configuration of its own, while
-the settings name it; and while it sends on a stream of its own, since a node whose log is behind may not know its
-leader yet. Where the settings name a peer, their address holds: they are what an operator can change when addresses
-change; else the configuration's does.
+This node has a link to a peer while any of these conditions holds:
+
+- The peer is a member of one of this node's groups.
+- The settings list the peer, and a group has no addresses in its configuration yet.
+- The peer has a stream open to this node. A node whose log is behind may not have its leader in its configuration.
+
+An address from the settings has priority over the configuration, because an operator can change the settings.
 """
 
 import asyncio
@@ -31,19 +34,19 @@ from mufakat_server.raft.transport.endpoint import PeerTls, Way
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity, Stated, does_answer_count, said_now
 from mufakat_server.raft.transport.stream import SILENCE_MS
 
-#: A leader may wait for a majority before it answers.
+#: Timeout of a join request. The leader may wait for a commit before it replies.
 ASK_TIMEOUT_S = 2.0
 CONNECT_TIMEOUT_S = 1.0
 
 
 def peer_url(address: str) -> str:
-    """Where the peer listener of the node with this client address is. Raises ValueError where it is no address."""
+    """Returns the URL of the peer listener for a client address. Raises ValueError if the address is malformed."""
     host, _, port = address.rpartition(":")
     return f"http://{host}:{int(port) + PEER_PORT_OFFSET}"
 
 
 class Peers:
-    """The links by id, in `links`. `start` once the loop runs; `sync` whenever a configuration changed."""
+    """Holds the links by node id. Call `start` on the running event loop, and `sync` after a configuration change."""
 
     def __init__(
         self,
@@ -56,13 +59,12 @@ class Peers:
         observers: Observers = UNOBSERVED,
         tls: PeerTls | None = None,
     ) -> None:
-        """
-        Args:
-            nodes: the groups of this node; may be filled until `start`.
-            known: addresses that the settings name, this node's included or not.
-            on_failure: told of a bug in a link.
-            silence_ms: for so long nothing may be acknowledged before a stream counts as broken.
-            tls: how the nodes speak TLS; None: they do not.
+        """Args:
+            nodes: this node's replicas by group. The mapping may be filled until `start` is called.
+            known: the addresses from the settings, with or without this node's own address.
+            on_failure: called with an unexpected error of a link.
+            silence_ms: a stream counts as broken if sent data is not acknowledged for this long.
+            tls: the TLS settings, or None for plain connections.
         """
         self.identity = identity
         self.nodes = nodes
@@ -72,23 +74,23 @@ class Peers:
         self._known = known
         self._observers = observers
         self._on_failure = on_failure
-        #: What is said on the streams that are open from a peer, and the address that it named.
+        #: For each peer, the identity that it sent on each of its open streams, and the address that it reported.
         self._streams: dict[NodeId, list[Stated]] = {}
         self._named: dict[NodeId, str] = {}
-        #: Peers whose version says of which life its data is.
+        #: The peers whose release sends group identities.
         self._say_lives: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
 
     def start(self) -> None:
-        """Open the links, and keep up with the configurations from now on."""
+        """Opens the links and subscribes to configuration changes."""
         self._started = True
         for node in self.nodes.values():
             node.on_configuration = self.sync
         self.sync()
 
     def sync(self, _: Configuration | None = None) -> None:
-        """Make and close links so that they are those that the configurations ask for."""
+        """Opens and closes links to match the current configurations."""
         if not self._started:
             return
         wanted = self._wanted()
@@ -115,7 +117,7 @@ class Peers:
             self._tell_link(peer)
 
     def stream_opened(self, peer: NodeId, stated: Stated, address: str, *, says_lives: bool) -> None:
-        """`peer` sends on a stream, where it states this, and names its address."""
+        """Registers an incoming stream from `peer`, with the identity and the address that the peer sent."""
         self._streams.setdefault(peer, []).append(stated)
         self._named[peer] = address
         (self._say_lives.add if says_lives else self._say_lives.discard)(peer)
@@ -131,12 +133,14 @@ class Peers:
             self.sync()
 
     def knows_lives(self, peer: NodeId) -> bool:
-        """Whether `peer` is there, in a version that knows what a group's life is."""
+        """Returns True if `peer` is connected and its release supports group identities."""
         return peer in self._streams and peer in self._say_lives
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
-        """Which version of the log `peer` says that it knows, on the disk that the group knows; None where it is not
-        there. Of two processes that seem to be there, one of them gone, it may be the one that knows less."""
+        """Returns the log version that `peer` supports, or None if it is not connected with the expected disk.
+
+        A stream of a dead process can still look open. With several streams, the lowest version is the safe choice.
+        """
         node = self.nodes[group]
         streams = self._streams.get(peer, ())
         said = [each.known for each in streams if does_answer_count(node, peer, *each.of(group))]
@@ -153,7 +157,7 @@ class Peers:
         await asyncio.gather(*(link.close() for link in self.links.values()), *self._closing)
 
     def _wanted(self) -> dict[NodeId, str]:
-        """Id to URL."""
+        """Returns the URL of each peer that needs a link."""
         addresses: dict[NodeId, str] = {peer: self._named[peer] for peer in self._streams}
         for node in self.nodes.values():
             configuration = node.core.configuration
@@ -167,7 +171,7 @@ class Peers:
             try:
                 found[peer] = peer_url(self._known.get(peer) or address or self._named.get(peer, ""))
             except ValueError:
-                # A member that has told nobody where it is; it will.
+                # The member has not reported its address yet.
                 continue
         return found
 
@@ -177,7 +181,7 @@ class Peers:
 
 
 class HttpTransport:
-    """A group's `Transport`: it hands each message to the link of its receiver."""
+    """The `Transport` of one group. Passes each message to the link of its recipient."""
 
     def __init__(self, group: str, links: Mapping[NodeId, PeerLink]) -> None:
         self._group = group
@@ -206,7 +210,7 @@ class HttpTransport:
         return await self._link(chunk.message.to).send_chunk(self._group, chunk)
 
     def _link(self, to: NodeId) -> PeerLink:
-        """Raises ConnectionError where there is none."""
+        """Raises ConnectionError if there is no link to the peer."""
         link = self._links.get(to)
         if link is None:
             raise ConnectionError(f"no way to {to} is known")
@@ -214,7 +218,7 @@ class HttpTransport:
 
 
 class JoinClient:
-    """Asks other nodes for admission, also those that this node has no link to. Close it in the end."""
+    """Sends join requests, also to nodes to which this node has no link. The caller must call `close`."""
 
     def __init__(self, identity: Identity, tls: PeerTls | None = None) -> None:
         self._identity = identity
@@ -226,7 +230,8 @@ class JoinClient:
         )
 
     async def ask(self, group: str, id: NodeId, address: str, request: JoinRequest) -> JoinReply | None:
-        """The answer of the node with this id and client address; None where there is none that could be read."""
+        """Sends a join request to the node with this id and client address. Returns None if no valid reply arrives.
+        """
         try:
             way = Way(id, peer_url(address), self._tls)
         except ValueError:

@@ -1,18 +1,18 @@
-"""The peer listener: what other nodes of the cluster may ask. Never published to clients.
+"""Serves the peer port, which only other nodes of the cluster use. Never expose this port to clients.
 
-    POST /raft/{group}/request_vote      a RequestVote in, its reply out (msgpack)
-    POST /raft/{group}/append_entries    an AppendEntries in, its reply out
-    POST /raft/{group}/install_snapshot  a piece of a snapshot in; out: where to go on, or the reply
-    POST /raft/{group}/members           a MemberChange for the leader in, what became of it out
-    POST /raft/{group}/inquiry           a service's question to the leader in, its answer out (raft.leader_queries)
-    POST /raft/{group}/admission         an JoinRequest in, its reply out; also for those who are no members
-    GET  /raft/namesake                  200 where the asker is this node itself, else 409 (raft.transport.duplicate_id)
-    GET  /raft/stream                    WebSocket: frames of messages in, and what the sender's lives are as text;
-                                         nothing out
+    POST /raft/{group}/request_vote      RequestVote -> its reply (all bodies are msgpack)
+    POST /raft/{group}/append_entries    AppendEntries -> its reply
+    POST /raft/{group}/install_snapshot  snapshot chunk -> the next offset, or the core's reply
+    POST /raft/{group}/members           MemberChange for the leader -> its outcome
+    POST /raft/{group}/inquiry           a service's query to the leader -> its reply (`raft.leader_queries`)
+    POST /raft/{group}/admission         JoinRequest -> JoinReply; also open to nodes that are not members
+    GET  /raft/namesake                  200 if the sender is this process, else 409 (`raft.transport.duplicate_id`)
+    GET  /raft/stream                    one-way WebSocket: binary frames with messages, and text frames with the
+        sender's group identities
 
-Every request carries the cluster secret; without it the answer is 401 and nothing else. Who is of another cluster, or
-sends what no group of this node wants to hear, is answered 403 (`raft.transport.identity`). Refusals are JSON as on
-the port for clients: somebody may have taken the one for the other.
+A request without the cluster secret gets 401 and no other information. A sender gets 403 if it belongs to another
+cluster, or if no group of this node accepts its requests (`raft.transport.identity`). Error responses are JSON, as
+on the client port, because a user may have confused the two ports.
 """
 
 import hmac
@@ -65,10 +65,10 @@ from mufakat_server.raft.transport.identity import (
 from mufakat_server.raft.transport.peers import Peers
 from mufakat_server.raft.transport.stream import TEXT, Stream
 
-#: How long a caller's POST is held for the reply, which may wait for the disk.
+#: Maximum time that a POST waits for the core's reply, which may need a disk write.
 REPLY_TIMEOUT_S = 1.0
 CONTENT_TYPE = "application/msgpack"
-#: What a refusal is called in its answer; peers go by the status alone.
+#: The `reason` of the error response for each status. Peers look only at the status.
 _REASONS = {
     401: "unauthenticated",
     403: "forbidden",
@@ -82,26 +82,27 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
 }
-#: What is counted in quorums, whoever leads. So is a question for a read index, but by a leader alone, and a leader
-#: hears requests only from the disks that it knows.
+#: Replies that count towards quorums, so they are always checked strictly. A ReadIndex request counts too, but only
+#: at a leader, and a leader accepts requests only from data directories that it knows.
 _ANSWERS = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 logger = get_logger("raft.transport")
-#: For what a peer can cause as often as it likes.
+#: Rate-limited log for events that a peer can trigger at any rate.
 sparse_log = SparseLog(logger)
 
 
 class PeerListener:
-    """The handlers, bound to this node's groups and its links to the peers."""
+    """The request handlers of the peer port."""
 
     def __init__(self, nodes: Mapping[str, RaftNode], peers: Peers, secret: str) -> None:
         self._nodes = nodes
         self._peers = peers
         self._cluster = peers.identity.cluster
         self._authorization = f"Bearer {secret}".encode()
-        #: Whose data is of another life, as the log was told.
+        #: The `(group, peer, group identity)` mismatches that were already logged.
         self._strangers: set[tuple[str, NodeId, str]] = set()
-        #: Requests and messages that were refused: wrong secret, unreadable, a sender that is no member.
+        #: Number of rejected requests and messages, for example with a wrong secret, malformed or from a
+        #: non-member.
         self.refused = 0
 
     def application(self) -> web.Application:
@@ -144,7 +145,7 @@ class PeerListener:
         try:
             reply = await node.snapshotter.receive(chunk)
         except (DiskClosed, OSError) as error:
-            # A node whose disk fails ends, and says itself why.
+            # A node whose disk has failed stops and logs the cause itself.
             raise web.HTTPServiceUnavailable(text="takes nothing more") from error
         return self._answer(encode_chunk_reply(reply))
 
@@ -171,7 +172,7 @@ class PeerListener:
             self.refused += 1
             raise web.HTTPBadRequest(text="not the sender's own")
         life = stated.of(node.group)[1]
-        # `fc3f489` says nothing of lives. It is taken in nowhere, and told to start a newer release.
+        # Release `fc3f489` sends no group identities. It is never admitted, and the reply asks for a newer release.
         is_version0 = LIVES_HEADER not in request.headers
         known = VERSION_0 if is_version0 else stated.known
         reply = await joining.answer(node, asked, life, known=known)
@@ -203,11 +204,12 @@ class PeerListener:
         return opened
 
     def _on_message(self, peer: NodeId, stated: Stated, kind: int, data: bytearray) -> bool:
-        """Hear what a peer has sent on its stream. False: nothing more is heard there."""
+        """Handles a frame from a peer's stream. Returns False to close the stream."""
         if kind == TEXT:
             stated.says(data.decode("utf-8", "replace"))
         if stated.cluster != self._cluster.id and self._is_of_other_cluster(peer, stated):
-            # Learned here or there while the stream stood. The next one is told why it is refused.
+            # One side learned its cluster id after the stream was opened. The next handshake gets the error
+            # response.
             return False
         if kind == TEXT:
             return True
@@ -235,7 +237,8 @@ class PeerListener:
         return True
 
     def _heard_by(self, request: web.Request) -> RaftNode:
-        """The group's node, where it hears this sender's requests."""
+        """Returns the replica of the request's group. Raises an HTTP error if the replica does not accept the
+        request."""
         peer, stated = self._known_peer(request)
         node = self._node(request)
         if not self._hears(node, peer, stated):
@@ -246,8 +249,7 @@ class PeerListener:
         return node
 
     def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, stated: Stated) -> None:
-        """Where this node knows no cluster, take it from the leader that it follows. An empty node follows nobody
-        before it is taken in."""
+        """Adopts the leader's cluster id if this node has no id yet. A node has no leader before it is admitted."""
         if node.admitted and peer == node.core.state.leader:
             self._cluster.maybe_learn(stated.cluster)
 
@@ -258,8 +260,10 @@ class PeerListener:
         return node
 
     def _known_peer(self, request: web.Request) -> tuple[NodeId, Stated]:
-        """Who asks and what it says of itself: it has the secret, is whom its certificate names, where it has one,
-        and is of no other cluster."""
+        """Authenticates the sender and returns its id and identity headers.
+
+        Checks the cluster secret, the node id in the certificate (with TLS) and the cluster id.
+        """
         given = request.headers.get(AUTHORIZATION_HEADER, "").encode("utf-8", "surrogateescape")
         if not hmac.compare_digest(given, self._authorization):
             self.refused += 1
@@ -317,7 +321,7 @@ async def _refuse_in_json(
     try:
         return await handler(request)
     except ConnectionResetError:
-        # The peer has hung up, before its stream stands or in the middle of a request. Nobody reads this.
+        # The peer disconnected during the handshake or the request, so this response is never delivered.
         return web.Response()
     except web.HTTPException as error:
         reason = _REASONS.get(error.status, "bad_request")

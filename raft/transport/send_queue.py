@@ -1,23 +1,24 @@
-"""What waits for a stream: messages in lanes that take turns, a frame each.
+"""Queues the outgoing messages of a stream in lanes. The lanes are served round-robin, one frame at a time.
 
-On a slow line one group may have megabytes to send. Another group's messages do not wait behind them, and neither do
-a follower's answers behind the commands that it forwards. Within a lane the order stays: what asks about entries
-comes after them.
+Each group has one lane for forwarded commands and one lane for all other messages. On a slow link, one group may
+have megabytes to send. With lanes, other groups do not wait behind that data, and a follower's replies do not wait
+behind its forwarded commands. A lane is FIFO, so a message never overtakes the entries that it refers to.
 """
 
 from collections import deque
 from collections.abc import Iterator
 
-#: Messages that wait in a lane, and their bytes; what comes beyond either is dropped. What a leader may have on its
-#: way to a follower (`inflight_bytes_max`, and a largest command beyond) fits in, so none of its entries is dropped.
+#: Maximum messages and bytes in a lane. Further messages are dropped. A leader's whole window for a follower
+#: (`inflight_bytes_max` plus one command of maximum size) fits, so entries are never dropped for lack of space.
 LANE_MAX = 4096
 LANE_BYTES_MAX = 16 << 20
-#: Commands wait at their node instead, which can still say that they were not done.
+#: A lower limit for forwarded commands. The rest wait in `raft.proposals`, where they can still fail with
+#: `NotDone`.
 FORWARDED_BYTES_MAX = 256 << 10
 
 
 class Lane:
-    """Messages of one group that keep their order, encoded."""
+    """A FIFO queue of encoded messages of one group."""
 
     __slots__ = ("messages", "size", "size_max")
 
@@ -28,7 +29,7 @@ class Lane:
 
 
 class _Lanes(dict[tuple[str, bool], Lane]):
-    """By group, and whether it is for commands that are forwarded."""
+    """Maps `(group, is for forwarded commands)` to a lane, which is created on first use."""
 
     def __missing__(self, key: tuple[str, bool]) -> Lane:
         lane = self[key] = Lane(FORWARDED_BYTES_MAX if key[1] else LANE_BYTES_MAX)
@@ -36,21 +37,20 @@ class _Lanes(dict[tuple[str, bool], Lane]):
 
 
 class Waiting:
-    """The lanes of one stream. `PeerLink` puts messages in and takes them out by itself: a call for each would be a
-    call for each message."""
+    """The lanes of one stream. Hot path: `PeerLink` changes the fields directly, to save a call for each message."""
 
     def __init__(self) -> None:
         self.lanes = _Lanes()
-        #: Those in which something waits, the next first.
+        #: The non-empty lanes, in the order in which they are served.
         self.turns: deque[Lane] = deque()
-        #: Bytes that wait in all of them.
+        #: Total bytes in all lanes.
         self.size = 0
 
     def __len__(self) -> int:
         return sum([len(lane.messages) for lane in self.turns])
 
     def __iter__(self) -> Iterator[bytes]:
-        """The messages that wait, lane by lane."""
+        """Yields the queued messages, lane by lane."""
         for lane in self.turns:
             yield from lane.messages
 

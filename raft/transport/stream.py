@@ -1,24 +1,24 @@
-"""A stream between two nodes, once it stands: frames of WebSocket (RFC 6455, 5.2) on a bare protocol of asyncio.
+"""Reads and writes the WebSocket frames (RFC 6455, 5.2) between two nodes, as a plain asyncio protocol.
 
-aiohttp makes the connection and shakes hands at both ends. Then a `Stream` takes the connection over, so that no task
-and no queue lie between the socket and the groups: a frame is written by the call that makes it, and one that arrived
-is handed on by the callback that read it.
+aiohttp opens the connection and performs the handshake at both ends. Then a `Stream` takes over the connection, so
+that there is no task or queue between the socket and the Raft groups. Frames are written and delivered
+synchronously.
 
-    byte      FINAL and the kind of the frame
-    byte      MASKED, where a mask follows, and the size; 126: the next two bytes say the size, 127: the next eight do
-    4 bytes   the mask, in all frames of the end that connected
-    ...       what the frame carries
+    1 byte   FINAL and the opcode (`kind`)
+    1 byte   MASKED if a mask follows, and the payload size. 126 or 127: the size is in the next 2 or 8 bytes.
+    4 bytes  the mask, in all frames from the side that connected
+    ...      the payload
 
-The rule of the file: it knows WebSocket and nothing of what is in a frame. No message comes in several frames.
+This module does not interpret payloads, and it does not support fragmented messages.
 
-Packets may vanish: a cable, a firewall, a machine that is gone in silence. By itself a stream would stay "connected"
-for minutes, and TCP, which waits twice as long after each try, might take two minutes to go on when the network is
-whole again. So both ends notice it:
+Packets can be lost silently, for example because of a cable, a firewall or a dead host. By default, the connection
+would look open for minutes. TCP's exponential backoff could also delay recovery by two minutes after the network is
+repaired. So both sides detect silence:
 
-    the end that writes   what it sends is acknowledged within the silence allowed, or the kernel breaks the
-                          connection (TCP_USER_TIMEOUT; a peer that is merely busy still acknowledges)
-    the end that reads    the kernel probes a connection that is quiet (keepalive)
-    where there is no such option, the writing end's pings are left unanswered (PING_SECONDS)
+    writing side  the kernel closes the connection if sent data is not acknowledged in time (TCP_USER_TIMEOUT). A
+        peer that is only busy still acknowledges.
+    reading side  the kernel probes an idle connection (TCP keepalive)
+    fallback      without these socket options, the writing side notices that its pings get no pong (`PING_SECONDS`)
 """
 
 import asyncio
@@ -29,19 +29,19 @@ from struct import Struct
 from mufakat_server.common.keepalive import unacknowledged_bytes
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
-#: For so long a stream may be silent, where the settings do not ask for more.
+#: Maximum time without an acknowledgement on a stream, unless the settings require a longer time.
 SILENCE_MS = 1_000
-#: How often the writing end pings. One that has reached the other end and has no answer for so long ends the stream.
+#: Interval between pings of the writing side. The stream is closed if a delivered ping gets no pong for this long.
 PING_SECONDS = 5.0
 
-#: Kinds of frames.
+#: WebSocket opcodes.
 TEXT, BINARY, CLOSE, PING, PONG = 1, 2, 8, 9, 10
 
 FINAL, MASKED = 0x80, 0x80
-#: A mask that changes nothing. Masks keep web pages from choosing what a proxy reads (RFC 6455, 10.3); between nodes
-#: there are no web pages.
+#: A zero mask leaves the payload unchanged. Masking protects proxies from malicious web pages (RFC 6455, 10.3),
+#: which is not a risk between nodes.
 NO_MASK = bytes(4)
-#: How a frame begins: with a size of up to 125 bytes, of two bytes, and of eight.
+#: Frame headers for a payload size of up to 125 bytes, a 16-bit size and a 64-bit size.
 _SMALL, _MIDDLE, _LARGE = Struct(">BB"), Struct(">BBH"), Struct(">BBQ")
 
 
@@ -49,10 +49,10 @@ class Stream(asyncio.Protocol):
     """One end of a stream.
 
     Args:
-        transport: of a WebSocket that nobody has used yet.
-        on_message: is given each message, as TEXT or BINARY and what it says; False ends the stream.
-        on_room: called when `is_full` is no longer true.
-        has_connected: whether this is the end that connected. It also asks the other one for signs of life.
+        transport: the transport of a WebSocket on which no frame was sent or received yet.
+        on_message: called with the opcode (TEXT or BINARY) and payload of each message. Returns False to close.
+        on_room: called when `is_full` becomes False.
+        has_connected: True for the side that opened the connection. That side also sends the pings.
     """
 
     def __init__(
@@ -68,29 +68,29 @@ class Stream(asyncio.Protocol):
         self._on_room = on_room
         self._masked, self._mask = (MASKED, NO_MASK) if has_connected else (0, b"")
         self._unread = bytearray()
-        #: Much of what was written has not left yet: write no more.
+        #: True while the write buffer is above its high-water mark. The caller should stop writing.
         self.is_full = False
         self._loop = asyncio.get_running_loop()
-        #: Done once the connection is over, with why it broke.
+        #: Completes when the connection is closed. The result is the error, or None.
         self.ended: asyncio.Future[BaseException | None] = self._loop.create_future()
         self._is_ping_answered = True
-        #: Bytes written behind the last ping; whether it was on its way still when last looked at, and what was
-        #: unsent then.
+        #: State for `_ping`: the bytes written after the last ping, and whether the ping was still in transit and
+        #: how many bytes were unsent at the last check.
         self._behind_ping = 0
         self._was_ping_on_way = False
         self._unsent_then = 0
         self._pinging = self._loop.call_later(PING_SECONDS, self._ping) if has_connected else None
-        #: aiohttp's, which counts its connections.
+        #: aiohttp's protocol. It must be notified of the close, because aiohttp counts its connections.
         self._before = transport.get_protocol()
         transport.set_protocol(self)
 
     @property
     def unsent_bytes(self) -> int:
-        """What was written and has not left this process."""
+        """Number of bytes in this process's write buffer."""
         return self._transport.get_write_buffer_size()
 
     def write(self, kind: int, data: bytes | bytearray) -> None:
-        """Write a frame, also where the stream is full. Nothing happens where it is over."""
+        """Writes a frame, even if `is_full` is set. Does nothing if the connection is closing."""
         size, transport = len(data), self._transport
         if transport.is_closing():
             return
@@ -100,11 +100,11 @@ class Stream(asyncio.Protocol):
         elif size < 1 << 16:
             transport.write(_MIDDLE.pack(FINAL | kind, self._masked | 126, size) + self._mask + data)
         else:
-            # Not copied.
+            # `writelines` avoids copying a large payload.
             transport.writelines((_LARGE.pack(FINAL | kind, self._masked | 127, size), self._mask, data))
 
     def close(self) -> None:
-        """Say that this is the end, and end it once all that was written has left."""
+        """Sends a close frame, and closes the connection after the buffered data is sent."""
         self.write(CLOSE, b"")
         self._transport.close()
 
@@ -137,18 +137,20 @@ class Stream(asyncio.Protocol):
 
     def _on_control(self, kind: int, data: bytearray) -> None:
         if kind == PING:
-            # Who reads no answers gets no more of them.
+            # Do not buffer more pongs for a peer that is not reading.
             if not self.is_full:
                 self.write(PONG, data)
         elif kind == PONG:
             self._is_ping_answered = True
         else:
-            # Its end, or what no node sends.
+            # A close frame, or a kind of frame that nodes never send.
             self.close()
 
     def _ping(self) -> None:
-        """Ask for a sign of life. The stream is over if the last ping got there long ago and has no answer; one that
-        is still on its way waits on a slow line, and the kernel judges that."""
+        """Sends a ping, or aborts the connection if the last ping was delivered long ago and got no pong.
+
+        A ping that is still in transit may just be on a slow link. The kernel's timeout handles that case.
+        """
         unsent, before = self.unsent_bytes, self._unsent_then
         queued = unsent + unacknowledged_bytes(self._transport.get_extra_info("socket"))
         is_on_way, was_on_way = queued > self._behind_ping, self._was_ping_on_way
@@ -187,5 +189,5 @@ def _unmask(data: bytearray, mask: bytearray) -> None:
 
 @cache
 def _masked_by(byte: int) -> bytes:
-    """What each byte becomes."""
+    """Returns the translation table that XORs each byte with `byte`."""
     return bytes(byte ^ each for each in range(256))
