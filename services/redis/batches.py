@@ -1,14 +1,14 @@
-"""Runs commands that read and write in order, and replicates the changes of those that wait together as one entry.
+"""Runs the Redis commands of all clients of a node in batches, and replicates each batch as one log entry.
 
-    waiting ──run on one draft──> one commit ──applied──> answered
-       ^                             │
-       └── another node came first ──┘
+    waiting ──run on one StagedChanges──> one commit ──applied──> reply
+       ^                                     │
+       └──── another node changed a key ─────┘
 
-Commands read this node's replica, which may lag behind. The commit compares the versions of all rows that they have
-read, so an outcome is answered only if it is still right when the entry is applied; otherwise the commands run again.
+This is optimistic concurrency control. Commands read this node's replica, which may be stale. The commit checks the
+versions of all keys that they read. If a version has changed, the commands run again.
 
-A command waits if it reads a key that a commit under way changes; commands on other keys pass it. So the clients of
-one node never compete. `services.redis.turns` keeps competing nodes from overtaking one of them again and again.
+A command waits if it reads a key that a pending commit of this node changes. Commands on other keys may overtake
+it. So clients of the same node never conflict. `services.redis.turns` prevents starvation between nodes.
 """
 
 import asyncio
@@ -35,14 +35,15 @@ from mufakat_server.services.redis.sender import Sender
 from mufakat_server.services.redis.staging import CHANGED, StagedChanges, Unread
 from mufakat_server.services.redis.turns import Turns
 
-#: Maximum number of commits under way. The second one keeps the nodes busy; more would only make the entries smaller.
+#: Maximum number of small commits in progress. A second commit keeps the nodes busy; more would only shrink
+#: batches.
 COMMITS_MAX = 2
-#: Maximum number of further ones with large values. Small commits do not wait for them.
+#: Maximum number of additional commits with large values. Small commits do not wait for them.
 LARGE_COMMITS_MAX = 8
-#: Maximum number of runs of one command. Each repetition means that another node has changed a key that it reads.
+#: Maximum number of retries of a command after conflicts with other nodes.
 TRIES_MAX = 200
-#: Limits of a batch: commands, bytes of the values that they change, bytes of the values that they read or write, and
-#: steps of scripts. A larger command has a batch of its own.
+#: Limits of a batch: commands, bytes changed, bytes read or written, and script steps. A larger command gets its
+#: own batch.
 COMMANDS_MAX = 500
 CHANGED_BYTES_MAX = 32 << 10
 VALUES_BYTES_MAX = 512 << 10
@@ -53,27 +54,27 @@ _OVERTAKEN = RedisError("TRYAGAIN others changed these keys each time; nothing w
 
 #: One command, transaction or script. It may run several times.
 Run = Callable[[StagedChanges], Any]
-#: Gets the versions that a command has read, the keys that it has changed, and the log index of the entry, 0 if there
-#: is none.
+#: Callback with the versions that a command read, the keys that it changed, and the log index (0 without an entry).
 OnDone = Callable[[Mapping[str, int], Set[str], int], None]
 
 
 class _Request(Struct, eq=False):
-    """Commands of one client, in order. A client has one request at a time."""
+    """Consecutive commands of one client. A client has one request at a time."""
 
     runs: Sequence[Run]
     answered: asyncio.Future[list[Any]]
-    #: A request with this function has a batch of its own.
+    #: A request with this callback gets its own batch.
     on_done: OnDone | None
-    #: Replies and errors of the commands that have run, the versions that each has read, and its `StagedChanges.replaced`.
+    #: For each command that has run: its reply or error, the versions that it read, and its
+    #: `StagedChanges.replaced`.
     outcomes: list[Any] = []
     versions: list[Mapping[str, int]] = []
     replaced: list[list[tuple[str, Change | None]]] = []
-    #: The key for which it waits, because a commit changes it; empty if there is none.
+    #: The key that the request waits for because a pending commit changes it, or empty.
     blocked_by: str = ""
-    #: Whether a linearizable read has finished since it came.
+    #: True if a linearizable read has completed since the request arrived.
     has_read: bool = False
-    #: How often it has lost to another node.
+    #: Number of failed commits.
     losses: int = 0
 
 
@@ -85,7 +86,7 @@ def _correct(request: _Request, late: LateReplies) -> None:
 
 
 class Batches:
-    """See the module. There is one for all clients of a node."""
+    """Batches and replicates Redis commands. All clients of a node share one instance."""
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
@@ -95,29 +96,31 @@ class Batches:
         self._turns = Turns(self._node, context.waiter_prefix)
         self._senders = [Sender(context, self._call) for _ in range(COMMITS_MAX + LARGE_COMMITS_MAX)]
         self._idle = list(self._senders)
-        #: Commits under way whose values are large.
+        #: Number of large commits in progress.
         self._large = 0
-        #: In the order in which they came.
+        #: In order of arrival.
         self._waiting: dict[_Request, None] = {}
-        #: Requests that need a script which may have been loaded at another node.
+        #: Requests that need a script which this node does not know. It may have been loaded at another node.
         self._behind: list[_Request] = []
-        #: The next commands get a batch each, because a batch of as many was refused.
+        #: Number of commands that must run in batches of one, because their batch was rejected.
         self._singles = 0
         self._interpreter = Interpreter(context.environment.random.getrandbits(31))
-        #: Loaded scripts as long as a member of the group runs a release that does not replicate them.
+        #: Local script cache, used while a group member runs a release that does not replicate scripts.
         self._scripts = Scripts()
 
     def run(self, *runs: Run, on_done: OnDone | None = None) -> asyncio.Future[list[Any]]:
-        """Run these commands in order, not as one. The result has the outcomes of the first commands, one at least:
-        the others did not fit into a batch. An outcome is a reply or an exception: `RedisError`, or one that
-        `Call.replicate` raises."""
+        """Runs the commands in order, but not atomically. Returns a future with their outcomes.
+
+        An outcome is a reply, a `RedisError` or an error of `Call.replicate`. The list has at least one outcome. If
+        it is shorter than `runs`, the remaining commands did not fit into the batch and did not run.
+        """
         request = _Request(runs, asyncio.get_running_loop().create_future(), on_done)
         self._waiting[request] = None
         self._start()
         return request.answered
 
     async def read(self, names: Sequence[str]) -> StagedChanges:
-        """A draft for a command that reads only these keys, each as by a read of its own.
+        """Reads each key linearizably, and returns a `StagedChanges` for a command that reads only these keys.
 
         Raises:
             RaftError: see `Call.replicate`.
@@ -147,17 +150,17 @@ class Batches:
         )
 
     def _start(self) -> None:
-        """Let a sender begin. The task runs after all commands that arrive in this turn of the event loop."""
+        """Starts an idle sender. Its task runs after all commands of this event loop iteration have arrived."""
         if self._idle and self._small < COMMITS_MAX:
             self._context.background.start("run commands of Redis's clients", self._work(self._idle.pop()))
 
     @property
     def _small(self) -> int:
-        """Commits under way whose values are small."""
+        """The number of small commits in progress."""
         return len(self._senders) - len(self._idle) - self._large
 
     async def _work(self, sender: Sender) -> None:
-        """Run and replicate commands until none is left that this sender can take."""
+        """Runs and replicates batches until no waiting command can run on this sender."""
         batch: list[_Request] = []
         try:
             if self._context.starting:
@@ -188,10 +191,10 @@ class Batches:
                 finally:
                     self._large -= is_large
                 batch = []
-                # The clients get their replies, and further commands may arrive.
+                # Yield, so that the clients get their replies and more commands can arrive.
                 await asyncio.sleep(0)
         except BaseException:
-            # The node stops, or this is a bug.
+            # The node is stopping, or there is a bug.
             for request in (*batch, *self._waiting):
                 settle(request.answered, [OutcomeUnknown("this node stopped meanwhile")] * len(request.runs))
             self._waiting.clear()
@@ -200,7 +203,7 @@ class Batches:
             self._idle.append(sender)
 
     async def _wait_started(self) -> None:
-        """Wait until this node has caught up after its start. If that takes too long, fail all commands."""
+        """Waits until this node has caught up after its start. Fails all waiting commands if that takes too long."""
         try:
             await self._context.wait_started(GROUP)
         except RaftError as error:
@@ -209,7 +212,7 @@ class Batches:
             self._waiting.clear()
 
     async def _catch_up(self) -> None:
-        """Let this node apply what the group had committed when these requests came."""
+        """Waits until this node has applied all entries that were committed when the `_behind` requests arrived."""
         behind, self._behind = self._behind, []
         # Without a leader, the script is reported as missing. Clients then send it again.
         with suppress(RaftError):
@@ -218,7 +221,7 @@ class Batches:
             request.has_read = True
 
     def _run(self, sender: Sender) -> tuple[StagedChanges, list[_Request]]:
-        """Run the first commands that wait, as many as fit into a batch."""
+        """Runs as many waiting commands as fit into one batch."""
         machine, now_ms = self._coherence.machine, self._node.cluster_time_ms()
         changing = {name for each in self._senders if each is not sender for name in each.changing}
 
@@ -238,7 +241,7 @@ class Batches:
         return staged, batch
 
     def _run_one(self, request: _Request, staged: StagedChanges, changing: Set[str]) -> bool:
-        """Run the commands of a request until one has to wait. Returns whether the batch is full."""
+        """Runs the commands of a request until a command has to wait. Returns whether the batch is full."""
         request.blocked_by, request.outcomes, request.versions, request.replaced = "", [], [], []
         for run in request.runs:
             outcome = self._outcome(staged, run, request)
@@ -271,7 +274,7 @@ class Batches:
         return False
 
     def _outcome(self, staged: StagedChanges, run: Run, request: _Request) -> Any:
-        """The reply or the error of a command."""
+        """Runs one command and returns its reply or its error."""
         staged.begin()
         if request.losses > TRIES_MAX:
             return _OVERTAKEN
@@ -282,7 +285,7 @@ class Batches:
             return error
 
     async def _replicate(self, sender: Sender, staged: StagedChanges, batch: list[_Request]) -> int | None:
-        """The log index of the changes, 0 if no entry is necessary. None: the commands have to run again.
+        """Commits a batch. Returns its log index, 0 if it needed no entry, or None if the commands must run again.
 
         Raises:
             ApiError, RaftError: the commands have failed.
@@ -295,7 +298,7 @@ class Batches:
             if all(map(self._is_current, batch)):
                 return 0
             if not all(request.has_read for request in batch):
-                # From then on this node holds the lines.
+                # This read makes the node a holder of the lines, so the next run may need no entry.
                 await read_rows(self._call, versions)
                 for request in batch:
                     request.has_read = True
@@ -304,14 +307,14 @@ class Batches:
         answer = await sender.send(versions, staged)
         if answer["ok"]:
             index: int = answer["version"]
-            # Before version 8 of the log the answer has no time. The commit was not applied before its draft.
+            # Before log version 8, the result has no time. The time of staging is a lower bound.
             late = LateReplies(self._node, staged.changes, index, answer.get("time_ms", staged.now_ms))
             if await late.find_expired(self._node.now_ms() - sent_ms):
                 for request in batch:
                     _correct(request, late)
             return index
         if answer["reason"] == "quota" and len(read) > 1:
-            # Only some of the commands may be the cause.
+            # Perhaps only some of the commands exceed the quota, so retry them one by one.
             self._singles = len(read)
         elif answer["reason"] != "version_mismatch":
             check(answer)
@@ -320,8 +323,10 @@ class Batches:
         return None
 
     def _is_current(self, request: _Request) -> bool:
-        """Whether the outcomes of commands that change nothing can be answered now, without an entry. Only the log
-        knows whether several keys had their values at the same moment."""
+        """Returns whether the replies of read-only commands are current, so that they need no log entry.
+
+        A command that read several keys always needs an entry, which proves that it saw an atomic snapshot.
+        """
         for versions in request.versions:
             if len(versions) > 1:
                 return False
@@ -334,7 +339,7 @@ class Batches:
         return True
 
     def _settle(self, staged: StagedChanges, batch: list[_Request], index: int) -> None:
-        """Answer the clients of a batch."""
+        """Passes the outcomes of a batch to its clients."""
         self._singles = max(0, self._singles - sum(len(request.outcomes) for request in batch))
         if not self._senders[0].is_known:
             for text in staged.loaded.values():

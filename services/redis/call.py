@@ -1,4 +1,4 @@
-"""One client of Redis as the operations see it."""
+"""Adapts a Redis connection to the `Call` interface of the operations."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -14,7 +14,7 @@ from mufakat_server.services.replicated.versions import newest, since
 
 
 class RedisCall(Call):
-    """All that one connection asks, one command after the other; its role changes when it shows a token."""
+    """One `Call` for all commands of a connection. Its role changes when the client authenticates."""
 
     __slots__ = ("_asked_from", "is_gone", "token_role")
 
@@ -50,8 +50,10 @@ class RedisCall(Call):
         return super().replicate(command, step=step, group=group)
 
     async def _replicate_once_known(self, command: Command) -> dict[str, Any]:
-        """The nodes of a new cluster agree on what all of them know in its first moments. Clients of Redis take a
-        refusal for an error, so they wait for that."""
+        """Waits until the log version supports `command`, and then replicates it.
+
+        A new cluster agrees on its log version shortly after it starts. Redis clients would not retry an error.
+        """
         node = self.node()
         is_raised = asyncio.Event()
         leave = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())

@@ -1,6 +1,6 @@
-"""What clients subscribe to: the channels on which a Redis Sentinel tells who serves. There is no other publishing.
+"""Implements Pub/Sub for the Redis Sentinel channels, which announce failovers. No other channels exist.
 
-The rule of this file: a channel that nothing is ever told on is refused, so nobody waits for messages in vain.
+A subscription to any other channel is rejected, so that no client waits for messages that will never arrive.
 """
 
 from mufakat_server.services.redis.patterns import glob
@@ -9,12 +9,12 @@ from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments
 from mufakat_server.services.redis.unsupported import sentence_for
 
-#: Patterns of one client, each as long as a channel may be.
+#: Maximum number of patterns per client, and maximum length of a pattern.
 PATTERNS_MAX = 100
 PATTERN_BYTES_MAX = 100
 
 SWITCHED, DOWN, UP = b"+switch-master", b"+sdown", b"-sdown"
-#: Those, and what libraries subscribe to beside them.
+#: The three channels above, plus other Sentinel channels that client libraries subscribe to.
 CHANNELS = frozenset(
     b"""
     +switch-master switch-master +sdown -sdown +odown -odown +slave +sentinel +role-change +convert-to-slave
@@ -25,13 +25,13 @@ CHANNELS = frozenset(
 
 
 def check_channels(channels: Arguments) -> None:
-    """Raises: RedisError: nothing is ever told on one of them."""
+    """Raises `RedisError` if a channel is not a Sentinel channel."""
     if not CHANNELS.issuperset(channels):
         raise RedisError(f"ERR {sentence_for('PUBSUB')}")
 
 
 def check_patterns(patterns: Arguments) -> None:
-    """Raises: RedisError: there are too many, or one fits no channel."""
+    """Raises `RedisError` if there are too many patterns, or if a pattern is too long or matches no channel."""
     if len(patterns) > PATTERNS_MAX:
         raise RedisError(f"ERR at most {PATTERNS_MAX} patterns can be subscribed to")
     for pattern in patterns:
@@ -40,17 +40,17 @@ def check_patterns(patterns: Arguments) -> None:
 
 
 class Channels:
-    """Who listens at one node."""
+    """The subscribers at one node."""
 
     def __init__(self) -> None:
         self._listening: set[Session] = set()
 
     def join(self, session: Session) -> None:
-        """The client listens from now on, to `session.channels` and `session.patterns`."""
+        """Starts sending the messages for `session.channels` and `session.patterns` to the client."""
         self._listening.add(session)
 
     def leave(self, session: Session) -> None:
-        """The client has gone, or listens to nothing any more."""
+        """Removes all subscriptions of the client."""
         session.channels.clear()
         session.patterns.clear()
         self._listening.discard(session)

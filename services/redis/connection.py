@@ -1,11 +1,13 @@
-"""One client's connection: reads commands and writes their replies, in order.
+"""Handles one Redis client connection: reads commands and writes their replies in order.
 
-    GET of a value that this node holds   answered at once, without a task
-    other commands on keys                run with those of other clients (`services.redis.batches`), without a task
-    all others                            answered by a task, which ends when no command is left
+A command takes one of three paths:
 
-No input is read while a command runs, and no command runs while the client does not read its replies. This limits the
-memory of a connection.
+    GET of a locally cached value   gets its reply at once, without a task
+    other commands on keys          run in a batch (`services.redis.batches`), without a task
+    all other commands              run in a task, which ends when no command is left
+
+To limit memory use, the connection stops reading while a command runs, and stops running commands while the client
+does not read its replies.
 """
 
 import asyncio
@@ -31,9 +33,9 @@ from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, title_of
 from mufakat_server.services.redis.values import from_json
 
-#: Maximum number of bytes that are collected before they are written.
+#: Maximum number of reply bytes that are buffered before they are written.
 WRITTEN_BYTES_MAX = 64 * 1024
-#: Maximum number of commands, and of bytes of replies, that one client gets before the event loop serves others.
+#: Maximum number of commands and of reply bytes for one client before yielding to the event loop.
 COMMANDS_PER_TURN, BYTES_PER_TURN = 200, 32 * 1024
 
 TASK_NAME = "serve a client of Redis"
@@ -48,10 +50,10 @@ Asked = tuple[Command, Arguments]
 
 
 class RedisConnection(asyncio.Protocol):
-    """See the module.
+    """The asyncio protocol of one Redis client connection.
 
     Args:
-        welcome: creates the session. Raises RedisError if there are too many connections.
+        welcome: creates the session. Raises `RedisError` if there are too many connections.
         farewell: called when the connection has ended.
     """
 
@@ -62,22 +64,22 @@ class RedisConnection(asyncio.Protocol):
         self._farewell = farewell
         self.session: Session | None = None
         self.transport: asyncio.Transport | None = None
-        #: Whether the next `GET` may be answered at once.
+        #: True if the next `GET` may take the fast path.
         self._is_free = False
-        #: Whether a command runs, and the task that runs it, if there is one.
+        #: True while a command runs. `task` is set if it runs in a task.
         self._is_serving = False
         self.task: asyncio.Task[None] | None = None
         #: End of input. Connection lost.
         self._is_heard_out = self._is_lost = False
         self._replies: list[bytes] = []
         self._reply_bytes = 0
-        #: Commands and bytes since the event loop last served others.
+        #: Commands and reply bytes since this connection last yielded to the event loop.
         self._turn_commands = self._turn_bytes = 0
-        #: The error after which no more input is read, because it does not follow the protocol.
+        #: The protocol error after which no more input is parsed.
         self._broken: RedisError | None = None
-        #: Done when the client has read enough of its replies; None if it does not have to.
+        #: Set while writing is paused. Completes when the client has read enough of its replies.
         self._taking: asyncio.Future[None] | None = None
-        #: Returns the next message that is not a reply.
+        #: Returns the next push message.
         self._saying: Callable[[], Any] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -107,13 +109,13 @@ class RedisConnection(asyncio.Protocol):
         if self._taking is not None and not self._taking.done():
             self._taking.set_result(None)
         if self._is_serving:
-            # As in Redis, the commands that were received are carried out.
+            # As in Redis, the commands that were already received still run.
             self._is_lost = True
         else:
             self._farewell(self)
 
     def eof_received(self) -> bool:
-        """End of input. The client can still read its replies, except with TLS."""
+        """Keeps a half-closed connection open for the pending replies. This is not possible with TLS."""
         assert self.transport is not None
         self._is_heard_out = self._is_serving and self.transport.get_extra_info("ssl_object") is None
         return self._is_heard_out
@@ -147,14 +149,16 @@ class RedisConnection(asyncio.Protocol):
             self._begin(session, transport)
 
     def tell(self, message: Any) -> None:
-        """Write a message that is not a reply, after the replies to earlier commands."""
+        """Writes a push message after the replies to earlier commands."""
         if self.transport is not None and self.session is not None and not self.transport.is_closing():
             self._reply(self.session, message)
             self._write()
 
     def tell_soon(self, saying: Callable[[], Any]) -> None:
-        """Write the message that `saying` returns, if any: after the reply to the present command, and when the
-        client has read what was written before."""
+        """Schedules a push message. The callback builds it, or returns None to send nothing.
+
+        The message is written after the reply to the current command, and only while writing is not paused.
+        """
         self._saying = saying
         asyncio.get_running_loop().call_soon(self._say)
 
@@ -170,7 +174,7 @@ class RedisConnection(asyncio.Protocol):
                 self.tell(message)
 
     def leave(self) -> None:
-        """Close the connection after the reply to the present command."""
+        """Closes the connection after the reply to the current command."""
         self._is_free = False
         if self.session is not None:
             self.session.is_ending = True
@@ -178,13 +182,15 @@ class RedisConnection(asyncio.Protocol):
             self.transport.close()
 
     def abort(self) -> None:
-        """Close the connection at once."""
         if self.transport is not None:
             self.transport.abort()
 
     def progress(self) -> tuple[object, int] | None:
-        """What the client has to continue, sending a command or reading replies, and a number that rises when it does
-        so; None if the server has to act."""
+        """Returns `(activity, progress counter)` for slow-client detection, or None unless the server waits for the
+        client.
+
+        The activity is sending a command or reading replies.
+        """
         if self.transport is None or self.session is None:
             return None
         if self._taking is not None or self.transport.is_closing():
@@ -194,7 +200,7 @@ class RedisConnection(asyncio.Protocol):
         return None
 
     def _next(self, session: Session) -> Arguments | None:
-        """The next command that was received; None if there is none, or after a protocol error."""
+        """Returns the next complete command. Returns None if no command is buffered, or after a protocol error."""
         if self._broken is None:
             try:
                 return self._requests.next()
@@ -203,7 +209,7 @@ class RedisConnection(asyncio.Protocol):
         return None
 
     def _rest(self, session: Session) -> None:
-        """No command is left. Find out whether the next `GET` may be answered at once."""
+        """Decides whether the next `GET` may take the fast path. Called when no command is left."""
         self._is_free = (
             not self._is_serving
             and self._taking is None
@@ -213,7 +219,7 @@ class RedisConnection(asyncio.Protocol):
         )
 
     def _read_held(self, key: str) -> bytes | None:
-        """The reply to a `GET`; None if this node does not hold the value."""
+        """Returns the encoded reply to a `GET`, or None if there is no local hit."""
         held = self._hit(key)
         if held is None or held.line is None:
             return None
@@ -223,8 +229,10 @@ class RedisConnection(asyncio.Protocol):
         return held.redis_answer or held.keep("redis_answer", encode(from_json(held.line.value), 2))
 
     def _answer_held(self, session: Session, arguments: Arguments | None) -> Arguments | None:
-        """Answer each `GET` of a value that this node holds. Returns the first other command, or the one for which
-        the client's turn is over."""
+        """Replies to consecutive `GET`s that are local hits. Returns the first command that it did not handle.
+
+        It also stops when writing is paused or the client has reached `COMMANDS_PER_TURN`.
+        """
         while arguments is not None and not session.is_ending:
             if (
                 len(arguments) != 2
@@ -251,7 +259,7 @@ class RedisConnection(asyncio.Protocol):
         return None
 
     def _begin(self, session: Session, transport: asyncio.Transport) -> None:
-        """Answer the commands that were received: at once, if possible."""
+        """Starts to run the received commands. Replies at once where possible."""
         self._turn_commands = self._turn_bytes = 0
         arguments = self._answer_held(session, self._next(session))
         self._write()
@@ -266,7 +274,7 @@ class RedisConnection(asyncio.Protocol):
             self.task = asyncio.create_task(self._serve(session, transport, together, following), name=TASK_NAME)
 
     def _end(self, session: Session, transport: asyncio.Transport) -> None:
-        """All commands are answered."""
+        """Resumes reading or closes the connection, after all commands have their replies."""
         self._is_serving = False
         if self._is_lost:
             self._farewell(self)
@@ -279,8 +287,10 @@ class RedisConnection(asyncio.Protocol):
             transport.resume_reading()
 
     def _together(self, session: Session, first: Arguments) -> tuple[list[Asked], Arguments | None]:
-        """The commands from `first` on that can run together, and the command after them. The list is empty if the
-        first one has to be answered in another way."""
+        """Collects the commands from `first` on that can run in one batch. Returns them and the next command.
+
+        The list is empty if `first` must run by itself.
+        """
         together: list[Asked] = []
         if not session.writes_freely:
             return together, first
@@ -298,7 +308,7 @@ class RedisConnection(asyncio.Protocol):
         return together, following
 
     def _run_together(self, session: Session, transport: asyncio.Transport, together: list[Asked]) -> None:
-        """Answer these commands. No other was received."""
+        """Runs the commands in a batch, without a task. Used when no other command is buffered."""
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
             rest = self._reply_all(session, together, answered.result())
@@ -312,11 +322,11 @@ class RedisConnection(asyncio.Protocol):
     async def _serve(
         self, session: Session, transport: asyncio.Transport, together: list[Asked], following: Arguments | None
     ) -> None:
-        """Answer these commands, the one after them, and all others that were received."""
+        """Runs `together`, then `following`, and then all other buffered commands."""
         try:
             while not session.is_ending:
                 if self._replies:
-                    # The client gets these replies before the next command waits.
+                    # Send the finished replies while the next command waits.
                     asyncio.get_running_loop().call_soon(self._write)
                 if together:
                     together = self._reply_all(session, together, await session.run(together))
@@ -340,7 +350,7 @@ class RedisConnection(asyncio.Protocol):
                 together, following = self._together(session, further)
             self._write()
         except Exception as error:
-            # It is not known which reply was the last.
+            # The replies may no longer match the commands, so the connection is unusable.
             log.error("a connection failed", repr(type(error)), exc_info=error)
             transport.abort()
         finally:
@@ -348,7 +358,7 @@ class RedisConnection(asyncio.Protocol):
         self._end(session, transport)
 
     async def _answer(self, session: Session, arguments: Arguments) -> None:
-        """Answer a command by itself."""
+        """Runs one command by itself and buffers its reply."""
         try:
             reply = await session.answer(arguments)
         except Exception as error:
@@ -358,7 +368,7 @@ class RedisConnection(asyncio.Protocol):
             self._reply(session, reply)
 
     def _reply_all(self, session: Session, together: list[Asked], outcomes: list[Any]) -> list[Asked]:
-        """Write these outcomes. Returns the commands that have none yet."""
+        """Buffers the replies for `outcomes`. Returns the commands that have no outcome yet."""
         done: Counter[str] = Counter()
         for (command, _), outcome in zip(together, outcomes, strict=False):
             if isinstance(outcome, Exception):
@@ -373,8 +383,11 @@ class RedisConnection(asyncio.Protocol):
         return [] if session.is_ending else together[len(outcomes) :]
 
     def _refuse(self, session: Session, name: str, error: Exception) -> None:
-        """Write the error of a command. If it is not known whether the command was carried out, close the connection:
-        clients expect that from Redis."""
+        """Buffers the error reply to a command.
+
+        If the outcome is unknown, closes the connection instead. Redis clients assume that an error means no
+        effect.
+        """
         refusal: Exception | None = error if isinstance(error, ApiError | RedisError) else from_raft(error)
         if refusal is None:
             log.error("a command failed", repr(type(error)), command=name, exc_info=error)

@@ -1,7 +1,7 @@
-"""What a refusal is called in Redis's protocol: our reasons on the left, its codes on the right.
+"""Maps the `reason` of an API error to a Redis error code.
 
-Clients know the codes. `LOADING` says that the same request is worth another try; `READONLY`, that another node is to
-be asked, and clients that use Sentinel look for it by themselves.
+Client libraries act on these codes. After `LOADING` they retry the request. After `READONLY` they need another
+node, which Sentinel clients find automatically.
 """
 
 from mufakat_server.common.api_error import ApiError
@@ -44,12 +44,12 @@ _KNOWN_CODES = frozenset(
 
 
 def from_api(error: ApiError) -> RedisError:
-    """The same refusal for a client of Redis."""
+    """Converts an API error to a Redis error."""
     return RedisError(f"{CODES[error.reason]} {error.detail}")
 
 
 def code_of(error: Exception) -> str:
-    """The code of a refusal, for metrics: a script may make up any."""
+    """Returns the error code for metrics. Unknown codes count as `ERR`, because scripts can invent codes."""
     code = str(error).partition(" ")[0]
     return code if code in _KNOWN_CODES else "ERR"
 

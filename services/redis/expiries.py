@@ -1,22 +1,22 @@
-"""When a value ends, as Redis' options say it."""
+"""Parses the expiry options of Redis commands."""
 
 from collections.abc import Mapping
 
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import RedisError
 
-#: Longest time to live, in milliseconds: beyond it a number is not a whole one everywhere.
+#: Maximum time to live. Larger integers cannot be represented exactly as floats.
 LONGEST_MS = 2**53
 
-#: Options with a time: seconds or milliseconds from now, seconds or milliseconds since 1970.
+#: Expiry options: seconds or milliseconds from now, and Unix time in seconds or milliseconds.
 EXPIRIES = ("EX", "PX", "EXAT", "PXAT")
 
 
 def ttl_ms_of(given: Mapping[str, bytes], wall_ms: int, command: str) -> int | None:
-    """The time to live that one of these options asks for, 0 for a moment that is over; None where none does.
+    """Returns the time to live from the expiry option in `given`: 0 if it is in the past, None without an option.
 
     Raises:
-        RedisError: it is no time.
+        RedisError: the time is invalid.
     """
     for name in EXPIRIES:
         if name in given:

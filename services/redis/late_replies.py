@@ -1,7 +1,7 @@
 """Corrects the reply to a command whose key expired before the node could reply.
 
-A node that is cut off or frozen learns late that its commit was applied. By then a lock from `SET key token NX PX`
-may have expired, and another client may hold it. `OK` would make both clients work as the holder.
+A partitioned or paused node learns late that its commit was applied. By then a lock from `SET key token NX PX` may
+have expired, and another client may hold it. A reply of `OK` would make both clients act as the holder.
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,14 +12,14 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.commands import Change
 from mufakat_server.services.redis.replies import OK, RedisError
 
-#: A quicker reply is not late, however short the key's time to live is. Networks delay replies, too.
+#: A faster reply never counts as late, even with a very short time to live. The network delays replies, too.
 LATE_MS = 250
 
 _EXPIRED = RedisError("ERR the command was carried out, but its key expired before this reply")
 
 
 class LateReplies:
-    """The keys of one commit that have expired before the replies to its commands.
+    """Finds the keys of one commit that expired before its commands got their replies.
 
     Args:
         index: log index of the commit.
@@ -32,16 +32,15 @@ class LateReplies:
         self._index = index
         self._applied_ms = applied_ms
         self._is_late = False
-        #: For each expired key, whether another command may have written it since.
+        #: Expired key -> True if another command may have written it since.
         self._expired: dict[str, bool] = {}
 
     async def find_expired(self, waited_ms: int) -> bool:
-        """Returns whether any key has expired. `waited_ms` is the time since the commit was sent, by this node's
-        own clock."""
+        """Returns whether any key has expired. `waited_ms` is the local time since the commit was sent."""
         self._is_late = waited_ms >= LATE_MS
         keys = self._keys_expired_after(waited_ms)
         if keys and self._is_late:
-            # A node that was frozen reads old messages first. Its cluster time and its replica are then old, too.
+            # After a pause, a node first reads old messages, so its cluster time and its replica are stale.
             try:
                 await self._node.read_index()
             except RaftError:
@@ -53,17 +52,17 @@ class LateReplies:
         return bool(self._expired)
 
     def corrected(self, outcome: Any, keys: Iterable[str]) -> Any:
-        """The reply to a command that has both read and written these keys, as commands on locks do."""
+        """Returns the corrected reply to a command that both read and wrote `keys`, as lock commands do."""
         for key in keys:
             if key not in self._expired:
                 continue
             is_replaced = self._expired[key]
             is_pinned = self._changes[key][4]
             if outcome == OK and is_pinned and (is_replaced or self._is_late):
-                # Lock libraries try again after nil.
+                # Lock libraries retry after a nil reply.
                 return None
             if is_replaced and self._is_late:
-                # A script may have had other effects, so clients must not repeat it by themselves.
+                # A script may have had other effects, so clients must not retry it automatically.
                 return _EXPIRED
         return outcome
 

@@ -1,7 +1,7 @@
-"""All connections of Redis's clients: how many there may be, and who of them goes on.
+"""Accepts Redis connections, enforces the connection limits, and disconnects slow clients.
 
-The rule of this file: one look a second finds who lets a command or a reply not end. Who is just quiet stays: clients
-of Redis keep their connections for hours.
+A check once per second finds clients that stall in the middle of a command or reply. Idle clients stay connected,
+because Redis clients keep their connections for hours.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from mufakat_server.services.redis.session import QueuedBytes, Session
 from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.watches import Watches
 
-#: Maximum time for which a stopping node waits for commands that are under way.
+#: Maximum time that a stopping node waits for running commands.
 CLOSE_SECONDS_MAX = 0.5
 
 log = SparseLog(get_logger("services.redis"))
 
 
 class _Unencrypted(asyncio.Protocol):
-    """Says that the port speaks TLS."""
+    """Tells a plaintext client that the port requires TLS, and closes the connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -42,7 +42,7 @@ class _Unencrypted(asyncio.Protocol):
 
 
 class RedisListener:
-    """See the module: `services.http.listeners.listen_to` serves a port by it."""
+    """The protocol factory for the Redis port. See `services.http.listeners.listen_to`."""
 
     def __init__(self, context: NodeContext, connections_max: int) -> None:
         settings = context.settings
@@ -60,7 +60,7 @@ class RedisListener:
         context.parts[QueuedBytes] = QueuedBytes()
         context.parts[Cursors] = Cursors(context.environment.random)
         self._sentinel = context.parts[Sentinel] = Sentinel(context, self._channels)
-        #: Open connections, by the address that each comes from.
+        #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
         self._by_address: Counter[str] = Counter()
         self._ids = count(1)
@@ -78,7 +78,7 @@ class RedisListener:
         self.context.metrics.http_refused_total.labels("redis", reason).add()
 
     async def look(self) -> None:
-        """End what makes no progress, and find out who serves, for as long as the node runs."""
+        """Periodically disconnects stalled clients and refreshes the Sentinel state, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(LOOK_SECONDS)
@@ -87,7 +87,7 @@ class RedisListener:
                 self._look_at(connection, loop.time())
 
     async def close(self) -> None:
-        """Close each connection after the reply to its present command, and wait until no task serves a client."""
+        """Closes each connection after the reply to its current command, and waits for all connection tasks."""
         self._is_closed = True
         for connection in tuple(self._open):
             connection.leave()
@@ -97,7 +97,7 @@ class RedisListener:
         await asyncio.wait(tasks, timeout=CLOSE_SECONDS_MAX)
         for task, connection in tasks.items():
             if task.cancel():
-                # The client does not read its replies.
+                # The client is not reading its replies.
                 connection.abort()
         await asyncio.wait(tasks)
 

@@ -1,4 +1,4 @@
-"""Numbers and options as Redis reads them."""
+"""Parses numbers and command options in the same way as Redis."""
 
 from decimal import Decimal, InvalidOperation
 
@@ -6,14 +6,14 @@ from mufakat_server.services.redis.errors import not_an_integer, syntax_error
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import whole_number
 
-#: A number with more digits before the point, or behind it, is none that Redis counts with.
+#: Numbers with a larger decimal exponent, positive or negative, are rejected.
 _DIGITS_MAX = 300
-#: Digits behind the point that a sum keeps.
+#: A sum keeps 17 digits after the decimal point.
 _SUM_DIGITS = Decimal(1).scaleb(-17)
 
 
 def integer(text: bytes) -> int:
-    """Raises: RedisError: it is no whole number of 64 bits."""
+    """Parses a 64-bit integer. Raises `RedisError` if the text is invalid."""
     number = whole_number(text)
     if number is None:
         raise not_an_integer()
@@ -21,7 +21,7 @@ def integer(text: bytes) -> int:
 
 
 def decimal(text: bytes) -> Decimal:
-    """Raises: RedisError: it is no number."""
+    """Parses a decimal number. Raises `RedisError` if the text is invalid."""
     try:
         number = Decimal(text.decode("ascii"))
     except (UnicodeDecodeError, InvalidOperation):
@@ -32,13 +32,13 @@ def decimal(text: bytes) -> Decimal:
 
 
 def sum_text(number: Decimal, by: Decimal) -> bytes:
-    """The sum, as Redis writes it. Raises: RedisError: it is none."""
+    """Returns the sum in Redis's format. Raises `RedisError` if an operand is infinite or out of range."""
     if not (number.is_finite() and by.is_finite()):
         raise RedisError("ERR increment would produce NaN or Infinity")
     if any(each and abs(each.adjusted()) > _DIGITS_MAX for each in (number, by)):
         raise RedisError("ERR value is not a valid float")
     total = number + by
-    if total.as_tuple().exponent < _SUM_DIGITS.as_tuple().exponent:  # type: ignore[operator]  # it is finite
+    if total.as_tuple().exponent < _SUM_DIGITS.as_tuple().exponent:  # type: ignore[operator]  # `total` is finite
         total = total.quantize(_SUM_DIGITS)
     text = format(total, "f")
     if "." in text:
@@ -47,10 +47,10 @@ def sum_text(number: Decimal, by: Decimal) -> bytes:
 
 
 def options(words: list[bytes], *, flags: str = "", valued: str = "") -> dict[str, bytes]:
-    """Options behind the arguments of a command, by name; the last value of one that comes twice.
+    """Parses the options of a command into a dict by name. If an option appears twice, its last value wins.
 
     Raises:
-        RedisError: one is unknown, or lacks its value.
+        RedisError: an option is unknown or lacks its value.
     """
     found: dict[str, bytes] = {}
     rest = iter(words)
@@ -64,7 +64,7 @@ def options(words: list[bytes], *, flags: str = "", valued: str = "") -> dict[st
 
 
 def one_of(found: dict[str, bytes], *names: str) -> str:
-    """That one of these options which was given, or an empty text. Raises: RedisError: more than one was."""
+    """Returns the one option of `names` that was given, or "". Raises `RedisError` if several were given."""
     given = [name for name in names if name in found]
     if len(given) > 1:
         raise syntax_error()

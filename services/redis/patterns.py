@@ -1,21 +1,23 @@
-"""Patterns of keys: `*`, `?`, `[a-z]`, `[^a]` and `\\` before a character that stands for itself."""
+"""Compiles Redis glob patterns: `*`, `?`, `[a-z]`, `[^a]`, and a backslash to escape a character."""
 
 import re
 from functools import lru_cache
 
 from mufakat_server.services.redis.replies import RedisError
 
-#: Longest pattern. A key has at most a quarter of it, as a rule.
+#: Maximum length of a pattern. Keys are usually at most a quarter as long.
 PATTERN_BYTES_MAX = 1024
 
 
 @lru_cache(256)
 def glob(pattern: bytes) -> re.Pattern[bytes]:
-    """The pattern as a regular expression whose time grows no faster than the key times the pattern: what a star has
-    let pass once is not looked at again.
+    """Compiles a glob pattern to a regular expression.
+
+    Matching takes O(key length * pattern length) time, because atomic groups prevent backtracking into earlier
+    stars.
 
     Raises:
-        RedisError: it is too long.
+        RedisError: the pattern is too long.
     """
     if len(pattern) > PATTERN_BYTES_MAX:
         raise RedisError(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")
@@ -45,8 +47,10 @@ def glob(pattern: bytes) -> re.Pattern[bytes]:
 
 
 def _choice(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """The expression for a set of characters that begins at `at`, and where it ends. One without its end goes to the
-    end of the pattern, as in Redis."""
+    """Translates the character class that starts at `at`. Returns its expression and the position after it.
+
+    As in Redis, a class without a closing bracket extends to the end of the pattern.
+    """
     at += 1
     is_negated = pattern[at : at + 1] == b"^"
     at += is_negated
@@ -68,6 +72,6 @@ def _choice(pattern: bytes, at: int) -> tuple[bytes, int]:
 
 
 def beginning_of(pattern: bytes) -> bytes:
-    """What every key begins with that fits the pattern."""
+    """Returns the literal prefix of the pattern, which all matching keys start with."""
     found = re.match(rb"[^*?\[\\]*", pattern)
     return found[0] if found else b""

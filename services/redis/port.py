@@ -1,6 +1,6 @@
-"""The port for Redis's clients, as long as a node has the cache.
+"""Opens the Redis port on a node that hosts the cache.
 
-The rule of this file: without this port a node is as good for everybody else, so it goes on where it cannot be had.
+If the port is unavailable, the node logs a warning and keeps running, because its other protocols still work.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ logger = get_logger("services.redis.port")
 
 @asynccontextmanager
 async def serve_redis(context: NodeContext, shares: Shares) -> AsyncIterator[None]:
-    """Serve them within this block, if the settings say so."""
+    """Serves Redis clients inside the `async with` block, if the port is configured."""
     settings = context.settings
     if not settings.redis_port or GROUP not in context.nodes:
         yield

@@ -1,38 +1,38 @@
-"""What a client is told, in the words of the protocol that it speaks: RESP2, or RESP3 after `HELLO 3`.
+"""Encodes replies in RESP2, or in RESP3 after `HELLO 3`.
 
-bytes    a byte string          str     a simple one: "OK"
-int      a number               bool    `#t`, or 1
-float    a number, or its text  None    nothing
-list     an array               dict    a map, or an array of keys and values
-Push     not asked for          RedisError  its text begins with a code
-Several  replies to one command
+    bytes        bulk string
+    str          simple string, such as "OK"
+    int          integer
+    bool         boolean (RESP2: 1 or 0)
+    float        double (RESP2: bulk string)
+    None         null
+    list, dict   array, map (RESP2: flat array of keys and values)
 """
 
 from typing import Any
 
 
 class RedisError(Exception):
-    """A refusal. The first word of its text is the code that clients know."""
+    """An error reply. The first word of its text is the error code, such as `ERR`."""
 
 
 class Push(list[Any]):
-    """Told without having been asked; an array in RESP2."""
+    """A push message. RESP2 encodes it as an array."""
 
 
 class Several(list[Any]):
-    """Each is told as a reply by itself."""
+    """Several separate replies to one command."""
 
 
-#: The version of Redis whose commands and replies these are: clients decide by it what they may ask.
+#: The Redis version that this server reports. Clients use it to decide which commands they can send.
 REDIS_VERSION = "7.4.0"
 
 OK = "OK"
-#: An array that there is not: what `EXEC` answers where a watched key has changed.
+#: The null array, which `EXEC` returns if a watched key has changed.
 NO_ARRAY = object()
 
 
 def encode(reply: Any, protocol: int) -> bytes:
-    """The bytes of one reply."""
     if type(reply) is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
     if reply is OK:
@@ -64,7 +64,7 @@ def _write(parts: list[bytes], reply: Any, protocol: int) -> None:
         for each in reply:
             _write(parts, each, protocol)
     elif isinstance(reply, RedisError):
-        # A line has one line.
+        # An error reply must not contain line breaks.
         parts.append(b"-%b\r\n" % " ".join(str(reply).split()).encode("utf-8", "replace"))
     elif isinstance(reply, dict):
         parts.append(b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply)))

@@ -1,80 +1,82 @@
-"""What a client sends, cut into commands: RESP's arrays of byte strings, and lines typed by hand.
+"""Parses a client's byte stream into commands: RESP arrays of bulk strings, and inline commands.
 
-The rule of this file: what a client announces costs nothing before it comes, and a command that is too large is read
-to its end without being kept, so that its sender hears why and goes on. (A reader made for replies, such as hiredis',
-makes a list as long as it is told.)
+For example, `*2 $3 GET $1 k`, with CRLF after each word, becomes `[b"GET", b"k"]`.
+
+No memory is allocated for an announced length before the data arrives. (Reply parsers such as hiredis allocate a
+list of the announced length.) An oversized command is read and discarded, so the client gets an error and can keep
+using the connection.
 """
 
 import shlex
 from functools import lru_cache
 
-#: What each argument counts for beside its bytes: an object of Python and its place in a list.
+#: Memory overhead per argument: a Python object and its list slot.
 ARGUMENT_OVERHEAD_BYTES = 48
-#: Longest line that is typed by hand.
+#: Maximum length of an inline command.
 LINE_BYTES_MAX = 64 * 1024
-#: Longest line that says how much follows.
+#: Maximum length of a header line, such as `$3`.
 HEAD_BYTES_MAX = 32
-#: As Redis has it: more is no request at all.
+#: Redis's limits. A larger announced count or length is a protocol error.
 ANNOUNCED_ARGUMENTS_MAX = 1024 * 1024
 ANNOUNCED_BYTES_MAX = 512 << 20
 
-#: Stands for a command that was too large to be kept.
+#: Placeholder for a command that was discarded because it was too large.
 TOO_LARGE: list[bytes] = []
 
 _ARRAY, _BULK = ord("*"), ord("$")
-#: The lines before most commands, and before most arguments, and the numbers in them.
+#: Lookup tables for the most common array headers and bulk string headers.
 _COUNTS = {b"*%d" % count: count for count in range(1, 16)}
 _LENGTHS = {b"$%d" % length: length for length in range(1024)}
-#: So many lines are probably several commands.
+#: Input with at least this many lines probably contains several commands.
 ALIKE_LINES_MIN = 14
-#: How a request of HTTP begins and goes on: a web page can make its visitor's browser send it to any port.
+#: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
 _FOREIGN = (b"POST ", b"GET /", b"HOST:")
 
-#: How a short command with one argument begins, and what a read has at most that is known again.
+#: Prefix of a three-letter command with one argument, and maximum size of the input for `key_of_read`.
 SHORT_BEGINNING = b"*2\r\n$3\r\n"
 READ_BYTES_MAX = 512
-#: Reads that are known again.
+#: Cache size of `key_of_read`.
 READS_MAX = 16_384
 
 
 class ProtocolError(Exception):
-    """Nobody knows where the next command would begin; the text is what Redis says."""
+    """The input is invalid, so the start of the next command is unknown. The message is the same as in Redis."""
 
 
 class Requests:
-    """Commands in the order in which they come.
+    """An incremental parser for the commands of one client.
 
     Args:
-        bytes_max: what one command may count for.
+        bytes_max: maximum size of one command, including the overhead per argument.
     """
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        #: Commands that were cut at once, the last one first.
+        #: Commands that the fast path has parsed, in reverse order.
         self._cut: list[list[bytes]] = []
-        #: What has come and is not cut yet begins at `_at`.
+        #: The unparsed input starts at `_at`.
         self._data = b""
         self._at = 0
-        #: Pieces of an argument that is not here as a whole, their bytes, and how many it takes to look again.
+        #: Pieces of an incomplete argument, their total size, and the size at which parsing resumes.
         self._pieces: list[bytes] = []
         self._waiting = 0
         self._needed = 0
-        #: Bytes to come that are not kept.
+        #: Number of future bytes to discard.
         self._skipped = 0
-        #: The command that is under way, what it counts for, and how many of its arguments are still to come.
+        #: The partly parsed command, its size up to now, and the number of its missing arguments.
         self._command: list[bytes] | None = None
         self._counted = 0
         self._missing = 0
-        #: Bytes that came, ever: who sends half a command must go on.
+        #: Total bytes received. Slow-client detection uses it to check that a partial command makes progress.
         self.total_bytes = 0
 
     @property
     def is_under_way(self) -> bool:
-        """Whether half a command has come, or one that was not taken."""
+        """True if the parser holds a partial command, or a command that `next` has not returned yet."""
         return self._command is not None or bool(self._waiting or self._cut) or self._at < len(self._data)
 
     def feed(self, data: bytes) -> None:
-        """Take what came."""
+        """Adds received bytes to the input."""
         self.total_bytes += len(data)
         if not self.is_under_way and (cut := self._cut_at_once(data)):
             self._cut = cut
@@ -97,10 +99,10 @@ class Requests:
             self._pieces, self._waiting, self._needed = [], 0, 0
 
     def next(self) -> list[bytes] | None:
-        """The next command, which is `TOO_LARGE` or has one argument at least; None where more has to come first.
+        """Returns the next command, or None if more input is needed. Only `TOO_LARGE` is an empty list.
 
         Raises:
-            ProtocolError: what came is no request.
+            ProtocolError: the input is invalid.
         """
         if self._cut:
             return self._cut.pop()
@@ -120,8 +122,11 @@ class Requests:
         return self._go_on(self._command)
 
     def _cut_at_once(self, data: bytes) -> list[list[bytes]]:
-        """The commands in `data`, the last one first, where all are whole, short and without a line break in them.
-        Else nothing: a length in front of an argument differs then from that of the line that follows it."""
+        """Fast path: parses `data` by splitting it into lines. Returns the commands in reverse order.
+
+        Returns an empty list unless all commands are complete and short and contain no CRLF in an argument. An
+        argument with CRLF is detected because its line is shorter than its announced length.
+        """
         lines = data.split(b"\r\n")
         if lines.pop() or len(data) + ARGUMENT_OVERHEAD_BYTES * len(lines) > self.bytes_max:
             return []
@@ -140,7 +145,7 @@ class Requests:
         return found
 
     def _go_on(self, command: list[bytes]) -> list[bytes] | None:
-        """Take further arguments of the command that is under way."""
+        """Parses more arguments of the current command. Returns the command if it is complete."""
         while self._missing and self._at < len(self._data):
             data, at = self._data, self._at
             if data[at] != _BULK:
@@ -157,7 +162,7 @@ class Requests:
                 self._at = min(end + 2, len(data))
                 self._skipped = end + 2 - self._at
             elif end + 2 > len(data):
-                # Its head is read once more when all of it is here.
+                # Parse the header again when the whole argument has arrived.
                 self._at, self._needed = at, end + 2 - at
                 return None
             else:
@@ -171,7 +176,7 @@ class Requests:
         return command
 
     def _number(self, name: str, most: int) -> int | None:
-        """The number in the line that begins here, which is taken with it; None where its end is not here."""
+        """Consumes a header line and returns its number. Returns None if the line is incomplete."""
         end = self._data.find(b"\r\n", self._at, self._at + HEAD_BYTES_MAX)
         if end < 0:
             if len(self._data) - self._at >= HEAD_BYTES_MAX:
@@ -184,7 +189,7 @@ class Requests:
         return int(digits)
 
     def _typed(self) -> list[bytes] | None:
-        """The words of a line; None where its end is not here."""
+        """Consumes an inline command and returns its words. Returns None if the line is incomplete."""
         end = self._data.find(b"\n", self._at, self._at + LINE_BYTES_MAX)
         begin = self._data[self._at : self._at + 5].upper()
         if begin in _FOREIGN:
@@ -204,7 +209,7 @@ class Requests:
 
 
 def _cut_alike(lines: list[bytes]) -> list[list[bytes]]:
-    """As `_cut_at_once`, where all commands have the same number of arguments, as most that are sent together."""
+    """Faster path for the typical pipeline, in which all commands have the same number of arguments."""
     step = 1 + 2 * _COUNTS.get(lines[0], len(lines))
     if len(lines) % step or lines[::step].count(lines[0]) * step != len(lines):
         return []
@@ -221,8 +226,7 @@ def _cut_alike(lines: list[bytes]) -> list[list[bytes]]:
 
 @lru_cache(READS_MAX)
 def key_of_read(data: bytes) -> str:
-    """The key of a `GET` that is all that came; empty where it is something else. Most reads come again, and are not
-    cut anew."""
+    """Returns the key if `data` is exactly one `GET`, otherwise "". Cached, because most reads repeat."""
     requests = Requests(2 * READ_BYTES_MAX)
     requests.feed(data)
     command = requests.next()

@@ -1,4 +1,4 @@
-"""Replicates the changes of commands, one commit after another."""
+"""Replicates the staged changes of Redis commands, one commit at a time."""
 
 from collections.abc import Mapping, Set
 from typing import Any
@@ -12,29 +12,28 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.replicated.machine import machine_of
 
-#: A commit whose outcome is unknown is sent again so many times.
+#: Maximum number of retries of a commit whose outcome is unknown.
 SENT_AGAIN_MAX = 3
 
 
 class Sender:
-    """See the module. The group applies each commit once, however often it is sent
-    (`services.cache.replicated.last_commits`)."""
+    """Numbers and retries commits. The group applies each commit once (`services.cache.replicated.last_commits`)."""
 
     def __init__(self, context: NodeContext, call: Call) -> None:
         self._node = context.nodes[GROUP]
         self._call = call
         self._id = context.new_waiter_id()
         self._number = 0
-        #: The keys that the present commit changes.
+        #: The keys that the current commit changes.
         self.changing: Set[str] = frozenset()
 
     @property
     def is_known(self) -> bool:
-        """Whether all members of the group know senders and replicated scripts."""
+        """True if all group members support numbered commits and replicated scripts."""
         return machine_of(self._node).version >= Commit.FIELDS_SINCE["sender"]
 
     async def send(self, versions: Mapping[str, int], staged: StagedChanges) -> dict[str, Any]:
-        """The machine's answer to the commit of a draft whose commands have read these versions.
+        """Commits `staged` if the keys still have these `versions`. Returns the result of the state machine.
 
         Raises:
             RaftError: see `Call.replicate`.
@@ -58,11 +57,11 @@ class Sender:
             except OutcomeUnknown as error:
                 unknown = error
             except RaftError as error:
-                # This time it was not done. An earlier time, it may have been.
+                # This attempt was not applied, but an earlier attempt may have been.
                 if unknown is None:
                     raise
                 if isinstance(error, NoQuorum):
-                    # This node is cut off, so no election will help. Its clients should go to another node.
+                    # This node is partitioned, so an election will not help. Its clients should use another node.
                     break
         assert unknown is not None, "it was sent"
         raise unknown

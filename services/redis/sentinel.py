@@ -1,13 +1,14 @@
-"""Which node a client is to use, told as a Redis Sentinel tells it: so libraries find the next node when theirs dies.
+"""Emulates Redis Sentinel, so that client libraries fail over to another node when their node dies.
 
-    asked for                       named
-    a node, by its id               that node; while it does not serve, the next one that does
-    any other name                  this node; while it does not serve, the next one that does
+Any available node can act as the master. The name that a client requests selects the node:
 
-So clients that ask several nodes for one answer use the id of a node, which all nodes understand alike.
+    a node id        that node, or the next available node while it is unavailable
+    any other name   this node, or the next available node while it is unavailable
 
-The rule of this file: a node knows of itself whether it serves, and of another one whether it is connected. It names
-nobody else, and nobody where `redis_site` does not say how clients reach the others.
+Clients that require several Sentinels to agree must use a node id, because all nodes resolve it in the same way.
+
+A node checks its own health, and treats another node as available if it is connected. It names other nodes only if
+the setting `redis_site` has their addresses.
 """
 
 from dataclasses import dataclass
@@ -20,16 +21,16 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
 from mufakat_server.services.redis.channels import DOWN, SWITCHED, UP, Channels
 
-#: Names of the service, beside the ids of its nodes. Some tools take the second one for granted.
+#: Master names in addition to the node ids. Some tools assume `mymaster`.
 SERVICE_NAMES = ("mufakat", "mymaster")
 
-#: What a row of `SENTINEL masters` and its like says.
+#: One row of `SENTINEL MASTERS` and similar replies.
 Row = dict[bytes, bytes]
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A node, and where clients reach it."""
+    """A node and the address at which clients reach it."""
 
     node: str
     host: str
@@ -40,37 +41,37 @@ class Place:
 
 
 class Sentinel:
-    """See the module."""
+    """One node's view of the nodes that can serve Redis clients."""
 
     def __init__(self, context: NodeContext, channels: Channels) -> None:
         self.node_id = context.node_id
         self._node = context.nodes[GROUP]
         self._site = context.settings.redis_site
         self._channels = channels
-        #: By this node's clock, when it was ready last; None: not since it started.
+        #: Local time at which this node was last ready, or None if it has not been ready since its start.
         self._ready_ms: int | None = None
-        #: Nodes that serve, as found last.
+        #: The available nodes at the last check.
         self._serving: frozenset[str] = frozenset()
         self.look()
         self._node.subscribe(CLOSED_TOPIC, lambda _: self.look())
 
     def serves(self) -> bool:
-        """Whether this node does."""
+        """Returns whether this node is available to clients."""
         if self.node_id not in self._serving:
             self.look()
         return self.node_id in self._serving
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Those under which the service is listed, and that clients are told of."""
+        """The master names that are listed and announced to clients."""
         return (*SERVICE_NAMES, *sorted(self._site))
 
     def look(self) -> None:
-        """Find out who serves now, and tell of those who did until now, or do again."""
+        """Refreshes the set of available nodes, and notifies subscribers of each change."""
         found, now_ms = self._node.status(), self._node.now_ms()
         if found.ready:
             self._ready_ms = now_ms
-        # An election is no reason to send clients away: it is one at the other nodes, too.
+        # Do not send clients away during an election, because it affects the other nodes too.
         was_ready = self._ready_ms is not None and now_ms - self._ready_ms < LEADERLESS_SECONDS * 1000
         serves = was_ready and self._node.closed is None and not found.disk_full
         before = self._serving
@@ -81,10 +82,10 @@ class Sentinel:
             self._tell(node, is_gone=False)
 
     def master(self, name: str, reached: Address) -> Place | None:
-        """The node that `name` stands for now; None where none is known to serve.
+        """Returns the node that `name` currently resolves to, or None if no node is available.
 
         Args:
-            reached: where the client that asks has reached this node.
+            reached: the address at which the client reached this node.
         """
         nodes = sorted({self.node_id, *self._site})
         first = nodes.index(name if name in self._site else self.node_id)
@@ -103,7 +104,7 @@ class Sentinel:
         }
 
     def replica_rows(self, name: str, reached: Address) -> list[Row]:
-        """All nodes but the one that `name` stands for. They serve as well as that one."""
+        """Returns a row for each node except the master of `name`. These nodes can serve all commands, too."""
         master = self.master(name, reached) or self._place(self.node_id, reached)
         return [
             {
@@ -118,7 +119,7 @@ class Sentinel:
         ]
 
     def sentinel_rows(self, reached: Address) -> list[Row]:
-        """The other nodes, each of which answers as this one."""
+        """Returns a row for each other node, because every node acts as a Sentinel."""
         places = [self._place(node, reached) for node in self._others(self.node_id)]
         return [
             {
@@ -143,10 +144,10 @@ class Sentinel:
         }
 
     def _tell(self, node: str, *, is_gone: bool) -> None:
-        """Tell who listens that this node has gone, and which one each name stands for now; or that it is back."""
+        """Announces that `node` is down, together with the new master of each name, or that it is up again."""
         place = self._site.get(node)
         if place is None:
-            # Nobody could be told where it is, or where others are.
+            # Without an address in `redis_site`, there is nothing to announce.
             return
         node_text = "{} {}".format(*place)
         for name in self.names:
@@ -161,5 +162,5 @@ class Sentinel:
 
 
 def run_id(node: str) -> bytes:
-    """What stands for a node where Redis has 40 hexadecimal digits."""
+    """Returns a node's run id, which has 40 hexadecimal digits as in Redis."""
     return sha1(node.encode(), usedforsecurity=False).hexdigest().encode()

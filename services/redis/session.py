@@ -1,4 +1,4 @@
-"""The state of one client, and its commands: who may use them, and how each is answered."""
+"""Holds the state of one Redis client, checks its permissions and dispatches its commands."""
 
 from asyncio import Future
 from collections.abc import Callable, Mapping, Set
@@ -24,14 +24,14 @@ from mufakat_server.services.redis.watches import Watch, Watches
 
 #: Commands that `MULTI` does not queue.
 _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})
-#: Maximum number of keys of `MGET`.
+#: Maximum number of keys in one `MGET`.
 READ_KEYS_MAX = 10_000
-#: Commands for a client of RESP2 that has subscribed to messages.
+#: The commands that a subscribed RESP2 client may send.
 _WHILE_LISTENING = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
 
 
 class PushTarget(Protocol):
-    """The client's connection, as the destination of messages that are not replies."""
+    """The part of a connection that sends push messages."""
 
     def tell(self, message: Any) -> None: ...
 
@@ -40,52 +40,51 @@ class PushTarget(Protocol):
 
 @dataclass(slots=True)
 class QueuedBytes:
-    """Memory of the queued commands of all clients of a node. A client may keep a transaction open for hours."""
+    """Total memory of the commands that a node's clients have queued. A transaction may stay open for hours."""
 
     count: int = 0
 
 
 @dataclass(eq=False, slots=True)
 class Session:
-    """See the module."""
+    """The state of one client connection."""
 
     call: RedisCall
     #: Number of this connection at this node.
     id: int
-    #: Whether clients need a token.
+    #: True if clients must authenticate with an access token.
     has_tokens: bool
     connection: PushTarget
     #: The address at which the client has reached this node.
     reached: Address
-    #: 2 or 3.
+    #: RESP version: 2 or 3.
     protocol: int = 2
     name: bytes = b""
     #: Name and version of the client's library.
     library: dict[str, bytes] = field(default_factory=dict)
-    #: Commands since `MULTI`; None outside of a transaction.
+    #: Commands queued since `MULTI`, or None outside a transaction.
     queue: list[tuple[Command, Arguments]] | None = None
-    #: Whether one of them was refused, so that `EXEC` is refused.
+    #: True if a command was rejected after `MULTI`, so that `EXEC` must fail.
     is_spoiled: bool = False
-    #: Memory of the queue.
     queued_bytes: int = 0
-    #: The keys of `WATCH`; None if there are none.
+    #: The watched keys, or None.
     watch: Watch | None = None
     #: Subscriptions (`services.redis.channels`).
     channels: set[bytes] = field(default_factory=set)
     patterns: set[bytes] = field(default_factory=set)
-    #: State of `CLIENT TRACKING`, if that is on.
+    #: State of `CLIENT TRACKING`, or None if it is off.
     tracked: TrackedClient | None = None
-    #: Whether the connection closes after the present reply.
+    #: True if the connection closes after the current reply.
     is_ending: bool = False
 
     @property
     def is_listening(self) -> bool:
-        """Whether the client takes only messages: in RESP2 they cannot be distinguished from replies."""
+        """True in the subscribed mode of RESP2, which cannot distinguish push messages from replies."""
         return self.protocol == 2 and bool(self.channels or self.patterns)
 
     @property
     def reads_freely(self) -> bool:
-        """Whether a read needs no check of the session's state."""
+        """True if reads may skip the checks of the session state."""
         return (
             self.queue is None
             and self.tracked is None
@@ -96,14 +95,14 @@ class Session:
 
     @property
     def writes_freely(self) -> bool:
-        """Whether a write needs no check of the session's state."""
+        """True if writes may skip the checks of the session state."""
         return self.reads_freely and (not self.has_tokens or self.call.token_role in ("client", "admin"))
 
     async def answer(self, arguments: Arguments) -> Any:
-        """The reply to one command.
+        """Runs one command and returns its reply.
 
         Raises:
-            RedisError: the command is refused.
+            RedisError: the command was rejected.
             ApiError, RaftError: see `Call.replicate`.
         """
         if self.tracked is not None and self.queue is None and arguments:
@@ -128,7 +127,7 @@ class Session:
             reply = command.on_session(self, arguments)
             return await reply if isawaitable(reply) else reply
         if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
-            # MGET reads each key as it is now. All others promise the values of one moment, which only the log knows.
+            # MGET reads each key separately. Other multi-key reads promise an atomic snapshot, which needs the log.
             try:
                 return await self._read(command, arguments, keys)
             except Unread:
@@ -140,7 +139,10 @@ class Session:
         return replies[0] if len(replies) == 1 else sum(replies)
 
     async def run_alone(self, run: Run, *, is_read: bool) -> Any:
-        """The reply to a command or transaction; raises its error. `is_read`: the client may keep what it reads."""
+        """Runs one command or transaction, and returns its reply or raises its error.
+
+        With `is_read`, the keys that it reads are tracked for client-side caching.
+        """
         on_done = None
         if self.tracked is not None:
             on_done = self._on_read if is_read else self._on_written
@@ -150,7 +152,7 @@ class Session:
         return outcome
 
     def run(self, together: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
-        """The outcomes of the first of these commands, in order; see `Batches.run`."""
+        """Runs the commands in order and returns a future with their outcomes. See `Batches.run`."""
         return self.batches.run(*[partial(run_one, self, command, arguments) for command, arguments in together])
 
     @property
@@ -177,7 +179,7 @@ class Session:
             self.call.context.parts[Tracking].note(self.tracked, versions)
 
     def check_right(self, needed: Right) -> None:
-        """Raises: RedisError: the client has no right to this command."""
+        """Raises `RedisError` if the client's role does not permit the command."""
         if not self.has_tokens or needed == "public":
             return
         if self.call.token_role is None:
@@ -188,7 +190,7 @@ class Session:
             raise from_api(error) from None
 
     def reset(self) -> None:
-        """Return to the state of a new connection."""
+        """Restores the state of a new connection."""
         self.end_transaction()
         self.protocol, self.name = 2, b""
         self.call.token_role = None
@@ -222,7 +224,7 @@ class Session:
 
 
 def _parts(command: Command, arguments: Arguments) -> list[Arguments]:
-    """The command itself, or several of them if it removes more keys than one entry can."""
+    """Splits a `DEL` or `UNLINK` that has too many keys for one log entry. Other commands stay whole."""
     if command.name not in ("del", "unlink") or len(arguments) <= 1 + KEYS_MAX:
         return [arguments]
     keys = arguments[1:]
@@ -230,7 +232,7 @@ def _parts(command: Command, arguments: Arguments) -> list[Arguments]:
 
 
 def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
-    """The reply to a command that can run on a draft, or in a transaction."""
+    """Runs one command of a batch or transaction, and returns its reply."""
     if command.on_staged is not None:
         return command.on_staged(staged, arguments)
     assert command.on_session is not None, "a command has one of the two"

@@ -1,9 +1,10 @@
-"""The state that commands read and write before their changes are replicated.
+"""Provides the view of the keys that Redis commands read and write before their changes are replicated.
 
-    rows ──> commands run on a `StagedChanges` in order ──> one `Commit`, valid if the rows still have their versions
+    rows ──> commands run on a `StagedChanges` in order ──> one `Commit`, valid if the rows still have their
+        versions
 
-All functions here are synchronous, so each command is written once: it runs in the same way alone, in a pipeline, in
-`MULTI` and in a script.
+All methods are synchronous. So one implementation of a command works alone, in a pipeline, in `MULTI` and in a
+script.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,17 +20,17 @@ from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import from_json, to_json
 
-#: Maximum bytes of values that one command, transaction or script reads and writes. It bounds the reply, and the time
-#: for which the event loop is blocked.
+#: Maximum bytes of values that one command, transaction or script reads and writes. This limits the size of the
+#: reply and the time for which the event loop is blocked.
 VALUES_BYTES_MAX = 16 << 20
-#: Names that are remembered, because most keys are used again.
+#: Cache size of `name_of`. Most keys are used repeatedly.
 NAMES_MAX = 16_384
-#: Version of a key that an earlier command of the same draft has changed. No stored row has it.
+#: Version of a key that an earlier command of the same batch has changed. No stored row has this version.
 CHANGED = -1
 
 
 class Unread(Exception):
-    """The row of a key was not read, or not its expiry."""
+    """A command needs a row or an expiry time that was not read in advance."""
 
 
 class ScriptRunner(Protocol):
@@ -50,13 +51,13 @@ class ScriptRunner(Protocol):
 
 
 class StagedChanges:
-    """See the module.
+    """The uncommitted changes of one batch of commands, on top of the stored rows.
 
     Args:
         find: returns the row of a key, or None if the key does not exist.
         now_ms: cluster time, as this node estimates it.
-        wall_ms: time since 1970.
-        name_bytes_max, value_bytes_max: longest key and largest value.
+        wall_ms: Unix time.
+        name_bytes_max, value_bytes_max: maximum sizes of a key and of a value.
         interpreter: runs scripts.
         find_script: returns the text of a loaded script by its digest.
     """
@@ -83,38 +84,35 @@ class StagedChanges:
         self.changes: dict[str, Change] = {}
         #: All keys that were read or changed.
         self.names: set[str] = set()
-        #: Scripts that were loaded, by digest; `FLUSH` stands for the removal of all.
+        #: Scripts that the batch loads, by digest. The value `FLUSH` means that all earlier scripts are removed.
         self.loaded: dict[str, bytes | None] = {}
-        #: Bytes of the values in `changes` and of the loaded scripts, and of all values that were read or written.
+        #: Bytes of the values in `changes` plus the loaded scripts; and bytes of all values that were read or
+        #: written.
         self.changed_bytes = self.values_bytes = 0
-        #: Number of commands, and of steps that their scripts took.
+        #: Number of commands, and number of steps that their scripts took.
         self.commands = self.steps = 0
         #: `Commit.absent_since`, if a transaction watches a key that does not exist.
         self.absent_since = 0
-        # The rest belongs to the present command, transaction or script.
-        #: Versions of the rows that it has read.
+        # The remaining attributes describe the current command, transaction or script.
+        # Versions of the rows that the command has read.
         self.versions: dict[str, int] = {}
-        #: Steps that its scripts took (`services.redis.scripts.lua`).
+        #: Steps that the command's scripts took (`services.redis.scripts.lua`).
         self.script_steps = 0
-        #: Whether it looked for a script that this node does not know.
+        #: True if the command needed a script that this node does not know.
         self.misses_script = False
-        #: Each change that it has replaced, the keys that no earlier command used, and the scripts that were loaded
-        #: before, to undo it.
+        #: Undo log: the changes that the command replaced, the keys that it used first, and the scripts loaded
+        #: before it.
         self.replaced: list[tuple[str, Change | None]] = []
         self._new_names: list[str] = []
         self._loaded_before = self.loaded
         self._values_bytes_max = VALUES_BYTES_MAX
 
     def name(self, key: bytes) -> str:
-        """The key as the store knows it.
-
-        Raises:
-            RedisError: the key is not valid.
-        """
+        """Validates a key and returns it as a string. Raises `RedisError` if it is invalid."""
         return name_of(key, self._name_bytes_max)
 
     def begin(self) -> None:
-        """The next command, transaction or script begins."""
+        """Starts the next command, transaction or script."""
         self.versions = {}
         self.script_steps = 0
         self.misses_script = False
@@ -122,11 +120,11 @@ class StagedChanges:
         self._values_bytes_max = self.values_bytes + VALUES_BYTES_MAX
 
     def mark(self) -> int:
-        """A position for `undo`. It stays the same until the next change."""
+        """Returns a savepoint for `undo`. The value stays the same until the next change."""
         return len(self.replaced)
 
     def undo(self, mark: int = 0) -> None:
-        """Undo the changes since `mark`."""
+        """Undoes the changes since `mark`."""
         while len(self.replaced) > mark:
             name, before = self.replaced.pop()
             self.changed_bytes -= len(self.changes.pop(name)[1] or b"")
@@ -135,12 +133,12 @@ class StagedChanges:
                 self.changed_bytes += len(before[1] or b"")
 
     def accept(self) -> None:
-        """The command is part of the batch."""
+        """Adds the current command to the batch."""
         self.commands += 1
         self.steps += self.script_steps
 
     def reject(self) -> None:
-        """Undo everything since `begin`."""
+        """Undoes everything since `begin`."""
         self.undo()
         self.versions = {}
         self.names.difference_update(self._new_names)
@@ -149,7 +147,7 @@ class StagedChanges:
         self.loaded = self._loaded_before
 
     def version(self, name: str) -> int:
-        """The version of a key: 0 if it does not exist, `CHANGED` if an earlier command has changed it."""
+        """Returns the version of a key: 0 if it is missing, `CHANGED` if an earlier command has changed it."""
         if name in self.changes:
             self.versions.setdefault(name, CHANGED)
             return CHANGED
@@ -157,7 +155,7 @@ class StagedChanges:
         return self.versions[name]
 
     def stored(self, key: bytes) -> bytes | None:
-        """The value as it is stored, in JSON; None if the key does not exist."""
+        """Returns the value as stored, in JSON, or None if the key is missing."""
         name = self.name(key)
         change = self.changes.get(name)
         if change is not None and change[1] != KEEP_VALUE:
@@ -167,7 +165,7 @@ class StagedChanges:
         return None if row is None else row.value
 
     def get(self, key: bytes) -> bytes | None:
-        """The value; None if the key does not exist."""
+        """Returns the value as Redis clients see it, or None if the key is missing."""
         stored = self.stored(key)
         if stored is None:
             return None
@@ -175,7 +173,7 @@ class StagedChanges:
         return from_json(stored)
 
     def ttl_ms(self, key: bytes) -> int | None:
-        """Remaining time to live of a key that exists; None if it does not expire.
+        """Returns the remaining time to live of an existing key, or None if it has no expiry.
 
         Raises:
             Unread: the row was read without its expiry.
@@ -190,7 +188,7 @@ class StagedChanges:
         return None if row is None or row.expires_at is None else max(1, row.expires_at - self.now_ms)
 
     def set(self, key: bytes, value: bytes, ttl_ms: int | None = None, *, is_pinned: bool = False) -> None:
-        """Write a value, whether or not the key exists."""
+        """Writes a value, whether or not the key exists."""
         self.store(key, to_json(value), ttl_ms, is_pinned=is_pinned)
 
     def store(
@@ -202,7 +200,7 @@ class StagedChanges:
         tags: tuple[str, ...] = (),
         is_pinned: bool = False,
     ) -> None:
-        """Write a value that is JSON already."""
+        """Writes a value that is already JSON."""
         if len(stored) > self.value_bytes_max:
             raise RedisError(
                 f"ERR the value takes {len(stored)} bytes as JSON; at most {self.value_bytes_max} are allowed"
@@ -220,7 +218,7 @@ class StagedChanges:
         self._change((name, stored, ttl_ms, tags, is_pinned))
 
     def edit(self, key: bytes, value: bytes) -> None:
-        """Replace the value of a key, which keeps its expiry and its tags."""
+        """Replaces the value of a key, and keeps its expiry and tags."""
         name = self.name(key)
         before = self.changes.get(name)
         if before is not None and before[1] != KEEP_VALUE:
@@ -231,7 +229,7 @@ class StagedChanges:
         self.store(key, to_json(value), KEEP_EXPIRY, tags=tags)
 
     def expire(self, key: bytes, ttl_ms: int | None) -> None:
-        """Set the remaining time to live of a key that exists; None if it is not to expire."""
+        """Sets the time to live of an existing key. None removes the expiry."""
         if ttl_ms is not None and ttl_ms <= 0:
             self.remove(key)
             return
@@ -246,7 +244,7 @@ class StagedChanges:
         self._change((name, None, TRANSIENT if was_written else None, (), False))
 
     def script(self, digest: str) -> bytes | None:
-        """The text of a loaded script; None if there is none with this digest."""
+        """Returns the text of the loaded script with this digest, or None."""
         text = self._script(digest)
         self.misses_script |= text is None
         return text
@@ -256,7 +254,7 @@ class StagedChanges:
         return self._find_script(digest) if text is None and "" not in self.loaded else text
 
     def load_script(self, text: bytes) -> str:
-        """Make a script known to all nodes. Returns its digest."""
+        """Stages a script for replication to all nodes. Returns its digest."""
         digest = digest_of(text)
         if self._script(digest) is None:
             self.loaded = {**self.loaded, digest: text}
@@ -302,7 +300,7 @@ def _bytes_of(scripts: Mapping[str, bytes | None]) -> int:
 
 @lru_cache(NAMES_MAX)
 def name_of(key: bytes, bytes_max: int) -> str:
-    """The name of a key. Raises: RedisError: the key is not valid."""
+    """Validates a key and returns it as a string. Raises `RedisError` if it is invalid."""
     try:
         return check_name(key.decode(), "key", bytes_max, is_new=False)
     except UnicodeDecodeError:

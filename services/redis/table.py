@@ -1,8 +1,4 @@
-"""The table of all commands.
-
-@data(...)         reads and writes keys on a `StagedChanges`: by itself, in a pipeline, in `MULTI` and in a script
-@connection(...)   is about the connection, or about all keys; it may be a coroutine
-"""
+"""Defines the table of Redis commands, and the decorators `data` and `connection` that register a command."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -14,32 +10,32 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.unsupported import sentence_for
 
 Arguments = list[bytes]
-#: Where the keys stand among the arguments: the first, the last (-1: to the end) and the step. 0, 0, 0: nowhere.
+#: Positions of the keys among the arguments: first, last (-1 means the end) and step, as in `COMMAND INFO`.
 Places = tuple[int, int, int]
 ONE_KEY: Places = (1, 1, 1)
 ALL_KEYS: Places = (1, -1, 1)
 NO_KEYS: Places = (0, 0, 0)
 
 OnStaged = Callable[[StagedChanges, Arguments], Any]
-#: The first argument is the client's `Session`, which looks its commands up in this table.
+#: The first argument is the client's `Session`. That module imports this one, so the type is `Any`.
 OnSession = Callable[[Any, Arguments], Any]
 
 
 @dataclass(slots=True)
 class Command:
-    """One row."""
+    """One entry of the command table."""
 
     name: str
-    #: Number of words, the name included; -n: n at least.
+    #: Number of words, including the command name. -n means at least n.
     arity: int
     right: Right
     keys: Places = NO_KEYS
-    #: One of the two says what it does.
+    #: The implementation. Exactly one of the two is set.
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
-    #: Whether it can stand in `MULTI`.
+    #: True if the command is allowed in `MULTI`.
     is_queued: bool = True
-    #: The number of keys is its second argument. A script may use others besides.
+    #: True for `EVAL` and its variants. Their second argument counts the keys, but a script may use other keys too.
     runs_script: bool = field(init=False)
 
     def __post_init__(self) -> None:
@@ -47,20 +43,20 @@ class Command:
 
     @property
     def is_read(self) -> bool:
-        """Whether it reads only the keys among its arguments, and changes nothing."""
+        """True if the command changes nothing and reads only the keys in its arguments."""
         return self.on_staged is not None and self.right == "reader" and not self.runs_script
 
     def takes(self, count: int) -> bool:
-        """Whether it can have so many words."""
+        """Returns whether `count` words match the arity."""
         return count >= -self.arity if self.arity < 0 else count == self.arity
 
     def check(self, arguments: Arguments) -> None:
-        """Raises: RedisError: there are too many words, or too few."""
+        """Raises `RedisError` if the number of arguments is wrong."""
         if not self.takes(len(arguments)):
             raise RedisError(f"ERR wrong number of arguments for '{self.name}' command")
 
     def keys_of(self, arguments: Arguments) -> Arguments:
-        """The keys that it names."""
+        """Returns the arguments that are keys."""
         first, last, step = self.keys
         if self.runs_script:
             return arguments[3 : 3 + int(arguments[2])] if arguments[2].isdigit() else []
@@ -69,12 +65,13 @@ class Command:
         return arguments[first : len(arguments) if last < 0 else last + 1 : step]
 
 
-#: By name, in capital letters.
+#: By upper-case name.
 COMMANDS: dict[bytes, Command] = {}
 
 
 def data(name: str, arity: int, keys: Places = ONE_KEY, *, writes: bool = False) -> Callable[[OnStaged], OnStaged]:
-    """See the module."""
+    """Registers a command on keys. It runs on a `StagedChanges`, so it also works in pipelines, `MULTI` and
+    scripts."""
 
     def add(run: OnStaged) -> OnStaged:
         COMMANDS[name.upper().encode()] = Command(name, arity, "client" if writes else "reader", keys, on_staged=run)
@@ -86,7 +83,7 @@ def data(name: str, arity: int, keys: Places = ONE_KEY, *, writes: bool = False)
 def connection(
     name: str, arity: int, *, right: Right = "reader", is_queued: bool = True
 ) -> Callable[[OnSession], OnSession]:
-    """See the module."""
+    """Registers a command on the connection or on the whole keyspace. It may be a coroutine."""
 
     def add(run: OnSession) -> OnSession:
         COMMANDS[name.upper().encode()] = Command(name, arity, right, on_session=run, is_queued=is_queued)
@@ -96,11 +93,7 @@ def connection(
 
 
 def find(arguments: Arguments) -> Command:
-    """The command that is asked for, with as many words as it takes.
-
-    Raises:
-        RedisError: there is none, or it takes others.
-    """
+    """Looks up a command. Raises `RedisError` if it is unknown or has the wrong number of arguments."""
     command = COMMANDS.get(arguments[0].upper())
     if command is None:
         raise RedisError(missing_text(arguments))
@@ -109,13 +102,13 @@ def find(arguments: Arguments) -> Command:
 
 
 def title_of(arguments: Arguments) -> str:
-    """What the command is called in metrics and logs."""
+    """Returns the command's name for metrics and logs."""
     command = COMMANDS.get(arguments[0].upper()) if arguments else None
     return "unknown" if command is None else command.name
 
 
 def missing_text(arguments: Arguments) -> str:
-    """What is said to a command that is not here."""
+    """Returns the error text for an unsupported or unknown command."""
     name = arguments[0][:128].decode("utf-8", "replace")
     told = sentence_for(name.upper())
     if told:

@@ -1,12 +1,11 @@
-"""Clients that keep what they read, and are told when it changes: `CLIENT TRACKING`. Each is a further cache, behind
-that of its node.
+"""Implements client-side caching (`CLIENT TRACKING`): notifies clients when keys that they have cached change.
 
-    a client is answered with key k     the node notes it
-    an entry changes k, or drops it     the client is told once: `invalidate [k]`
-    nobody knows what changed           every client is told to forget all: `invalidate null`
+    a client reads key k             the node tracks k for that client
+    an entry changes or removes k    the client gets `invalidate [k]` once
+    the changes are unknown          all clients get `invalidate null` and clear their caches
 
-The rule of this file: what a client was answered is noted here, or a message that takes it back comes behind it.
-A message too many does no harm, so whatever does not fit is taken back early.
+Each value that a client may cache is either tracked here or followed by an invalidation. Extra invalidations are
+harmless, so the oldest keys are invalidated early when the table is full.
 """
 
 import asyncio
@@ -21,54 +20,54 @@ from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.redis.replies import Push, RedisError
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: What may be noted at one node, and what each key of each client takes there beside its name.
+#: Maximum memory of a node's tracking table, and overhead per key and client.
 NOTED_BYTES_MAX = 64 << 20
 NOTE_OVERHEAD_BYTES = 400
-#: Keys that wait to be told to one client; it forgets all where they would take more.
+#: Maximum memory of one client's unsent invalidations. Beyond it, the client is told to clear its whole cache.
 CHANGED_BYTES_MAX = 64 * 1024
 CHANGED_OVERHEAD_BYTES = 100
-#: Clients of one node that hear of all keys with a prefix: each change looks at each of them.
+#: Maximum number of `BCAST` clients per node. Every change is checked against each of them.
 BROADCASTS_MAX = 500
-#: Notes of a client that has gone which are dropped before others run.
+#: Tracked keys of a former client that are removed before yielding to the event loop.
 DROPPED_PER_SLICE_MAX = 1_000
 
 
 class TrackedClient:
-    """What one client keeps, and what it has to be told.
+    """The tracking mode, tracked keys and unsent invalidations of one client.
 
     Args:
-        tell_soon: has the client told what its argument returns, as soon as it can be.
+        tell_soon: schedules a push message for the client. Its argument builds the message.
     """
 
     def __init__(self, tell_soon: Callable[[Callable[[], Any]], None]) -> None:
         self._tell_soon = tell_soon
-        #: It hears of every key that begins so, whatever it has read; empty: only of what it has read.
+        #: `BCAST` prefixes. If empty, the client gets invalidations only for keys that it has read.
         self.prefixes: tuple[str, ...] = ()
-        #: `optin`, `optout` or neither: whether it says of each read if it keeps the answer, and which it keeps else.
+        #: `optin`, `optout` or empty.
         self.choice = ""
-        #: Whether it is the other way round with the present command, and with the next.
+        #: True if `CLIENT CACHING` reverses the default for the current command, and for the next command.
         self._is_chosen = self.is_next_chosen = False
-        #: It does not hear of its own changes.
+        #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
-        #: What it has been answered.
+        #: The keys that are tracked for this client.
         self.keys: set[str] = set()
-        #: Key -> index of the entry that changed it last.
+        #: Unsent invalidations: key -> index of the entry that last changed it.
         self._changed: dict[str, int] = {}
         self._changed_bytes = 0
         self._has_lost = False
 
     @property
     def keeps(self) -> bool:
-        """Whether it keeps what the present command reads."""
+        """True if the client caches the reads of the current command."""
         return not self.prefixes and self._is_chosen == (self.choice == "optin")
 
     def on_command(self, name: bytes) -> None:
-        """It sends a command, or a whole transaction."""
+        """Records that the client has started a command or a whole transaction."""
         if name.upper() != b"CLIENT":
             self._is_chosen, self.is_next_chosen = self.is_next_chosen, False
 
     def on_changed(self, key: str, index: int) -> None:
-        """It has to forget `key`."""
+        """Queues an invalidation of `key`."""
         if self._has_lost:
             return
         if not self._changed:
@@ -80,7 +79,7 @@ class TrackedClient:
             self.on_lost()
 
     def on_lost(self) -> None:
-        """It has to forget everything."""
+        """Queues an invalidation of the client's whole cache."""
         if not self._changed and not self._has_lost:
             self._tell_soon(self.take_message)
         self._has_lost = True
@@ -88,12 +87,12 @@ class TrackedClient:
         self._changed_bytes = 0
 
     def on_written(self, keys: Set[str], index: int) -> None:
-        """The client itself has changed these keys by the entry at `index`."""
+        """With `NOLOOP`, drops the invalidations that the client's own entry at `index` caused."""
         if self.skips_own:
             self._changed = {key: at for key, at in self._changed.items() if at != index or key not in keys}
 
     def take_message(self) -> Push | None:
-        """What it is told now; None where there is nothing any more."""
+        """Removes the queued invalidations and returns them as one push message, or None if the queue is empty."""
         keys = None if self._has_lost else [key.encode() for key in self._changed]
         self._has_lost = False
         self._changed.clear()
@@ -102,25 +101,26 @@ class TrackedClient:
 
 
 class Tracking:
-    """All such clients of one node."""
+    """The tracking table of one node."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._clients: set[TrackedClient] = set()
         self._broadcasts: set[TrackedClient] = set()
-        #: Who has been answered with each key, the first noted first.
+        #: Key -> the clients that have read it, oldest key first.
         self._readers: dict[str, set[TrackedClient]] = {}
         self._bytes = 0
-        #: Ends of keys that expire. The machine takes them out some time later.
+        #: Timers that invalidate keys when they expire. The state machine removes expired keys only later.
         self._ends: dict[str, asyncio.TimerHandle] = {}
-        #: While there are clients: the ways out of what is listened to.
+        #: Functions that cancel the event subscriptions, which exist only while there are tracked clients.
         self._listening: list[Callable[[], None]] = []
 
     def begin(self, client: TrackedClient, prefixes: tuple[str, ...]) -> None:
-        """Tell this client from now on, of what it reads or of all keys that begin so.
+        """Starts tracking a client: all keys with one of the `prefixes`, or without prefixes the keys that it
+        reads.
 
         Raises:
-            RedisError: there are too many who hear of all.
+            RedisError: there are too many `BCAST` clients.
         """
         if prefixes and client not in self._broadcasts:
             if len(self._broadcasts) >= BROADCASTS_MAX:
@@ -138,7 +138,7 @@ class Tracking:
     def end(self, client: TrackedClient) -> None:
         self._clients.discard(client)
         self._broadcasts.discard(client)
-        # It may not know by now what a message is.
+        # Discard unsent invalidations, because the client may no longer understand push messages.
         client.take_message()
         if not self._clients:
             for leave in self._listening:
@@ -147,12 +147,15 @@ class Tracking:
         self._drop(client)
 
     def note(self, client: TrackedClient, versions: Mapping[str, int]) -> None:
-        """The client is answered with these versions now, with no await in between; 0: with the absence of a key."""
+        """Tracks the keys that the client has read, with their versions (0 for a missing key).
+
+        The caller must send the reply next, with no `await` in between.
+        """
         machine = self._node.machine.inner
         for key, version in versions.items():
             line = machine.line(key)
             if version != (0 if line is None else line.version):
-                # It changed after it was read.
+                # The key changed after it was read.
                 client.on_changed(key, 0)
             elif key not in client.keys:
                 client.keys.add(key)
@@ -165,7 +168,7 @@ class Tracking:
             self._undo(next(iter(self._readers)), 0)
 
     def _undo(self, key: str, index: int) -> None:
-        """Whoever was answered with `key` has to forget it."""
+        """Invalidates `key` at all clients that have read it."""
         readers = self._readers.pop(key, ())
         self._forget_end(key)
         self._bytes -= len(readers) * _note_bytes(key)
@@ -175,7 +178,7 @@ class Tracking:
                 client.on_changed(key, index)
 
     def _drop(self, client: TrackedClient) -> None:
-        """Drop the notes of a client that has gone, so many at a time."""
+        """Removes the tracked keys of a former client, in batches."""
         for _ in range(min(len(client.keys), DROPPED_PER_SLICE_MAX)):
             key = client.keys.pop()
             readers = self._readers.get(key, set())
@@ -205,7 +208,7 @@ class Tracking:
                     client.on_changed(key, transition.index)
 
     def _on_lost(self, _: Any) -> None:
-        """A snapshot replaced the machine, or this node does not hear of changes: what changes is not known here."""
+        """Clears all client caches, because changes are unknown after a snapshot or without a leader."""
         self._readers.clear()
         self._bytes = 0
         for key in tuple(self._ends):

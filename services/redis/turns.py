@@ -1,8 +1,8 @@
-"""Which node goes first if several change the same key.
+"""Prevents starvation when several nodes change the same key.
 
-A node whose commit failed, because another node had changed a key, sends it again. Nodes that are closer to the
-leader would always be faster. So every node that has seen the failed commit in the log waits with its own changes of
-this key until the other one has succeeded. This is only a matter of fairness: versions protect the data.
+A node retries a commit that failed because another node changed a key. Nodes closer to the leader would always win
+that race. So when a failed commit appears in the log, its sender gets priority: the other nodes delay their changes
+of that key until it succeeds. This affects only fairness, because the version checks protect the data.
 """
 
 import asyncio
@@ -12,24 +12,24 @@ from contextlib import suppress
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 
-#: Maximum time for which others wait. A node may have died, or may not want the key anymore.
+#: Maximum time that the other nodes wait. The failed node may have died, or may no longer need the key.
 TURN_SECONDS_MAX = 0.05
 
 
 class Turns:
-    """See the module."""
+    """Tracks the senders that have priority for a key."""
 
     def __init__(self, node: RaftNode, own_prefix: str) -> None:
-        #: Begins the ids of this node's senders.
+        #: The prefix of the ids of this node's senders.
         self._own_prefix = own_prefix
-        #: Sender -> the key that it failed to change, and when its turn ends; the first to fail is first.
+        #: Sender -> (key of its failed commit, end of its priority), in order of failure.
         self._failed: dict[str, tuple[str, float]] = {}
-        #: Set when that changes.
+        #: Set when `_failed` changes.
         self._news = asyncio.Event()
         node.subscribe(COMMITTED_TOPIC, self._on_committed)
 
     async def wait(self, names: Set[str]) -> bool:
-        """Return when no other node has the turn for one of these keys. True if that took time."""
+        """Waits until no other node has priority for one of these keys. Returns True if it had to wait."""
         has_waited = False
         while (until := self._ends(names)) is not None:
             has_waited = True
@@ -39,7 +39,7 @@ class Turns:
         return has_waited
 
     def _ends(self, names: Set[str]) -> float | None:
-        """When the turn of another node for one of these keys ends; None if there is no such turn."""
+        """Returns the time at which another node's priority for one of these keys ends, or None."""
         if self._failed:
             now = asyncio.get_running_loop().time()
             for sender, (key, until) in self._failed.items():

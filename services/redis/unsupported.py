@@ -1,4 +1,4 @@
-"""What Redis has and we do not, and where to go instead."""
+"""Provides error messages that suggest alternatives to unsupported Redis commands."""
 
 _QUEUES = "the queue service is made for it (POST /queue/enq, or queue(...).send of the library)"
 _VALUE = "keep the whole as one value, and change it in MULTI or by a versioned write"
@@ -11,7 +11,7 @@ _SETS = """
     SADD SREM SMEMBERS SISMEMBER SMISMEMBER SCARD SPOP SRANDMEMBER SMOVE SINTER SINTERSTORE SINTERCARD SUNION
     SUNIONSTORE SDIFF SDIFFSTORE SSCAN SORT SORT_RO
 """
-#: Names of commands -> what is said of them.
+#: Command name -> error message.
 _SENTENCES = {
     **dict.fromkeys(_LISTS.split(), f"There are no lists here. To hand work to others, {_QUEUES}; else {_VALUE}"),
     **dict.fromkeys(_SETS.split(), f"There are no sets here; {_VALUE}"),
@@ -21,7 +21,7 @@ _SENTENCES = {
         "use CLIENT TRACKING or GET /cache/watch",
     ),
 }
-#: The same for all names that begin so.
+#: Prefix of a command name -> error message.
 _BEGINNINGS = {
     "X": f"There are no streams here; {_QUEUES}",
     "H": f"There are no hashes here; {_VALUE}",
@@ -37,7 +37,7 @@ _BEGINNINGS = {
 
 
 def sentence_for(name: str) -> str:
-    """What is said to a command of this name, in capital letters; empty where nothing is known of it."""
+    """Returns the error message for an unsupported command (in upper case), or "" if the command is unknown."""
     told = _SENTENCES.get(name)
     if told is None:
         told = next((text for beginning, text in _BEGINNINGS.items() if name.startswith(beginning)), "")

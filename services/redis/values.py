@@ -1,11 +1,14 @@
-"""One value, two views: bytes for Redis's clients, JSON for all others. Each is lossless for its own side.
+"""Converts values between the bytes of Redis clients and the JSON of all other interfaces.
 
-    what a client of Redis writes                   what the JSON interface sees
-    a whole number of 64 bits, as Redis writes it   that number
-    other text in UTF-8                             a string
-    other bytes                                     {"$bytes": "<base64>"}
+Each side reads back exactly the value that it wrote.
 
-The other way, a string is its text, `{"$bytes": ...}` is its bytes, and everything else is its JSON.
+    a Redis client writes               the JSON interfaces see
+    a 64-bit integer in plain decimal   that number
+    other UTF-8 text                    a string
+    other bytes                         {"$bytes": "<base64>"}
+
+In the other direction, a string becomes its text, `{"$bytes": ...}` becomes its bytes, and any other value stays
+JSON.
 """
 
 import re
@@ -31,7 +34,7 @@ _decode_bytes = msgspec.json.Decoder(_Bytes).decode
 
 
 def to_json(value: bytes) -> bytes:
-    """The JSON under which bytes from a client of Redis are stored."""
+    """Converts bytes from a Redis client to the stored JSON."""
     if whole_number(value) is not None:
         return value
     try:
@@ -41,14 +44,14 @@ def to_json(value: bytes) -> bytes:
 
 
 def from_json(stored: bytes) -> bytes:
-    """The bytes that a client of Redis gets for a stored value."""
+    """Converts stored JSON to the bytes for a Redis client."""
     if stored[0] == _QUOTE:
         if b"\\" not in stored:
             return stored[1:-1]
         try:
             return _decode_text(stored).encode()
         except (msgspec.DecodeError, UnicodeEncodeError):
-            # Half a surrogate pair: JSON can say it, text cannot.
+            # A lone surrogate is valid in JSON but cannot be encoded as UTF-8.
             return stored
     if b'"$bytes"' in stored and stored.startswith(b"{"):
         try:
@@ -59,7 +62,7 @@ def from_json(stored: bytes) -> bytes:
 
 
 def whole_number(value: bytes) -> int | None:
-    """The number that Redis counts with where it finds these bytes; None: they are none."""
+    """Parses a 64-bit integer by Redis's rules. Returns None if the bytes are not such an integer."""
     if _NUMBER.fullmatch(value):
         number = int(value)
         if _NUMBER_MIN <= number <= _NUMBER_MAX:

@@ -1,8 +1,8 @@
-"""The keys that clients watch for a transaction (`WATCH`).
+"""Implements the checks of `WATCH` for transactions.
 
-The commit of `EXEC` compares the version of each watched key. That is not enough for a key that does not exist: it
-may be created and removed again. So the node follows the log for such keys. For the entries that it has not applied
-yet, the commit asks the machine (`services.cache.replicated.removals`).
+The commit of `EXEC` compares the version of each watched key. That is not enough for a missing key, which may be
+created and removed again. So the node follows the log for such keys. The state machine checks the entries that this
+node has not applied yet (`services.cache.replicated.removals`).
 """
 
 from collections.abc import Callable, Iterable
@@ -22,7 +22,7 @@ class Watch:
 
     #: The version of each key when the client began to watch it; 0 if it did not exist.
     versions: dict[str, int] = field(default_factory=dict)
-    #: Whether a key that did not exist was written since.
+    #: True if a missing key was written after the watch began.
     is_dirty: bool = False
 
 
@@ -32,7 +32,7 @@ class Watches:
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._by_missing_key: dict[str, set[Watch]] = {}
-        #: Ends the subscriptions, which exist only while a missing key is watched.
+        #: Functions that cancel the event subscriptions, which exist only while a missing key is watched.
         self._unsubscribe: list[Callable[[], None]] = []
 
     def add(self, watch: Watch, key: str, version: int) -> None:
@@ -57,7 +57,7 @@ class Watches:
             self._unsubscribe.pop()()
 
     def is_unchanged(self, watch: Watch, staged: StagedChanges) -> bool:
-        """Whether no watched key has changed. If so, the draft's commit checks that this is still true."""
+        """Returns whether all watched keys are unchanged. If so, the commit of `staged` checks this again."""
         if watch.is_dirty or any(staged.version(key) != version for key, version in watch.versions.items()):
             return False
         if not all(watch.versions.values()):
@@ -74,6 +74,6 @@ class Watches:
             watch.is_dirty = True
 
     def _on_restored(self, _: object) -> None:
-        """A snapshot does not show the entries that it replaces."""
+        """Marks all missing keys as changed, because a snapshot does not show the entries that it replaces."""
         for key in self._by_missing_key:
             self._on_changed(key)

@@ -1,7 +1,7 @@
-"""The cache by the rules of version 0 of the log, which `fc3f489` carried out; see `services.replicated.versions`.
+"""Applies cache entries by the rules of log version 0 (release `fc3f489`). See `services.replicated.versions`.
 
-Then a line counted by the characters of its key, its value and its tags alone. A write evicted all that was too much,
-and every entry swept as many lines as it might, whether or not a client waited for it.
+In that version, the size of a line was only the length of its key, value and tags. A write evicted lines without a
+budget. Every entry swept the maximum number of lines, even if a client was waiting for it.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -9,7 +9,7 @@ from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import EVICTED_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 
-#: What is not state of a machine.
+#: Attributes that `hand_over` does not copy.
 _OWN = frozenset({"limits", "_limit", "_handlers"})
 
 
@@ -18,8 +18,10 @@ def _characters(line: Line) -> int:
 
 
 class Version0CacheMachine(CacheMachine):
-    """The cache by the earliest rules. `fc3f489` reads its snapshots: in those of today there is more only where
-    something came later."""
+    """The cache state machine of log version 0.
+
+    Release `fc3f489` can read its snapshots, because the current format only adds data for newer features.
+    """
 
     _bytes_of = staticmethod(_characters)
     _tag_bytes = 0
@@ -33,7 +35,10 @@ class Version0CacheMachine(CacheMachine):
             super()._evict(context)
 
     def hand_over(self, context: ApplyContext, to: CacheMachine) -> None:
-        """Let `to` go on with all of it, by the rules of today. The bound grows by what the same lines count more."""
+        """Transfers all state to the current state machine `to`.
+
+        Lines count for more bytes by the current rules, so `bytes_max` is raised by the difference.
+        """
         vars(to).update({name: value for name, value in vars(self).items() if name not in _OWN})
         to._bytes = sum(map(to._bytes_of, to._lines.values()))
         more = to.used()["bytes_max"] - self.used()["bytes_max"]

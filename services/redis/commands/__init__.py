@@ -1,4 +1,4 @@
-"""What each command does. Importing this package puts all commands into `services.redis.table`."""
+"""Implements the Redis commands. Importing this package registers them in `services.redis.table`."""
 
 from mufakat_server.services.redis.commands import connections as connections
 from mufakat_server.services.redis.commands import discovery as discovery

@@ -1,4 +1,4 @@
-"""What a client says that keeps what it reads: `CLIENT TRACKING`, `CACHING`, `TRACKINGINFO` and `GETREDIR`."""
+"""Implements the commands for client-side caching: `CLIENT TRACKING`, `CACHING`, `TRACKINGINFO` and `GETREDIR`."""
 
 from collections.abc import Callable
 from itertools import permutations
@@ -10,7 +10,7 @@ from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
 
-#: Prefixes that one client may name.
+#: Maximum number of `BCAST` prefixes per client.
 PREFIXES_MAX = 100
 
 
@@ -38,14 +38,14 @@ def track(session: Session, arguments: Arguments) -> Any:
 
 
 def forget(session: Session) -> None:
-    """The client keeps nothing any more, or has gone."""
+    """Turns tracking off for the client."""
     if session.tracked is not None:
         session.call.context.parts[Tracking].end(session.tracked)
         session.tracked = None
 
 
 def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[str]]:
-    """The flags in capital letters, and the prefixes."""
+    """Parses the options of `CLIENT TRACKING`. Returns the flags in upper case, and the prefixes."""
     flags: set[bytes] = set()
     prefixes: list[str] = []
     rest = iter(words)
@@ -75,7 +75,7 @@ def _choice(flags: set[bytes]) -> str:
 
 
 def _check(before: TrackedClient | None, flags: set[bytes], choice: str, prefixes: list[str]) -> None:
-    """Raises: RedisError: this does not go together, or not with what the client has said before."""
+    """Raises `RedisError` if the options conflict with each other or with the client's current tracking mode."""
     is_broadcast = b"BCAST" in flags
     if prefixes and not is_broadcast:
         raise RedisError("ERR PREFIX option requires BCAST mode to be enabled")
@@ -146,7 +146,7 @@ def redirection(session: Session, arguments: Arguments) -> Any:
     return -1 if session.tracked is None else 0
 
 
-#: By the second word of `CLIENT`.
+#: Handlers by `CLIENT` subcommand.
 KEEPING: dict[bytes, Callable[[Session, Arguments], Any]] = {
     b"TRACKING": track,
     b"CACHING": choose,

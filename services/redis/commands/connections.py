@@ -1,4 +1,4 @@
-"""What clients ask when they connect, and what they say of themselves."""
+"""Implements the connection and server commands, such as `HELLO`, `AUTH`, `CLIENT`, `INFO` and `CONFIG`."""
 
 from typing import Any
 
@@ -48,7 +48,7 @@ def select(session: Session, arguments: Arguments) -> Any:
 
 @connection("auth", -2, right="public")
 def auth(session: Session, arguments: Arguments) -> Any:
-    """The token of a role is the password; the user's name says nothing."""
+    """The password is an access token. The user name is ignored."""
     if len(arguments) > 3:
         raise RedisError("ERR syntax error")
     if not session.has_tokens:
@@ -178,7 +178,7 @@ def _row(each: Command) -> list[Any]:
 
 @connection("info", -1)
 def info(session: Session, arguments: Arguments) -> Any:
-    """What monitors and clients look for: the version, the role, how much is there."""
+    """Returns the fields that monitoring tools and clients use: version, role and usage."""
     context = session.call.context
     clients = context.metrics.redis_connections.rows().get((), 0)
     found = context.nodes[session.call.group].machine.inner.statistics()
@@ -207,7 +207,7 @@ def info(session: Session, arguments: Arguments) -> Any:
     return "\r\n".join(texts).encode()
 
 
-#: What clients and tools look up, and what is so here. Nothing can be set: settings are the cluster's.
+#: Values for `CONFIG GET` that clients and tools look up. `CONFIG SET` is not supported.
 _CONFIG = {
     "maxmemory-policy": "allkeys-lru",
     "appendonly": "yes",

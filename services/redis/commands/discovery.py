@@ -1,4 +1,4 @@
-"""Who serves, asked and listened to as clients do with a Redis Sentinel."""
+"""Implements the commands that Sentinel clients use to find a node: `SENTINEL`, `ROLE` and subscriptions."""
 
 from collections.abc import Callable
 from typing import Any
@@ -78,7 +78,7 @@ def punsubscribe(session: Session, arguments: Arguments) -> Any:
 
 
 def _end(session: Session, arguments: Arguments, subscribed: set[bytes]) -> Several:
-    """Leave those that are named, or all."""
+    """Unsubscribes from the given channels or patterns, or from all if the command names none."""
     named = arguments[1:] or sorted(subscribed)
     if not named:
         return Several([Push([arguments[0].lower(), None, _count(session)])])
@@ -89,7 +89,7 @@ def _end(session: Session, arguments: Arguments, subscribed: set[bytes]) -> Seve
 
 
 def _each(session: Session, arguments: Arguments, do: Callable[[bytes], None]) -> Several:
-    """One reply for each channel, with how many there are then."""
+    """Calls `do` for each channel. Returns one reply per channel, with the number of subscriptions after the call."""
     told = Several()
     for name in arguments[1:]:
         do(name)

@@ -1,4 +1,4 @@
-"""Keys, whatever is under them: what is there, for how long, and under which name."""
+"""Implements the generic Redis commands on keys: existence, deletion, renaming and expiry."""
 
 from typing import Any
 
@@ -26,7 +26,7 @@ def delete(staged: StagedChanges, arguments: Arguments) -> Any:
     found = 0
     for key in arguments[1:]:
         found += staged.stored(key) is not None
-        # One that is absent, too: what somebody computes for it may be old by now.
+        # Also remove a missing key. This ends its fill lease, because the value being computed may now be stale.
         staged.remove(key)
     return found
 
@@ -73,9 +73,6 @@ def copy(staged: StagedChanges, arguments: Arguments) -> Any:
     return 1
 
 
-# Expiry
-
-
 @data("expire", -3, writes=True)
 @data("pexpire", -3, writes=True)
 @data("expireat", -3, writes=True)
@@ -120,7 +117,7 @@ def persist(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("expiretime", 2)
 @data("pexpiretime", 2)
 def ttl(staged: StagedChanges, arguments: Arguments) -> Any:
-    """-2 if the key does not exist, -1 if it does not expire."""
+    """Returns -2 if the key does not exist, and -1 if it has no expiry."""
     name, key = arguments[0].upper(), arguments[1]
     if staged.stored(key) is None:
         return -2

@@ -1,7 +1,7 @@
-"""Redis commands that list, count or delete all keys.
+"""Implements the Redis commands that list, count or delete all keys.
 
-One turn of the event loop handles one page of keys. Keys are listed in sorted order, so a listing returns every key
-that exists for its whole duration.
+Each iteration of the event loop handles one page of keys. Keys are listed in sorted order, so a listing returns
+every key that exists from its start to its end.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ class Cursors:
 
 
 async def _pages(session: Session, prefix: str = "") -> AsyncIterator[list[str]]:
-    """All keys with this prefix, page by page."""
+    """Yields all keys with this prefix, page by page."""
     await session.call.linearizable()
     coherence: Coherence = session.call.context.parts[Coherence]
     after = ""
@@ -121,7 +121,7 @@ def _remove(names: list[str], staged: StagedChanges) -> None:
 @connection("flushdb", -1, right="client", is_queued=False)
 @connection("flushall", -1, right="client", is_queued=False)
 async def flush(session: Session, arguments: Arguments) -> Any:
-    """Delete all keys that existed when the command started, one page at a time."""
+    """Deletes all keys that existed when the command started, one page at a time."""
     one_of(options(arguments[1:], flags="SYNC ASYNC"), "SYNC", "ASYNC")
     async for page in _pages(session):
         if page:

@@ -1,4 +1,4 @@
-"""Scripts, and commands without keys that they use."""
+"""Implements the scripting commands, and `TIME` and `ECHO`, which scripts can call."""
 
 from typing import Any
 
@@ -43,7 +43,7 @@ def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
         digest = arguments[1].decode("latin-1").lower()
     else:
         text = arguments[1]
-        # A script that only reads is not loaded: that would change what all nodes store.
+        # A read-only script is not added to the script cache, because that would change replicated state.
         digest = digest_of(text) if is_read_only else staged.load_script(text)
     keys_count = integer(arguments[2])
     rest = arguments[3:]

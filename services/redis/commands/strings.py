@@ -1,4 +1,4 @@
-"""Strings: one value under one key."""
+"""Implements the Redis string commands."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
 from mufakat_server.services.redis.values import whole_number
 
-#: As Redis has it: bytes that a value may have after `SETRANGE`. The store has bounds of its own.
+#: Redis's limit on the size of a value after `SETRANGE`. The store's own limit also applies.
 _OFFSET_MAX = 512 << 20
 
 
@@ -42,7 +42,7 @@ def getrange(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 def options_of_set(arguments: Arguments) -> dict[str, bytes]:
-    """Raises: RedisError: they are none, or do not go together."""
+    """Parses the options of `SET`. Raises `RedisError` if they are invalid or conflict."""
     given = options(arguments[3:], flags="NX XX GET KEEPTTL", valued=f"{' '.join(EXPIRIES)} IFEQ IFNE")
     one_of(given, "KEEPTTL", *EXPIRIES)
     one_of(given, "NX", "XX", "IFEQ", "IFNE")
@@ -100,7 +100,7 @@ def getset(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("getdel", 2, writes=True)
 def getdel(staged: StagedChanges, arguments: Arguments) -> Any:
     before = staged.get(arguments[1])
-    # As for `del`.
+    # Also remove a missing key, to end its fill lease.
     staged.remove(arguments[1])
     return before
 
@@ -116,7 +116,7 @@ def getex(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 def _pairs(arguments: Arguments) -> dict[bytes, bytes]:
-    """Keys and values, the last value where a key comes twice."""
+    """Parses key-value pairs. If a key appears twice, its last value wins."""
     if len(arguments) % 2 == 0:
         raise RedisError(f"ERR wrong number of arguments for '{arguments[0].decode().lower()}' command")
     return dict(zip(arguments[1::2], arguments[2::2], strict=True))

@@ -1,4 +1,4 @@
-"""Transactions: `MULTI`, `EXEC`, `WATCH` and what belongs to them."""
+"""Implements Redis transactions: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`."""
 
 from functools import partial
 from typing import Any
@@ -14,7 +14,7 @@ from mufakat_server.services.redis.watches import Watch, Watches
 
 
 def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None, staged: StagedChanges) -> Any:
-    """The replies to the commands of a transaction. A command that fails changes nothing, and the others continue."""
+    """Runs a transaction and returns its replies. A failed command changes nothing, and the others still run."""
     if watch is not None and not session.call.context.parts[Watches].is_unchanged(watch, staged):
         return NO_ARRAY
     replies: list[Any] = []
@@ -49,7 +49,7 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     queue, is_spoiled, watch = session.queue, session.is_spoiled, session.watch
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
-    # The keys stay watched until the transaction has run, also if it contains `UNWATCH`.
+    # The keys stay watched until the transaction has run, even if it contains `UNWATCH`.
     session.watch = None
     session.end_transaction()
     try:

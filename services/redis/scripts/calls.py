@@ -1,4 +1,4 @@
-"""`redis.call`: runs a command of the table for a script."""
+"""Implements `redis.call`, which runs a Redis command for a script."""
 
 from typing import Any
 
@@ -7,18 +7,18 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
 from mufakat_server.services.redis.unsupported import sentence_for
 
-#: A script cannot call another one.
+#: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
-#: Maximum bytes of the values that `MGET` reads and `MSET` writes for a script. They take up to 7 ms for text, and
-#: nothing can end them. Other commands use one value.
+#: Maximum bytes that `MGET` reads or `MSET` writes in a script. These calls cannot be interrupted, and take up to 7
+#: ms for text. Other commands use only one value.
 VALUES_BYTES_MAX = 1 << 20
 
 
 def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bool = False) -> Any:
-    """The reply to a command.
+    """Runs a command and returns its reply.
 
     Raises:
-        RedisError: it failed, and has changed nothing.
+        RedisError: the command failed and changed nothing.
     """
     name = name.upper()
     if name == b"PING":

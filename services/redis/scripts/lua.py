@@ -1,7 +1,7 @@
-"""Runs scripts in Lua.
+"""Runs Lua scripts in a sandbox.
 
-A script has no effect except on its draft, and reaches nothing but what `sandbox.lua` offers. The event loop waits
-while it runs, so `limits.lua` ends it after 15 ms of processor time and the operation that it is in. The slowest
+A script can affect only its `StagedChanges`, and can use only the functions that `sandbox.lua` provides. A script
+blocks the event loop, so `limits.lua` stops it after 15 ms of CPU time plus its current operation. The slowest
 operation takes half as long.
 """
 
@@ -16,18 +16,18 @@ from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, enc
 from mufakat_server.services.redis.scripts.calls import call
 from mufakat_server.services.redis.staging import StagedChanges
 
-#: Maximum processor time that the scripts of one command, or of one transaction, take together.
+#: Maximum total CPU time of the scripts in one command or transaction.
 TIME_MS_MAX = 15
-#: The time is counted in steps of this length.
+#: Script time is counted in steps of this length.
 STEP_S = 1e-7
-#: The clock of the thread is slow to read. So it is read only for scripts that may take longer than this, and after
-#: calls of commands that do.
+#: Reading the thread's CPU clock is slow. It is read only for scripts that may run longer than the first value, and
+#: after commands that took longer than the second.
 QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
-#: Maximum memory of a script, and maximum bytes of all replies that it gets.
+#: Maximum memory of a script, and maximum total size of the replies that it gets.
 MEMORY_BYTES_MAX = 16 << 20
-#: Longest script.
+#: Maximum length of a script.
 TEXT_BYTES_MAX = 128 << 10
-#: Maximum number of keys and arguments: Lua passes no more to a function.
+#: Maximum number of keys and arguments, because Lua limits the arguments of a function call.
 ARGUMENTS_MAX = 7000
 
 _FOLDER = Path(__file__).parent
@@ -41,27 +41,28 @@ _FLAGS = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allo
 
 
 class Interpreter:
-    """The interpreter of one node, made for its first script. What Lua calls here never raises, because a script
-    could catch the exception.
+    """The Lua interpreter of one node. The runtime is created when the first script runs.
+
+    The Python callbacks never raise, because a script could catch the exception.
 
     Args:
-        seed: of `math.random`.
+        seed: the seed of `math.random`.
     """
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        #: The interpreter, which Lua's functions must not refer to: it would never be freed.
+        #: Callbacks that Lua holds must not capture the runtime, or it would never be freed.
         self._lua: LuaRuntime | None = None
-        #: The functions of `sandbox.lua` to run and to check a script.
+        #: The functions of `sandbox.lua` that run a script and check a script.
         self._functions: tuple[Any, Any]
         self._stage: StagedChanges | None = None
         self._is_read_only = False
         self._read_bytes = self._memory_max = 0
-        #: The time that the present script has, and when it has used that up by the clock of its thread. None: the
-        #: clock was not read yet.
+        #: Time budget of the current script, and its deadline by the thread's CPU clock (None until the clock is
+        #: read).
         self._given_s = 0.0
         self._end_s: float | None = None
-        #: The exception because of which the node has ended the present script.
+        #: The error for which the node stopped the current script.
         self._stopped: Exception | None = None
 
     def run(
@@ -74,7 +75,7 @@ class Interpreter:
         *,
         is_read_only: bool = False,
     ) -> Any:
-        """The reply of a script. It may be an error that the script returns; then its changes remain.
+        """Runs a script and returns its reply. If the script returns an error as its reply, its changes remain.
 
         Raises:
             RedisError: the script failed.
@@ -110,7 +111,7 @@ class Interpreter:
         return _result(is_done, reply)
 
     def check(self, text: bytes) -> None:
-        """Raises: RedisError: the text is not a script."""
+        """Raises `RedisError` if the text is not a valid script."""
         _flags(text)
         self._start()
         self._stopped = None
@@ -122,12 +123,12 @@ class Interpreter:
         _result(*found)
 
     def _ended(self, error: LuaError) -> Exception:
-        """Drop the interpreter, whose memory may be used up. Returns the error for the client."""
+        """Discards the runtime, which may be out of memory. Returns the error for the client."""
         self._lua = None
         del self._functions
         if self._stopped is not None:
             return self._stopped
-        # The first line is the error, the others are a traceback.
+        # The first line is the error, and the other lines are a traceback.
         return _refusal(str(error).partition("\n")[0])
 
     def _start(self) -> LuaRuntime:
@@ -177,7 +178,7 @@ class Interpreter:
         return digest_of(text).encode()
 
     def _call(self, *words: bytes) -> Any:
-        """The reply to a command: bytes or a number, or None and the reply in RESP2. None alone ends the script."""
+        """Runs a command for Lua. Returns bytes, an integer, or `(None, reply in RESP2)`. None stops the script."""
         self._unlimit_memory()
         assert self._stage is not None, "a script runs"
         began_s = time.perf_counter()
@@ -213,10 +214,10 @@ def _no_attribute(of: object, name: object, is_setting: bool) -> None:
 
 
 def _flags(text: bytes) -> set[str] | None:
-    """The flags in the first line of a script, `#!lua flags=no-writes,allow-oom`; None if it has no such line.
+    """Returns the flags of the script's shebang, such as `#!lua flags=no-writes`, or None without a shebang.
 
     Raises:
-        RedisError: the line is not valid, or the script is too long.
+        RedisError: the shebang is invalid, or the script is too long.
     """
     if len(text) > TEXT_BYTES_MAX:
         raise RedisError(f"ERR a script has at most {TEXT_BYTES_MAX} bytes")
@@ -248,7 +249,7 @@ def _result(is_done: bool, reply: bytes) -> Any:
 
 
 def _decode(reply: bytes, at: int) -> tuple[Any, int]:
-    """The reply that begins at a position, in RESP2, and the position after it."""
+    """Decodes the RESP reply that starts at `at`. Returns the reply and the position after it."""
     end = reply.index(b"\r\n", at)
     kind, head, after = reply[at : at + 1], reply[at + 1 : end], end + 2
     if kind == b"+":

@@ -1,11 +1,11 @@
-"""Locks that several may hold to read and one to write, as Symfony has them.
+"""Emulates the Lua scripts of Symfony's read-write lock.
 
-Its scripts keep the holders in a sorted set, which does not exist here. So these scripts are recognized, and
-functions of this file replace them. The lock is one value:
+Symfony's scripts keep the holders in a sorted set, which this server does not support. So the scripts are
+recognized by their digests and replaced by the functions of this module. The lock is one JSON value:
 `{"is_exclusive": false, "holders": {"<token>": 0, "<another token>": 2000}}`.
 
-Only the store knows exactly when a key expires. So the key expires with the last of its holders, and each holder has
-the milliseconds by which it ends before that. No holder loses its lock early because a node estimates the time.
+Only the store knows exactly when a key expires. So the key expires with its last holder, and each holder's number
+says how many milliseconds earlier that holder expires. This way, a node's time estimate cannot end a hold early.
 """
 
 import re
@@ -21,13 +21,13 @@ from mufakat_server.services.redis.expiries import ttl_ms_of
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 
-#: Gets the keys and the arguments of the script.
+#: A replacement for a script. It takes the script's keys and arguments.
 Replaced = Callable[[StagedChanges, list[bytes], list[bytes]], Any]
 
-#: Longer scripts are not compared: none of these is as long.
+#: Longer scripts are not compared, because all replaced scripts are shorter.
 REPLACED_BYTES_MAX = 4096
 
-#: Comments and space, text in quotes, words, and single other characters.
+#: Lua tokens: comments and whitespace, quoted strings, words, and other single characters.
 _PIECE = re.compile(
     rb"""--\[(?P<level>=*)\[.*?\](?P=level)\]|--[^\n]*|\s+
     |(?P<quote>["'])(?P<text>(?:\\.|(?!(?P=quote)).)*)(?P=quote)
@@ -37,7 +37,7 @@ _PIECE = re.compile(
 
 
 class _Lock(msgspec.Struct, forbid_unknown_fields=True):
-    """The value. `holders` has the remaining milliseconds of each after `_read`."""
+    """The value of a lock. After `_read`, `holders` maps each token to its remaining milliseconds."""
 
     is_exclusive: bool = False
     holders: dict[str, int] = msgspec.field(default_factory=dict)
@@ -47,7 +47,7 @@ _decode = msgspec.json.Decoder(_Lock).decode
 
 
 def _read(staged: StagedChanges, key: bytes) -> _Lock | None:
-    """The lock with its present holders; None if the key has another value."""
+    """Returns the lock with its unexpired holders, or None if the key's value is not a lock."""
     stored = staged.stored(key)
     if stored is None:
         return _Lock()
@@ -82,7 +82,7 @@ def _token(argument: bytes) -> str:
 
 
 def lock_to_write(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Acquire the lock for writing. Returns None if another token holds it."""
+    """Acquires the lock for writing. Returns None if another token holds it."""
     lock = _read(staged, keys[0])
     if lock is None or lock.holders.keys() - {_token(arguments[1])}:
         return None
@@ -91,7 +91,7 @@ def lock_to_write(staged: StagedChanges, keys: list[bytes], arguments: list[byte
 
 
 def lock_to_read(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Acquire the lock for reading. Returns None if another token holds it for writing."""
+    """Acquires the lock for reading. Returns None if another token holds it for writing."""
     lock = _read(staged, keys[0])
     if lock is None or (lock.is_exclusive and lock.holders.keys() - {_token(arguments[1])}):
         return None
@@ -100,7 +100,7 @@ def lock_to_read(staged: StagedChanges, keys: list[bytes], arguments: list[bytes
 
 
 def renew(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Set the remaining time of a holder. Returns None if the token does not hold the lock."""
+    """Sets the remaining time of a holder. Returns None if the token does not hold the lock."""
     lock = _read(staged, keys[0])
     if lock is None or _token(arguments[1]) not in lock.holders:
         return None
@@ -108,7 +108,7 @@ def renew(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> A
 
 
 def release(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Release the lock. Returns None if the token does not hold it."""
+    """Releases the lock. Returns None if the token does not hold it."""
     lock = _read(staged, keys[0])
     if lock is None or lock.holders.pop(_token(arguments[0]), None) is None:
         return None
@@ -117,18 +117,18 @@ def release(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) ->
 
 
 def is_held(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """1 if the token holds the lock, else None."""
+    """Returns 1 if the token holds the lock, otherwise None."""
     lock = _read(staged, keys[0])
     return 1 if lock is not None and _token(arguments[1]) in lock.holders else None
 
 
 def has_time(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> int:
-    """Whether a script can use `TIME`. Symfony tests it with a key that expires after a millisecond."""
+    """Replies to Symfony's probe that scripts can use `TIME`. The original uses a key that expires after 1 ms."""
     return 1
 
 
-#: The function that replaces a script, and how many keys and arguments it needs. The first digest of each is that of
-#: the text without its formatting, the second that of the text as Symfony sends it.
+#: Digest -> (replacement, minimum number of keys, minimum number of arguments). Each script has two digests: first
+#: without formatting (`plain_digest_of`), then exactly as Symfony sends it.
 _REPLACED: dict[str, tuple[Replaced, int, int]] = {
     "3f24c9fd8fd29d43ea8bf1dd2a430e035fd860fa": (lock_to_write, 1, 3),
     "6fdee501a3714553b74c0d67687b921b90b05d18": (lock_to_write, 1, 3),
@@ -146,7 +146,7 @@ _REPLACED: dict[str, tuple[Replaced, int, int]] = {
 
 
 def find_replaced(digest: str, text: bytes | None = None) -> Replaced | None:
-    """The function that replaces a script; None if there is none."""
+    """Returns the function that replaces a script, or None."""
     found = _REPLACED.get(digest)
     if found is None and text is not None and len(text) <= REPLACED_BYTES_MAX:
         found = _REPLACED.get(plain_digest_of(text))
@@ -164,7 +164,7 @@ def find_replaced(digest: str, text: bytes | None = None) -> Replaced | None:
 
 @lru_cache(256)
 def plain_digest_of(text: bytes) -> str:
-    """A digest that is the same for all texts which differ only in comments, space and the kind of quotes."""
+    """Returns a digest of a script that ignores comments, whitespace and the kind of quotes."""
     pieces: list[bytes] = []
     for piece in _PIECE.finditer(text[:REPLACED_BYTES_MAX]):
         if piece["quote"]:
