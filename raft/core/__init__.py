@@ -1,1 +1,1 @@
-"""The Raft protocol without I/O: no clock, socket, file, task, logger or global random."""
+"""The Raft protocol without I/O. This package uses no clock, socket, file, task, logger or global random state."""

@@ -1,17 +1,14 @@
-"""Whether enough voters of a proposed configuration answer to be a majority of it (etcd: strict reconfiguration
-check).
+"""Checks that a majority of the voters of a proposed configuration is alive (etcd's strict reconfiguration check).
 
-A configuration is used as soon as it is in the log (thesis 4.1). If the voters that answer are no majority of it, it
-could not even be committed: the group would stand still, and nobody could change it back. So a leader does not
-propose such a configuration.
+A configuration takes effect as soon as it is in the log (thesis 4.1). Without a live majority it could be neither
+committed nor reverted, and the group would be stuck. The leader puts each voter into one of three classes:
 
-    alive     answered a message of this leadership that is no older than an election timeout
-    unknown   may still be alive, or has answered nothing since the moment that the asker names
-    silent    an election timeout passed without an answer
+    alive     replied to a message that was sent in this term, at most one election timeout ago
+    silent    has not replied to any message of the last election timeout
+    unknown   is not silent, but has not yet replied in this term, or to a message sent after `after_ms`
 
-An unknown voter becomes alive or silent within an election timeout; until then the leader says "try again" rather
-than no. A voter that answered a moment ago may be dead by now, so the asker of a removal names the moment of its
-request.
+An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. A voter can
+fail just after it has replied, so a caller that removes a voter passes the time of its request as `after_ms`.
 """
 
 from collections.abc import Sequence
@@ -24,14 +21,14 @@ from mufakat_server.raft.core.types import Configuration, NodeId
 
 
 def check_removal(raft: Server, configuration: Configuration, *, after_ms: int = -1) -> None:
-    """Leader: if `configuration` removes a voter, check that the voters that stay can go on without it.
+    """Leader: if `configuration` removes a voter, checks that a majority of the remaining voters is alive.
 
     Args:
-        after_ms: by this node's clock; a voter is alive if it answered a message that was sent later.
+        after_ms: only replies to messages sent after this time (local clock) prove that a voter is alive.
 
     Raises:
-        ConfigurationBusy: that is not known yet.
-        VotersSilent: they cannot; the text says which voters do not answer.
+        ConfigurationBusy: the leader does not know yet if enough voters are alive.
+        VotersSilent: too many voters are silent. The message lists them.
     """
     removed = set(raft.configuration.voters) - set(configuration.voters)
     if removed:
@@ -39,7 +36,7 @@ def check_removal(raft: Server, configuration: Configuration, *, after_ms: int =
 
 
 def check_promotion(raft: Server, configuration: Configuration) -> None:
-    """Leader: the same for a configuration that adds a voter. Raises as `check_removal`."""
+    """Leader: checks that a majority is alive after a learner is promoted. Raises like `check_removal`."""
     added = set(configuration.voters) - set(raft.configuration.voters)
     _check_majority(raft, configuration.voters, f"with {', '.join(sorted(added))}", -1)
 
@@ -51,11 +48,11 @@ def _check_majority(raft: Server, voters: Sequence[NodeId], change: str, after_m
     if len(voters) - len(silent) - len(unknown) >= needed:
         return
     if len(voters) - len(silent) >= needed:
-        raise ConfigurationBusy("it is not known yet who of the voters answers; try again")
+        raise ConfigurationBusy("the leader does not know yet which voters are alive; try again")
     raise VotersSilent(
-        f"{change}, {needed} of the voters {', '.join(voters)} would have to answer, and "
+        f"{change}, {needed} of the voters {', '.join(voters)} must respond, but "
         f"{', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not: start {' or '.join(silent)}, or remove "
-        f"{'that one' if len(silent) == 1 else 'one of them'} first"
+        f"{'it' if len(silent) == 1 else 'one of them'} first"
     )
 
 

@@ -1,17 +1,16 @@
-"""Followers that catch up: which part of the log they need, and when a leader slows writers down for them.
+"""Retains log entries for followers that are catching up, and throttles proposals so that they can finish.
 
-A follower that was away gets a snapshot, and then needs every entry after it. Under load the log grows meanwhile by
-more than a leader keeps at the next snapshot. The follower would then need that snapshot, too, and the one after, and
-would never catch up. So the leader keeps the entries that such a follower needs, up to `catch_up_bytes_max`, and
-refuses proposals that would go beyond.
+A follower that receives a snapshot then needs every entry after it. Under load, the leader could compact these
+entries during the transfer, and the follower would need one snapshot after another. So the leader retains the
+entries, up to `catch_up_bytes_max`, and rejects proposals that would exceed this budget:
 
-    a snapshot is under way   a quarter of the room that is left when it begins, and more as its parts come, up to the
-                              whole: writers slow down from the beginning rather than stop near the end
-    entries are sent          the whole room; once it is used up, writers go at the follower's pace
+- When a snapshot transfer starts, proposals may use a quarter of the remaining budget. That part grows to the whole
+  budget as the chunks arrive, so writers slow down from the start instead of stopping near the end.
+- While entries are sent, the whole budget is available. Once it is used up, writers run at the follower's speed.
 
-The leader gives up a follower that does not answer, or makes no progress for `catch_up_patience_ms`: a group goes on
-without a dead member. It also slows writers for `catch_up_slowing_ms` at most until the follower has caught up: one
-whose disk or line is slower than the writers never does while they write.
+The leader stops waiting for a follower that does not reply, or makes no progress for `catch_up_patience_ms`, so a
+dead member cannot block the group. Throttling lasts at most `catch_up_slowing_ms` per catch-up, because a follower
+whose disk or network is slower than the writers would never catch up.
 """
 
 from collections.abc import Iterator
@@ -22,8 +21,7 @@ from mufakat_server.raft.core.types import Index
 
 
 def needed_from(raft: Server) -> Index:
-    """Leader: the first entry that a follower still needs to catch up, within the bound; one after the last entry if
-    none does."""
+    """Leader: returns the first index to retain for followers that are catching up, or `last_index + 1`."""
     log, bytes_max = raft.log, raft.config.catch_up_bytes_max
     needed = log.last_index + 1
     for progress in _catching_up(raft):
@@ -34,14 +32,14 @@ def needed_from(raft: Server) -> Index:
 
 
 def would_overtake(raft: Server, size: int) -> bool:
-    """Leader: whether `size` more bytes in the log are too many for a follower that is catching up."""
+    """Leader: returns True if `size` more bytes of log would exceed the budget of a follower that is catching up."""
     log, bytes_max = raft.log, raft.config.catch_up_bytes_max
     if 4 * (log.memory_bytes + size) <= bytes_max:
-        # Even the whole log is small enough. This is the quick answer for each command of a healthy group.
+        # Fast path for a healthy group: even the whole log is within a quarter of the budget.
         return False
     for progress in _catching_up(raft):
         behind = log.counted_bytes(progress.needed_index - 1, log.last_index)
-        # A follower that is only a little behind is not looked at any closer: under load, all of them are.
+        # Skip a follower that is only slightly behind. Under load, every follower is.
         if 4 * (behind + size) <= bytes_max or not behind:
             continue
         room = bytes_max
@@ -60,8 +58,7 @@ def _may_slow_writers(raft: Server, progress: Progress) -> bool:
 
 
 def on_advanced(raft: Server, progress: Progress) -> None:
-    """Leader: writers were slowed for this follower, and now it has come nearer. If it has caught up, it may get the
-    same help again later."""
+    """Leader: called when a follower that caused throttling advances. Resets the time limit if it has caught up."""
     log, held = raft.log, progress.match_index
     if held < log.compacted_index:
         return
@@ -70,7 +67,7 @@ def on_advanced(raft: Server, progress: Progress) -> None:
 
 
 def _catching_up(raft: Server) -> Iterator[Progress]:
-    """Peers that lack entries which the log still has, that answer, and that made progress lately."""
+    """Yields the peers that lack entries which are still in the log, and that recently replied and made progress."""
     log = raft.log
     answers_since_ms = raft.now_ms - raft.config.election_timeout_max_ms
     nearer_since_ms = raft.now_ms - raft.config.catch_up_patience_ms

@@ -1,17 +1,20 @@
-"""The group's clock (LogCabin's cluster clock): every entry carries it, and nothing else tells a machine the time.
+"""Cluster time: the clock of a Raft group, as in LogCabin. Every log entry carries a cluster time, and state
+machines have no other source of time.
 
-A leader's cluster time is its first value plus its own clock's progress since then. It tells cluster time with every
-AppendEntries, so that time that passes without entries is not lost with the leader. A new leader begins from the
-larger of two: the time of the last entry, and the newest time that it heard *from the leader of that entry's term*.
-It adds nothing for the time since it heard that: cluster time stands still while there is no leader, so that the
-holder of a lock can still renew it.
+A leader's cluster time is its start value plus the time elapsed on its local clock. Every AppendEntries carries the
+current value, so time that passes without entries survives a leader failure. A new leader starts from the larger of
+two values: the time of its last entry, and the latest time that it received *from the leader of that entry's term*.
+It adds nothing for the time since then. Cluster time therefore pauses while there is no leader, and the holder of a
+lock can still renew the lock afterwards.
 
-Why nothing ends early. Imagine that every leader's clock goes on after its leadership. A new leader begins from a
-time that the clock of the leader of its last entry's term showed before this moment. So from here on its clock never
-shows more than that clock. The same holds for that leader and the term before it in the same log, and so on. So after
-any stamp in this log, no more cluster time passes than real time. The term is what counts. A deposed leader's clock
-may be ahead of its successor's, which began from less. A leader that used the deposed leader's time with an entry of
-the successor would end too early what that entry began.
+Why nothing expires early: imagine that each leader's cluster time keeps running after its term ends. A new leader
+starts from a value that the leader of its last entry's term has already reached. So the new leader's time is never
+ahead of that earlier leader's time. By induction, the same holds for all earlier terms in this log. Therefore,
+after any entry in this log, cluster time advances no more than real time.
+
+The term check is essential. A deposed leader's time can be ahead of its successor's, which started from a lower
+value. If a later leader combined the deposed leader's time with an entry of the successor, a timeout that this
+entry started would expire early.
 """
 
 from mufakat_server.raft.core.server import Server
@@ -19,13 +22,14 @@ from mufakat_server.raft.core.types import Role, Term
 
 
 def begin(raft: Server) -> None:
-    """A new leader's clock starts."""
+    """Starts the cluster time of a new leader."""
     raft.cluster_time.base_ms = _standing_ms(raft)
     raft.cluster_time.since_ms = raft.now_ms
 
 
 def now(raft: Server, now_ms: int) -> int:
-    """What a leader would stamp at `now_ms`; on a node that does not lead, what it would begin from."""
+    """Returns the leader's cluster time at `now_ms`. Another node returns the value it would start from if elected.
+    """
     if raft.state.role is not Role.LEADER:
         return _standing_ms(raft)
     elapsed_ms = max(0, now_ms - raft.cluster_time.since_ms)
@@ -33,22 +37,22 @@ def now(raft: Server, now_ms: int) -> int:
 
 
 def tell(raft: Server) -> int:
-    """Leader: the cluster time for a message that is sent now. It counts for this node's own next leadership, too."""
+    """Leader: returns the cluster time for an outgoing message, and records it in case this node is elected again."""
     time_ms = now(raft, raft.now_ms)
     on_heard(raft, raft.state.term, time_ms)
     return time_ms
 
 
 def on_heard(raft: Server, term: Term, time_ms: int) -> None:
-    """The leader of `term` said that it is `time_ms`. A message that was overtaken on its way brings no news."""
+    """Records the cluster time that the leader of `term` sent. Ignores the older time of a reordered message."""
     clock = raft.cluster_time
     if term != clock.heard_term or time_ms >= clock.heard_ms:
         clock.heard_term, clock.heard_ms, clock.heard_at_ms = term, time_ms, raft.now_ms
 
 
 def estimate(raft: Server, now_ms: int) -> int:
-    """Cluster time as far as this node can know it: the last time that it heard, plus what has passed here since. For
-    answers that show remaining times; nothing is ever decided by it."""
+    """Returns the last cluster time received plus the local time elapsed since. Use the estimate only to display
+    remaining times, never for a decision."""
     if raft.state.role is Role.LEADER:
         return now(raft, now_ms)
     clock = raft.cluster_time
@@ -57,6 +61,6 @@ def estimate(raft: Server, now_ms: int) -> int:
 
 
 def _standing_ms(raft: Server) -> int:
-    """Where cluster time stands without a leader, as far as this node may say."""
+    """Returns the value at which cluster time pauses on this node while there is no leader."""
     clock, log = raft.cluster_time, raft.log
     return max(log.last_time_ms, clock.heard_ms) if clock.heard_term == log.last_term else log.last_time_ms

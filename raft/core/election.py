@@ -1,10 +1,10 @@
-"""Leader election: paper 5.2, 5.4.1; PreVote, thesis 9.6; CheckQuorum, thesis 6.2; transfer, thesis 3.10.
+"""Leader election (paper 5.2, 5.4.1) with PreVote (thesis 9.6), CheckQuorum (thesis 6.2) and transfer (thesis
+3.10).
 
-A node that hears from a leader grants nobody a vote, pre-vote or real, so that a node which was away cannot depose a
-working leader. A node no longer hears a leader when the election timeout's lower bound has passed without a message,
-or at once when the connection from the leader breaks (`peer_lost`). In the second case its pre-vote starts after a
-small random delay. Its retries do the same, with a delay that doubles up to the election timeout. Safety depends on
-terms and votes alone.
+A node that is in contact with a leader grants no votes or pre-votes, so a node that rejoins cannot depose a working
+leader. Contact ends after the minimum election timeout without a message, or immediately when the connection from
+the leader breaks (`peer_lost`). After a broken connection, the node starts a pre-vote after a short random delay.
+The delay doubles with each retry, up to the election timeout. Safety depends only on terms and votes.
 """
 
 from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply, TimeoutNow
@@ -12,12 +12,12 @@ from mufakat_server.raft.core.quorum import VoteResult, quorum_value, vote_resul
 from mufakat_server.raft.core.server import Server
 from mufakat_server.raft.core.types import NOBODY, NodeId, Role
 
-#: The fast delay doubles this often at most before the ordinary election timeout applies.
+#: Number of pre-vote attempts with the short delay before the normal election timeout applies again.
 FAST_RETRIES_MAX = 6
 
 
 def reset_deadline(raft: Server) -> None:
-    """A fresh random election timeout from now; shorter while the leader is known to be gone."""
+    """Restarts the election timer with a random timeout, which is shorter if the connection from the leader broke."""
     config, election = raft.config, raft.election
     if election.leader_lost and election.fast_attempts < FAST_RETRIES_MAX:
         bound = min(
@@ -30,8 +30,9 @@ def reset_deadline(raft: Server) -> None:
 
 
 def postpone_after_lost_pre_vote(raft: Server) -> None:
-    """Peers still heard the leader, or have longer logs: ask again soon. Their timeouts may run out one heartbeat
-    after ours, and to wait a whole timeout for that would double the failover time."""
+    """Schedules an early retry of a lost pre-vote. The peers may still be in contact with the leader or have longer
+    logs. Their timers may expire one heartbeat after ours, and waiting a full timeout would double the failover
+    time."""
     if raft.election.leader_lost:
         reset_deadline(raft)
         return
@@ -40,7 +41,7 @@ def postpone_after_lost_pre_vote(raft: Server) -> None:
 
 
 def on_leader_heard(raft: Server) -> None:
-    """A message of the current term's leader arrived."""
+    """Records a message from the leader of the current term."""
     raft.election.leader_contact_ms = raft.now_ms
     raft.election.leader_lost = False
     raft.election.fast_attempts = 0
@@ -48,7 +49,7 @@ def on_leader_heard(raft: Server) -> None:
 
 
 def on_peer_lost(raft: Server, peer: NodeId) -> None:
-    """The connection from `peer` broke or was refused. If that is not so, the cost is one refused pre-vote."""
+    """Handles a broken or refused connection from `peer`. A false alarm costs only one rejected pre-vote."""
     if raft.state.role is Role.FOLLOWER and peer == raft.state.leader and not raft.election.leader_lost:
         raft.election.leader_lost = True
         raft.election.fast_attempts = 0
@@ -57,8 +58,8 @@ def on_peer_lost(raft: Server, peer: NodeId) -> None:
 
 
 def hears_leader(raft: Server) -> bool:
-    """Whether this node believes that there is a leader (thesis 4.2.3). While it does, it helps nobody to depose that
-    leader."""
+    """Returns True if this node believes that a leader is active, and so must not vote to depose it (thesis 4.2.3).
+    """
     if not raft.config.check_quorum:
         return False
     if raft.state.role is Role.LEADER:
@@ -71,23 +72,23 @@ def hears_leader(raft: Server) -> bool:
 
 
 def quorum_contact_ms(raft: Server) -> int:
-    """Leader: the send time of its newest round that a quorum has acknowledged (the design's Q)."""
+    """Leader: returns the send time of the latest round that a quorum has acknowledged (Q in `raft.core.leases`)."""
     contacts = {peer: progress.acked_sent_ms for peer, progress in raft.progress.items()}
     contacts[raft.id] = raft.now_ms
     return quorum_value(contacts, raft.configuration.voters)
 
 
 def maybe_start(raft: Server) -> None:
-    """The election timeout passed: start a pre-vote, or a vote where PreVote is off.
+    """Handles an election timeout: starts a pre-vote, or an election if PreVote is disabled.
 
-    Who may not campaign forgets its leader, too. As long as it knows one it hears no stranger, and to a node that
-    knows no members yet the next leader is one.
+    A node that may not campaign still forgets its leader. While a node knows a leader, it ignores messages from
+    unknown nodes, and the next leader is an unknown node if this node has no configuration yet.
     """
     if not raft.may_campaign:
         raft.become_follower(raft.state.term, NOBODY)
         reset_deadline(raft)
     elif raft.gives_way:
-        # Once: a group whose nodes all restore theirs needs a leader, too.
+        # Defer only once. The group needs a leader even if all nodes are restoring their state machines.
         raft.gives_way = False
         raft.election.deadline_ms = raft.now_ms + raft.config.election_timeout_max_ms
     elif raft.config.pre_vote:
@@ -105,11 +106,12 @@ def _start_pre_vote(raft: Server) -> None:
 
 
 def campaign(raft: Server, *, transfer: bool) -> None:
-    """Paper 5.2. The node's own vote counts once it is durable, and no request leaves before."""
+    """Starts an election (paper 5.2). Requests are sent, and the node's own vote counts, once that vote is durable.
+    """
     raft.leases.on_new_term()
     raft.state.become_candidate()
-    # Not the short delay of a lost leader: a vote needs the disks of a quorum, and to give up a round that is about
-    # to be won costs more than to wait.
+    # Always use the full timeout here. Votes need disk writes on a quorum, and abandoning an election that is
+    # almost won costs more than waiting.
     raft.election.deadline_ms = raft.now_ms + raft.config.draw_election_timeout_ms(raft.random)
     raft.election.votes = {}
     _request_votes(raft, term=raft.state.term, pre_vote=False, transfer=transfer)
@@ -134,14 +136,14 @@ def _request_votes(raft: Server, *, term: int, pre_vote: bool, transfer: bool) -
 
 
 def on_hard_state_durable(raft: Server) -> None:
-    """Candidate: something reached the disk, perhaps its vote for itself."""
+    """Candidate: called after a disk write. Counts the node's own vote if that vote is now durable."""
     if raft.durable_hard_state is raft.state.hard_state:
         raft.election.votes[raft.id] = True
         _maybe_conclude(raft)
 
 
 def on_request_vote(raft: Server, message: RequestVote) -> None:
-    """Receiver's rules of RequestVote (Figure 2), after the promise to a leader that this node hears."""
+    """Handles RequestVote (Figure 2). A node in contact with a leader rejects the request, except in a transfer."""
     if message.term < raft.state.term or (hears_leader(raft) and not message.transfer):
         _reply(raft, message, granted=False)
         return
@@ -149,7 +151,7 @@ def on_request_vote(raft: Server, message: RequestVote) -> None:
         granted = message.term > raft.state.term and raft.log.is_up_to_date(
             message.last_log_index, message.last_log_term
         )
-        # Granting a pre-vote touches no timer and no leader (hashicorp/raft 42d3446).
+        # Granting a pre-vote must not reset the timer or the known leader (hashicorp/raft 42d3446).
         _reply(raft, message, granted=granted)
         return
     if message.term > raft.state.term:
@@ -164,7 +166,7 @@ def on_request_vote(raft: Server, message: RequestVote) -> None:
         if state.role is Role.PRE_CANDIDATE:
             raft.become_follower(state.term, NOBODY)
         state.grant_vote(message.sender)
-        # Paper 5.2: a follower that grants a vote waits a whole timeout for the winner.
+        # Paper 5.2: after granting a vote, wait a full election timeout for the winner.
         raft.election.leader_lost = False
         raft.election.fast_attempts = 0
         reset_deadline(raft)
@@ -185,7 +187,7 @@ def _reply(raft: Server, request: RequestVote, *, granted: bool) -> None:
 
 
 def on_request_vote_reply(raft: Server, message: RequestVoteReply) -> None:
-    """Count a reply of the running round. The caller has adopted a higher term in a refusal before."""
+    """Counts a reply of the current round. If a rejection has a higher term, the caller has already adopted it."""
     expected = Role.PRE_CANDIDATE if message.pre_vote else Role.CANDIDATE
     if raft.state.role is not expected or message.sequence != raft.election.round_sequence:
         return
@@ -204,14 +206,14 @@ def _maybe_conclude(raft: Server) -> None:
 
 
 def on_timeout_now(raft: Server, message: TimeoutNow) -> None:
-    """The leader chose this node: campaign at once, without PreVote (thesis 3.10)."""
+    """Handles a leadership transfer to this node: starts an election immediately, without PreVote (thesis 3.10)."""
     if raft.state.role is Role.FOLLOWER and message.sender == raft.state.leader and raft.may_campaign:
         campaign(raft, transfer=True)
 
 
 def check_leadership(raft: Server) -> bool:
-    """Leader: step down without a quorum (CheckQuorum) or with a disk that hangs (etcd#3068,
-    hashicorp/raft#503). True where it still leads."""
+    """Leader: steps down if it has lost its quorum (CheckQuorum) or its disk hangs (etcd#3068, hashicorp/raft#503).
+    Returns True if this node is still the leader."""
     limit_ms = raft.config.election_timeout_max_ms
     lost_quorum = raft.config.check_quorum and raft.now_ms - quorum_contact_ms(raft) > limit_ms
     disk_hangs = raft.oldest_persist_ms is not None and raft.now_ms - raft.oldest_persist_ms > limit_ms

@@ -1,6 +1,6 @@
-"""Why a core refuses what its own node asks.
+"""Errors that the core raises when it rejects a proposal from its own node.
 
-    ProposalRefused        certainly not appended
+    ProposalRefused        the proposal was definitely not appended
     ├── NotLeading
     ├── TransferInProgress
     ├── TooMuchUncommitted
@@ -9,37 +9,37 @@
         ├── ConfigurationBusy
         └── VotersSilent
 
-Trouble with a *peer's* message never raises: it is rejected and counted in `CoreStatus.rejected_messages`.
+An invalid message from a *peer* never raises. The core drops it and counts it in `CoreStatus.rejected_messages`.
 """
 
 
 class ProposalRefused(Exception):
-    """The proposal was not appended to the log; offering it again is safe."""
+    """The proposal was not appended to the log, so a retry is safe."""
 
 
 class NotLeading(ProposalRefused):
-    """This node does not lead its group."""
+    """This node is not the leader of its group."""
 
 
 class TransferInProgress(ProposalRefused):
-    """Leadership is being handed over (thesis 3.10); nothing is accepted until that has ended."""
+    """The leader accepts no proposals during a leadership transfer (thesis 3.10)."""
 
 
 class TooMuchUncommitted(ProposalRefused):
-    """The uncommitted tail of the log is at its bound."""
+    """The uncommitted entries have reached `uncommitted_bytes_max`."""
 
 
 class FollowerBehind(ProposalRefused):
-    """A follower that is catching up would lose entries that it still needs; slower proposals are possible."""
+    """The leader is throttling proposals so that a follower can catch up. Retry at a lower rate."""
 
 
 class ConfigurationRefused(ProposalRefused):
-    """The membership change is not allowed now, or not at all; the text says which."""
+    """The membership change was rejected. The message gives the reason."""
 
 
 class ConfigurationBusy(ConfigurationRefused):
-    """The membership change is possible but not at this moment; ask again shortly."""
+    """The membership change is temporarily not possible. Retry shortly."""
 
 
 class VotersSilent(ConfigurationRefused):
-    """After the membership change, the voters that answer would be no majority."""
+    """After the membership change, the voters that respond would not be a majority."""

@@ -1,4 +1,7 @@
-"""What one node remembers of read leases, granted and received; the rules are those of `raft.core.leases`."""
+"""Stores the read leases that a node has granted and received. `raft.core.leases` explains the rules and terms.
+
+A response is *withheld* until no node can serve the cached value that its entry replaced. Then it is *released*.
+"""
 
 from collections import OrderedDict
 from collections.abc import Iterable
@@ -6,70 +9,70 @@ from collections.abc import Iterable
 from mufakat_server.raft.core.messages import AppendEntries
 from mufakat_server.raft.core.types import Index, NodeId
 
-#: A follower remembers the send time of this many own replies; it does not take a grant for an older one.
+#: A follower remembers the send times of this many replies. It ignores a grant for an older reply.
 REPLIES_MAX = 256
-#: Withheld entries that one message names; with more, everything from the first on counts as withheld.
+#: Maximum withheld indexes in one message. If there are more, all entries from the lowest one on count as withheld.
 HELD_MAX = 1024
 
-#: `(released up to this index, but for these)`.
+#: `(index, withheld)`: responses to entries up to `index` are released, except for the indexes in `withheld`.
 Release = tuple[Index, tuple[Index, ...]]
 NOTHING_RELEASED: Release = (0, ())
 
 
 class Leases:
-    """Both sides: the leases that this node got, and those that it has given as leader."""
+    """Lease state of one node, both as a follower and as the leader."""
 
     def __init__(self, now_ms: int, last_reply: int) -> None:
-        #: Follower: until when it may serve, by its own clock.
+        #: Follower: expiry time of its lease, on the local clock.
         self.valid_until_ms = 0
-        #: Follower: the number of its last reply; no earlier boot of this node used it.
+        #: Follower: number of its last reply. Numbers are unique across restarts.
         self._last_reply = last_reply
-        #: Follower: number of a reply -> when it was sent, oldest first.
+        #: Follower: send time of each reply by its number, oldest first.
         self._replied_ms: OrderedDict[int, int] = OrderedDict()
-        #: When this node last saw the members change, or started: a member that left then may still have a lease.
+        #: Time of the last membership change or of startup. A member that was removed then may still hold a lease.
         self.members_changed_ms = now_ms
-        #: What the leader of the present term has released.
+        #: The responses that the leader of the current term has released.
         self.release: Release = NOTHING_RELEASED
         self._held: frozenset[Index] = frozenset()
-        #: Follower: the leader waits to hear how far this node has applied.
+        #: Follower: True if the leader is waiting for a report of this node's applied index.
         self.wanted = False
-        #: Leader: until when it may serve itself, as last computed.
+        #: Leader: cached expiry time of its own lease.
         self.leader_until_ms = 0
-        #: Leader: counts its releases, so that each peer is sent the newest.
+        #: Leader: incremented whenever `release` changes, to detect peers that lack the latest value.
         self.release_number = 0
-        #: Leader: nodes whose progress it waits for.
+        #: Leader: the nodes that must report their applied index immediately.
         self._wants: frozenset[NodeId] = frozenset()
-        #: Leader: until when each node may serve by its grants, by the leader's clock.
+        #: Leader: expiry time of the leases granted to each node, on the leader's clock.
         self._may_serve_until_ms: dict[NodeId, int] = {}
-        #: Leader: until when any node may serve by a grant of an earlier leader.
+        #: Leader: time at which all leases from earlier leaders have expired.
         self._earlier_until_ms = 0
-        #: Leader: until when the earlier server with this id may still serve.
+        #: Leader: for a reused node id, the time at which the lease of the removed server has expired.
         self._earlier_member_until_ms: dict[NodeId, int] = {}
-        #: Leader: `(commit index, when)` at its last heartbeat and at the one before.
+        #: Leader: `(commit index, time)` at the last two heartbeats, newest first.
         self._commit_marks: tuple[tuple[Index, int], tuple[Index, int]] = ((0, now_ms), (0, now_ms))
-        #: Leader: `(reply, duration)` for the next message to each node.
+        #: Leader: the grant `(reply number, duration in ms)` for the next message to each node.
         self._grants: dict[NodeId, tuple[int, int]] = {}
-        #: Leader: what each node must have applied before it gets a lease.
+        #: Leader: the index that each node must apply before it gets another lease.
         self._barriers: dict[NodeId, Index] = {}
 
     def is_released(self, index: Index) -> bool:
-        """Whether the leader of this term has released the answer to the entry at `index`."""
+        """Returns True if the leader of this term has released the response to the entry at `index`."""
         return index <= self.release[0] and index not in self._held
 
     def released(self, indexes: Iterable[Index]) -> list[Index]:
-        """Those of them that are released."""
+        """Returns the indexes whose responses are released."""
         (last, _), held = self.release, self._held
         return [index for index in indexes if index <= last and index not in held]
 
     @property
     def released_index(self) -> Index:
-        """Every answer up to here is released."""
+        """The highest index up to which all responses are released."""
         index, held = self.release
         return min(held) - 1 if held else index
 
     def on_new_term(self) -> None:
-        """Another leader, or none: no lease starts at a reply of the old term, and releases must come again. A lease
-        that this node has runs on: the new leader waits until it has ended."""
+        """Forgets the replies and releases of the old term, so that no lease can start from an old reply. An
+        existing lease stays valid, because the new leader waits for it to expire."""
         self._replied_ms.clear()
         self._set_release(NOTHING_RELEASED)
         self.wanted = False
@@ -80,7 +83,7 @@ class Leases:
     # Follower
 
     def on_reply(self, now_ms: int) -> int:
-        """A reply is sent; returns its number."""
+        """Records the send time of a reply and returns the reply's number."""
         self._last_reply += 1
         self._replied_ms[self._last_reply] = now_ms
         if len(self._replied_ms) > REPLIES_MAX:
@@ -88,7 +91,7 @@ class Leases:
         return self._last_reply
 
     def on_append_entries(self, message: AppendEntries) -> None:
-        """Take the grant and the release that a leader's message brings."""
+        """Stores the lease grant and the released indexes from a message of the leader."""
         reply, duration_ms = message.lease
         replied_ms = self._replied_ms.get(reply)
         if replied_ms is not None:
@@ -111,32 +114,32 @@ class Leases:
         self._earlier_until_ms = now_ms + longest_ms
 
     def on_joined(self, node: NodeId) -> None:
-        """Leader: there is a new member. An earlier server with its id may have a lease until then."""
+        """Leader: records a new member. A removed server with the same id may still hold a lease."""
         self._earlier_member_until_ms[node] = self.may_serve_until_ms(node)
 
     def on_heartbeat(self, commit_index: Index, now_ms: int) -> None:
-        """Leader: a heartbeat is due. This does not count rounds for reads: they may follow each other faster than
-        any node applies, and then no node would get a lease."""
+        """Leader: records the commit index at a heartbeat. ReadIndex rounds must not call this: they can follow
+        each other faster than any node applies entries, and then no node would get a lease."""
         self._commit_marks = ((commit_index, now_ms), self._commit_marks[0])
 
     def needed_index(self, node: NodeId) -> Index:
-        """Leader: what `node` must have applied to get a lease."""
+        """Leader: returns the index that `node` must have applied to get a lease."""
         return max(self._commit_marks[1][0], self._barriers.get(node, 0))
 
     @property
     def marked_ms(self) -> int:
-        """Leader: a node that gets a lease now has applied all that was committed by then."""
+        """Leader: time of the second-last heartbeat. A lease requires applying all entries committed by then."""
         return self._commit_marks[1][1]
 
     def earlier_member_until_ms(self, node: NodeId) -> int:
         return self._earlier_member_until_ms.get(node, 0)
 
     def may_serve_until_ms(self, node: NodeId) -> int:
-        """From when on `node` surely serves nothing by an old lease."""
+        """Returns the time at which all leases that `node` may hold have expired."""
         return max(self._earlier_until_ms, self._may_serve_until_ms.get(node, 0))
 
     def publish(self, release: Release, wants: frozenset[NodeId]) -> None:
-        """Leader: which answers are released, and for whose progress the leader waits."""
+        """Leader: sets the released responses, and the nodes that must report their applied index."""
         held = release[1]
         if len(held) > HELD_MAX:
             release = (min(held) - 1, ())

@@ -1,29 +1,31 @@
-"""Read leases of the nodes of a group, and the release of answers that wait for them.
+"""Read leases let a node serve cached values from memory without sending a message, like Chubby's leased caches.
 
-Leases let a node answer from its own memory without a message (Chubby's leased caches; docs/coherence.md has the
-argument). Only groups with `lease_ms` > 0 use them. The rules, on clocks that may drift:
+The response to a write is *withheld* until every node that caches the old value has applied the write or its lease
+has expired. Then the response is *released*. The leader's driver reports released responses with `publish_release`,
+and AppendEntries carries them to the followers. A node may respond for an applied entry once `Leases.is_released`
+is true. docs/coherence.md has the safety argument. Leases are enabled only if `lease_ms` > 0.
 
-    Q       the send time of the leader's newest round that a quorum has acknowledged
-    leader  its own lease runs until Q + L; no lease that it gives runs longer
-    grant   a follower sent its reply k at s, by its clock; the leader received it at R. For the leader, the follower
-            may serve until R + d(1 + drift), where d = min(L, Q + L - R, M + 2L - R). The next message to it says
-            (k, d), and it serves until s + d. Since s is before R, it stops first. The follower chooses k, and gives
-            it to one reply of one boot only, so that the grant cannot be counted from another reply
-    length  L is the leader's own setting, but at most what the committed configuration says; a node must have
-            applied that configuration. So nodes may have different settings: a new leader waits as long as the
-            configuration says. A leader raises that length before it gives longer leases, and lowers it once no
-            longer one can run
-    members only members of the committed configuration get a lease: a new leader may not know others
-    again   if a node's lease ran out while an answer waited for it, the node gets a new one only once it has applied
-            the newest entry that was answered without it; from a new leader, once it has applied that leader's no-op
-    lag     a node that has not applied what was committed two heartbeats ago, at M, gets none: else answers would
-            wait without end for a node that answers but lags, and nobody could know when a removal is known to all
-    before  a new leader knows no earlier grants: every node may have a lease until L(1 + drift) after the election,
-            and so may a node that was removed lately
-    id      a server that is added under the id of a removed one says nothing about the lease of the removed one
+    L   the lease duration: the leader's `lease_ms`, but at most the value in the committed configuration
+    Q   the send time of the leader's latest round that a quorum has acknowledged
+    M   the time of the leader's second-last heartbeat
 
-The leader's driver says which entries' answers are still withheld (`publish`), and AppendEntries carries that. A node
-may answer for an entry that it has applied once `is_released` is true.
+1. The leader's own lease ends by Q + L. No lease that it grants ends later.
+2. A follower sends reply number k at time s on its clock, and the leader receives it at R. The leader's next
+   message grants (k, d), with d = min(L, Q + L - R, M + 2L - R). The follower serves until s + d, and the leader
+   assumes R + d(1 + drift). The follower stops first, because s is before R. It never reuses k, even after a
+   restart, so it cannot count the grant from another reply.
+3. Nodes may have different settings, because a new leader waits for the duration in the configuration. A leader
+   raises that duration before it grants longer leases, and lowers it only after all longer leases have expired.
+4. Only members of the committed configuration get a lease, and only after they have applied that configuration. A
+   new leader might not know any other node.
+5. If a node's lease expired while a response waited for it, the node must apply the latest entry that was released
+   without it before it gets a new lease. To get a lease from a new leader, it must apply that leader's no-op.
+6. A node gets no lease until it has applied all entries that were committed at M. Otherwise a node that replies but
+   lags could delay responses forever, and there would be no bound on when all nodes know that a key was removed.
+7. A new leader does not know earlier grants. It assumes that every node, including a recently removed one, holds a
+   lease until L(1 + drift) after the election.
+8. If a server is added under the id of a removed server, its replies prove nothing about the removed server's
+   lease.
 """
 
 from mufakat_server.raft.core import election
@@ -33,42 +35,43 @@ from mufakat_server.raft.core.types import NOBODY, Configuration, Index, NodeId,
 
 
 def longest_ms(raft: Server) -> int:
-    """The longest time that any lease given up to now may run, by this node's clock."""
+    """Returns an upper bound on the duration of any lease granted so far, on this node's clock."""
     return _longest_ms(raft, raft.configuration)
 
 
 def _longest_ms(raft: Server, agreed: Configuration) -> int:
-    """L(1 + drift), plus the tick in which clocks are read. The setting counts, too: before the group agreed on a
-    length, leaders of an earlier version gave leases."""
+    """Returns L(1 + drift) plus a margin for clock resolution. The local setting counts too, because leaders of an
+    earlier release granted leases without recording the duration in the configuration."""
     lease_ms = max(raft.config.lease_ms, agreed.lease_ms)
     return lease_ms + lease_ms * raft.config.lease_drift_percent // 100 + 2
 
 
 def removal_unknown_ms(raft: Server) -> int:
-    """How long a node that serves may not know what this node has applied, by this node's clock. If the entry was
-    committed after M, such a node has a lease that ends by M + 2L on the leader's clock, and a drift later on its
-    own."""
+    """Returns how long another node with a valid lease may remain unaware of an entry that this node has applied.
+
+    If the entry was committed after M, that lease ends by M + 2L on the leader's clock, plus drift on the holder's.
+    """
     return 3 * _longest_ms(raft, raft.configurations.at(raft.applied_index))
 
 
 def _length_ms(raft: Server) -> int:
-    """Leader: the length of the leases that it gives, its own included."""
+    """Leader: returns L, the duration of its own lease and of the leases that it grants."""
     return min(raft.config.lease_ms, raft.configurations.at(raft.log.commit_index).lease_ms)
 
 
 def check_agreement(raft: Server, configuration: Configuration) -> None:
-    """Check that this leader may have the group agree on `configuration.lease_ms`. Raises ConfigurationRefused."""
+    """Leader: raises ConfigurationRefused if it may not propose the lease duration in `configuration`."""
     lease_ms, agreed_ms = configuration.lease_ms, raft.configuration.lease_ms
     if lease_ms == agreed_ms:
         return
     if lease_ms != raft.config.lease_ms:
-        raise ConfigurationRefused("a leader gives leases of its own length only")
+        raise ConfigurationRefused("a leader can propose only the lease duration of its own settings")
     if lease_ms < agreed_ms and raft.now_ms < raft.leases.may_serve_until_ms(NOBODY):
-        raise ConfigurationBusy("longer leases of an earlier leader may still run")
+        raise ConfigurationBusy("longer leases from an earlier leader may still be valid; try again")
 
 
 def on_answer(raft: Server, node: NodeId, reply: int) -> None:
-    """Leader: this reply of `node` came; give it a lease if it may have one."""
+    """Leader: grants `node` a lease for its reply with the number `reply`, if the rules allow one."""
     commit_index = raft.log.commit_index
     agreed = raft.configurations.at(commit_index)
     if node not in agreed.voters and node not in agreed.learners:
@@ -78,7 +81,7 @@ def on_answer(raft: Server, node: NodeId, reply: int) -> None:
     )
     if raft.progress[node].applied_index < needed_index:
         return
-    # The clock is read in whole milliseconds, so the reply may have come up to one millisecond later.
+    # The clock has a resolution of 1 ms, so the reply may have arrived up to 1 ms after `now_ms`.
     received_ms, lease_ms = raft.now_ms + 1, min(raft.config.lease_ms, agreed.lease_ms)
     until_ms = min(election.quorum_contact_ms(raft) + lease_ms, raft.leases.marked_ms + 2 * lease_ms)
     duration_ms = min(lease_ms, until_ms - received_ms)
@@ -88,7 +91,7 @@ def on_answer(raft: Server, node: NodeId, reply: int) -> None:
 
 
 def is_valid(raft: Server, now_ms: int) -> bool:
-    """Whether this node may serve lines that it holds, at `now_ms` by its clock. Read the clock after the value."""
+    """Returns True if this node may serve cached values at `now_ms`. Read the clock *after* reading the value."""
     if not raft.config.lease_ms:
         return False
     if now_ms < raft.leases.valid_until_ms:
@@ -98,51 +101,52 @@ def is_valid(raft: Server, now_ms: int) -> bool:
     if raft.applied_index < max(raft.term_start_index, raft.leases.needed_index(raft.id)):
         return False
     if now_ms >= raft.leases.leader_until_ms:
-        # A quorum never takes back that it acknowledged a round: what was computed before stays valid.
+        # An acknowledgement by a quorum cannot be revoked, so the cached expiry time is valid until it passes.
         raft.leases.leader_until_ms = _own_until_ms(raft)
     return now_ms < raft.leases.leader_until_ms
 
 
 def known_until_ms(raft: Server, now_ms: int) -> int:
-    """Until when it may serve, as far as this was computed; 0 where it may not serve now."""
+    """Returns the last computed expiry time of this node's lease, or 0 if it has no valid lease."""
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # What it was its own leader for counts only as long as it is one.
+    # `leader_until_ms` is valid only while this node is the leader, which `is_valid` has checked.
     return until_ms if now_ms < until_ms else raft.leases.leader_until_ms
 
 
 def _own_until_ms(raft: Server) -> int:
-    """Leader: until when it may serve itself, as far as it knows now."""
+    """Leader: computes the expiry time of its own lease."""
     lease_ms = _length_ms(raft)
     return min(election.quorum_contact_ms(raft) + lease_ms, raft.leases.marked_ms + 2 * lease_ms)
 
 
 def remaining_ms(raft: Server, now_ms: int) -> int:
-    """For how long after `now_ms` this node may at least serve, even if it hears nobody; 0 where it may not."""
+    """Returns how long after `now_ms` this node's lease lasts without further messages, or 0 if it is not valid."""
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # A new leader may have a lease still that it got from the one before.
+    # A new leader may still hold a lease from the previous leader.
     return (until_ms if now_ms < until_ms else _own_until_ms(raft)) - now_ms
 
 
 def is_open(raft: Server) -> bool:
-    """Leader: whether it may release any answers: every lease of an earlier leader has ended, or every node has
-    applied this leader's no-op and so all that earlier leaders answered."""
+    """Leader: returns True if it may start releasing responses. Either all leases from earlier leaders have
+    expired, or every node has applied this leader's no-op, and therefore every entry that an earlier leader
+    released."""
     if raft.applied_index < raft.term_start_index:
         return False
     if raft.now_ms >= raft.leases.may_serve_until_ms(NOBODY):
         return True
-    # A node that was removed lately may have a lease, and the leader no longer asks it: only time ends that.
+    # A recently removed node may hold a lease. The leader no longer contacts it, so it must wait for the expiry.
     return raft.now_ms >= raft.leases.members_changed_ms + longest_ms(raft) and all(
         progress.applied_index >= raft.term_start_index for progress in raft.progress.values()
     )
 
 
 def is_done(raft: Server, node: NodeId, index: Index) -> bool:
-    """Leader: whether `node` can no longer serve what the entry at `index` replaced: it has applied the entry, or its
-    lease has run out. In the second case it gets no new lease before it has applied the entry."""
+    """Leader: returns True if `node` can no longer serve the value that the entry at `index` replaced. The node has
+    either applied the entry, or its lease has expired and is not renewed until it applies the entry."""
     if node == raft.id:
         return raft.applied_index >= index
     if raft.now_ms < raft.leases.earlier_member_until_ms(node):

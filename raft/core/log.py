@@ -1,13 +1,12 @@
-"""The replicated log as this node holds it in memory (paper 5.3, 5.4, 7).
+"""The in-memory copy of the replicated log (paper 5.3, 5.4, 7).
 
     compacted_index          applied_index   commit_index      durable_index        last_index
           |  entries kept in memory ...                                                 |
 
-Everything up to `compacted_index` is gone from memory; a snapshot holds it. `applied <= commit <= last` always, and
-`durable <= last`. Committed entries never change. A completed write makes durable only what no later write replaces,
-whether that write is under way or still to come. An entry can be replaced and replaced again, so that the same index
-and term are here once more while the disk still has to do both writes (etcd's
-`async_storage_writes_append_aba_race`).
+Entries up to `compacted_index` exist only in a snapshot. `applied <= commit <= last` and `durable <= last` always
+hold, and committed entries never change. When a disk write completes, its entries count as durable only if no
+pending or future write replaces them. Comparing index and term is not enough: an entry can be replaced and then
+restored while both writes are still pending (etcd's `async_storage_writes_append_aba_race`).
 """
 
 from bisect import bisect_left
@@ -15,36 +14,35 @@ from collections.abc import Iterable, Sequence
 
 from mufakat_server.raft.core.types import Entry, Index, SnapshotMeta, Term
 
-#: What an entry takes in memory besides its data: the objects of its fields and its places in the lists.
+#: Memory that an entry uses in addition to its data: the objects of its fields and its list slots.
 ENTRY_OVERHEAD_BYTES = 220
 
 
 class RaftLog:
-    """Entries after the compaction point, and the four indexes that move along them."""
+    """The entries after the compaction point, with the commit, applied, durable and submitted indexes."""
 
     def __init__(self, snapshot: SnapshotMeta, entries: Sequence[Entry]) -> None:
-        #: The newest snapshot that this node holds durably; the leader sends it to followers that are too far behind.
+        #: The latest durable snapshot on this node. A leader sends it to followers that are too far behind.
         self.snapshot = snapshot
-        #: Index and term of the last entry that is gone from memory; (0, 0) if none is.
+        #: Index and term of the last entry that was removed from memory, or (0, 0).
         self.compacted_index: Index = snapshot.index
         self.compacted_term: Term = snapshot.term
         self._entries: list[Entry] = list(entries)
-        #: Of the last entry, also of one that is gone from memory. Asked for at every step, so it is kept.
+        #: Index of the last entry, even if that entry is compacted. Stored because it is read on every step.
         self.last_index: Index = snapshot.index + len(entries)
-        #: For each entry, the counted bytes of everything up to it, itself included, from some base on; then that
-        #: base.
+        #: Running total of memory use up to and including each entry. The total starts at `_base_bytes`.
         self._ends: list[int] = []
         self._base_bytes = 0
         self._count(self._entries)
         for offset, entry in enumerate(self._entries):
             assert entry.index == snapshot.index + 1 + offset, "recovered entries must follow the snapshot"
-        #: Known to be on a quorum, as far as this node was told.
+        #: Highest index that this node knows to be committed.
         self.commit_index: Index = snapshot.index
-        #: Handed out for apply.
+        #: Highest index that was passed to the driver to apply.
         self.applied_index: Index = snapshot.index
-        #: On this node's disk, fsynced.
+        #: Highest index that is fsynced on this node's disk.
         self.durable_index: Index = self.last_index
-        #: Handed to the disk queue; entries after it go into the next `Ready`.
+        #: Highest index that was passed to the disk queue. Later entries go into the next `Ready`.
         self.submitted_index: Index = self.last_index
 
     @property
@@ -61,7 +59,7 @@ class RaftLog:
         return self._entries[-1].time_ms if self._entries else self.snapshot.time_ms
 
     def term_at(self, index: Index) -> Term | None:
-        """The term of the entry at `index`; 0 for index 0; None if the entry is compacted away or not there."""
+        """Returns the term at `index`: 0 for index 0, None if the entry is missing or before `compacted_index`."""
         offset = index - self.compacted_index
         if offset == 0:
             return self.compacted_term
@@ -70,26 +68,26 @@ class RaftLog:
         return self._entries[offset - 1].term
 
     def entry(self, index: Index) -> Entry:
-        """The entry at `index`, which must be in memory."""
+        """Returns the entry at `index`, which must be in memory."""
         assert self.compacted_index < index <= self.last_index, f"no entry {index} in memory"
         return self._entries[index - self.compacted_index - 1]
 
     def counted_bytes(self, after: Index, to: Index) -> int:
-        """What the entries after `after` up to `to` take in memory; all of them must be there."""
+        """Returns the memory use of the entries in the range (`after`, `to`], which must be in memory."""
         assert self.compacted_index <= after and to <= self.last_index
         return self._bytes_up_to(to) - self._bytes_up_to(after)
 
     def data_bytes(self, after: Index, to: Index) -> int:
-        """Bytes of data in the same entries."""
+        """Returns the size of the data of the entries in the range (`after`, `to`]."""
         return self.counted_bytes(after, to) - (to - after) * ENTRY_OVERHEAD_BYTES
 
     @property
     def memory_bytes(self) -> int:
-        """What all entries in memory take there."""
+        """Memory use of all entries."""
         return self._ends[-1] - self._base_bytes if self._ends else 0
 
     def first_within(self, to: Index, *, entries_max: int, bytes_max: int) -> Index:
-        """The index from which on the entries up to `to` keep both bounds; `to + 1` if not even the last one does."""
+        """Returns the first index of the longest range that ends at `to` and fits both limits, or `to + 1`."""
         least = self._bytes_up_to(to) - bytes_max
         first = self.compacted_index + 1
         if least > self._base_bytes:
@@ -101,7 +99,7 @@ class RaftLog:
         return self._ends[offset - 1] if offset else self._base_bytes
 
     def _count(self, entries: Iterable[Entry]) -> None:
-        """`entries` were put at the end of the log."""
+        """Extends the running total for entries that were just appended."""
         ends = self._ends
         end = ends[-1] if ends else self._base_bytes
         for entry in entries:
@@ -109,14 +107,14 @@ class RaftLog:
             ends.append(end)
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
-        """Whether a log with this end is at least as up-to-date as this one (paper 5.4.1: the later term wins, in
-        equal terms the longer log)."""
+        """Returns True if a log with this last entry is at least as up-to-date as this log (paper 5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def slice(
         self, start: Index, *, entries_max: int, bytes_max: int, end: Index | None = None
     ) -> list[Entry]:
-        """Entries from `start` up to `end` included, the first always, the rest within both bounds."""
+        """Returns the entries from `start` to `end` inclusive, within both limits. The first may exceed
+        `bytes_max`."""
         low = start - self.compacted_index - 1
         assert low >= 0, f"entry {start} is compacted away"
         high = len(self._entries) if end is None else end - self.compacted_index
@@ -129,7 +127,7 @@ class RaftLog:
         return picked
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Put `entries`, if any, into the log; they replace everything at or after the first one's index."""
+        """Appends `entries`. They replace all existing entries at or after their first index."""
         if not entries:
             return
         first = entries[0].index
@@ -144,10 +142,11 @@ class RaftLog:
         self._count(entries)
 
     def conflict_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """The highest index at or below `index` whose entry's term is at most `term`, and that entry's term.
+        """Returns index and term of the last entry at or before `index` whose term is at most `term`.
 
-        The fast back-up of paper 5.3: skips a whole conflicting term in one step. A compacted entry ends the
-        search: everything up to there is committed and agrees with every later leader.
+        This is the fast backtracking of paper 5.3, which skips a whole conflicting term in one step. The search
+        stops at the compaction point, because all entries up to there are committed and match every later leader's
+        log.
         """
         index = min(index, self.last_index)
         while index > self.compacted_index:
@@ -158,15 +157,15 @@ class RaftLog:
         return self.compacted_index, self.compacted_term
 
     def commit_to(self, index: Index) -> bool:
-        """Move the commit index forward; never back."""
+        """Advances the commit index. Returns False if it is already at or after `index`."""
         if index <= self.commit_index:
             return False
-        assert index <= self.last_index, "cannot commit what is not in the log"
+        assert index <= self.last_index, "cannot commit beyond the end of the log"
         self.commit_index = index
         return True
 
     def take_committed(self, *, entries_max: int, bytes_max: int) -> tuple[Entry, ...]:
-        """The next committed entries to apply, in order; they count as handed out."""
+        """Returns the next committed entries to apply, and advances `applied_index`."""
         if self.applied_index >= self.commit_index:
             return ()
         taken = self.slice(
@@ -176,21 +175,21 @@ class RaftLog:
         return tuple(taken)
 
     def take_unsubmitted(self) -> tuple[Entry, ...]:
-        """Entries that the disk queue has not got yet; they count as submitted."""
+        """Returns the entries that were not yet passed to the disk queue, and advances `submitted_index`."""
         entries = tuple(self._entries[self.submitted_index - self.compacted_index :])
         self.submitted_index = self.last_index
         return entries
 
     def on_durable(self, index: Index) -> bool:
-        """Entries up to `index` are on disk as they are here. False if that is no news."""
+        """Records that the current entries up to `index` are on disk. Returns False if that was already known."""
         if index <= self.durable_index:
             return False
-        assert index <= self.submitted_index, "only what the disk was given can be durable"
+        assert index <= self.submitted_index, "only submitted entries can be durable"
         self.durable_index = index
         return True
 
     def compact(self, snapshot: SnapshotMeta, retain_from: Index) -> None:
-        """`snapshot` is durable: forget entries before `retain_from`, at most up to the snapshot."""
+        """Drops the entries before `retain_from` that the durable `snapshot` covers."""
         assert snapshot.index <= self.applied_index, "a snapshot covers applied entries only"
         if snapshot.index > self.snapshot.index:
             self.snapshot = snapshot
@@ -205,8 +204,8 @@ class RaftLog:
         self.compacted_index, self.compacted_term = drop_to, term
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """A leader's snapshot replaces the whole log (paper 7). It is durable only once the driver says so."""
-        assert snapshot.index > self.commit_index, "never install something older"
+        """Replaces the whole log with a leader's snapshot (paper 7). The driver reports later when it is durable."""
+        assert snapshot.index > self.commit_index, "the snapshot must be newer than the commit index"
         self.snapshot = snapshot
         self._entries.clear()
         self._ends.clear()

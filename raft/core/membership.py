@@ -1,6 +1,6 @@
-"""Configurations: who the members of a group are, as bytes in the log, as a history, and changed by one server.
+"""Pure functions that encode and modify group configurations, and the history of the configurations in the log.
 
-All of this is pure; how a leader brings a change about is in `raft.core.reconfiguration`.
+`raft.core.reconfiguration` implements the protocol for membership changes.
 """
 
 from collections.abc import Sequence
@@ -13,8 +13,10 @@ Pairs = tuple[tuple[NodeId, str], ...]
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """`voter,voter;learner` in ASCII; then `;id=address,...;id=incarnation,...` if any of the following is known;
-    then `;life` if the life or the lease length is known; then `;lease_ms` if the group has agreed on it."""
+    """Encodes a configuration in ASCII as `voters;learners[;addresses;incarnations[;life[;lease_ms]]]`.
+
+    Optional parts at the end are omitted if they are unset. Examples: `a,b;c` and `a,b;;a=h:1,b=h:2;`.
+    """
     parts = [",".join(configuration.voters), ",".join(configuration.learners)]
     later = configuration.needs_later_version
     if configuration.addresses or configuration.incarnations or later:
@@ -27,7 +29,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Raises ValueError if the bytes are no configuration."""
+    """Raises ValueError if `data` is not an encoded configuration."""
     parts = data.decode("ascii").split(";")
     if len(parts) not in (2, 4, 5, 6):
         raise ValueError(f"a configuration has 2, 4, 5 or 6 parts, not {len(parts)}")
@@ -56,7 +58,7 @@ def _decode_pairs(text: str) -> Pairs:
 
 
 def survives_encoding(configuration: Configuration) -> bool:
-    """Whether every server reads from the log exactly what the leader already uses."""
+    """Returns True if the members are unique and followers would decode exactly the leader's configuration."""
     try:
         same = decode_configuration(encode_configuration(configuration)) == configuration
     except ValueError:
@@ -66,7 +68,7 @@ def survives_encoding(configuration: Configuration) -> bool:
 
 
 def is_readable(data: bytes) -> bool:
-    """Whether the bytes are a configuration with which a group can decide anything."""
+    """Returns True if `data` is a valid configuration with at least one voter."""
     try:
         return bool(decode_configuration(data).voters)
     except ValueError:
@@ -74,7 +76,7 @@ def is_readable(data: bytes) -> bool:
 
 
 class ConfigurationHistory:
-    """The configurations in the log, newest last; the first is the one that the snapshot or the start gave."""
+    """The configurations in the log, oldest first. The first is from the snapshot or is the initial configuration."""
 
     def __init__(self, index: Index, base: Configuration, entries: Sequence[Entry]) -> None:
         self._history: list[tuple[Index, Configuration]] = [(index, base)]
@@ -86,14 +88,14 @@ class ConfigurationHistory:
         return self._history[-1][0]
 
     def may_change_by(self, entries: Sequence[Entry]) -> bool:
-        """Whether one of `entries`, which go into the log now, is a configuration or replaces one."""
+        """Returns True if appending `entries` would add or overwrite a configuration entry."""
         for entry in entries:
             if entry.kind is EntryKind.CONFIGURATION:
                 return True
         return entries[0].index <= self._history[-1][0]
 
     def append(self, entries: Sequence[Entry]) -> bool:
-        """`entries` went into the log and replaced what was there. True if the configuration changed."""
+        """Records entries that were appended and may have replaced others. Returns True if `latest` changed."""
         before = self.latest
         while len(self._history) > 1 and self._history[-1][0] >= entries[0].index if entries else False:
             self._history.pop()
@@ -104,22 +106,22 @@ class ConfigurationHistory:
         return self.latest != before
 
     def at(self, index: Index) -> Configuration:
-        """The configuration that a snapshot at `index` must carry."""
+        """Returns the configuration that is in effect at `index`."""
         for since, configuration in reversed(self._history):
             if since <= index:
                 return configuration
         return self._history[0][1]
 
     def index_at(self, index: Index) -> Index:
-        """The index of the configuration that is in force at `index`, or an index before it."""
+        """Returns the index from which the configuration at `index` is known to be in effect."""
         for since, _ in reversed(self._history):
             if since <= index:
                 return since
         return self._history[0][0]
 
     def since(self, index: Index) -> list[Configuration]:
-        """The configuration at `index` and all later ones: a server that knows only `index` as committed may be under
-        any of them."""
+        """Returns the configuration at `index` and all later ones. If `index` is the commit index, any of them may
+        end up in effect."""
         later = [configuration for since, configuration in self._history if since > index]
         return [self.at(index), *later]
 
@@ -129,21 +131,21 @@ class ConfigurationHistory:
 
 
 def changed(current: Configuration, *, add: NodeId = NOBODY, remove: NodeId = NOBODY) -> Configuration:
-    """`current` with one server added as learner, a learner promoted (added once more), or a server removed.
+    """Returns `current` with one server added as a learner or removed. Adding a learner again promotes it to voter.
 
     Raises:
-        ConfigurationRefused: the change changes nothing or leaves no voter.
+        ConfigurationRefused: the change has no effect or removes the last voter.
     """
     voters, learners = set(current.voters), set(current.learners)
     if remove:
         if remove not in voters | learners:
-            raise ConfigurationRefused(f"{remove} is no member")
+            raise ConfigurationRefused(f"{remove} is not a member")
         voters.discard(remove)
         learners.discard(remove)
         if not voters:
             raise ConfigurationRefused(f"{remove} is the last voter")
     elif add in voters:
-        raise ConfigurationRefused(f"{add} votes already")
+        raise ConfigurationRefused(f"{add} is already a voter")
     elif add in learners:
         learners.discard(add)
         voters.add(add)
@@ -163,8 +165,8 @@ def changed(current: Configuration, *, add: NodeId = NOBODY, remove: NodeId = NO
 def described(
     current: Configuration, member: NodeId, *, address: str = "", incarnation: str = "", life: str = ""
 ) -> Configuration:
-    """`current` with the address and the incarnation of a member replaced, if they are given, and with the group's
-    life, if it had none."""
+    """Returns `current` with the given address and incarnation (data directory id) of `member`. Also sets the group
+    identity `life` if the group has none yet."""
     assert member in current.members
     addresses, incarnations = dict(current.addresses), dict(current.incarnations)
     if address:

@@ -1,40 +1,40 @@
-"""The messages between nodes, one immutable struct each (paper Figure 2; thesis 3.10, 4.2.3, 6.4, 9.6).
+"""The messages that Raft nodes exchange, as immutable structs (paper Figure 2; thesis 3.10, 4.2.3, 6.4, 9.6).
 
-The requester chooses `sequence`, and the reply repeats it. A leader's sequences rise strictly, so a reply proves that
-the follower still followed after that request was *sent*; ReadIndex rounds and leases use this. The leader of each
-term has sequences of its own (`sequence_before`): a follower may read an old request late and refuse it in a new
-term, which the node that sent it may lead after a restart.
+A reply repeats the `sequence` number of its request. A leader's sequence numbers strictly increase, so a reply
+proves that the follower still accepted the leader after that request was *sent*. ReadIndex and leases rely on this.
+Each term has its own range of numbers (`sequence_before`). Otherwise, a follower could reject a delayed request in
+a new term, and the sender, restarted and elected again, could mistake that reply for a reply to a new request.
 """
 
 from msgspec import Struct
 
 from mufakat_server.raft.core.types import Entry, Index, NodeId, SnapshotMeta, Term
 
-#: Sequences that a term has, and terms after which they come again: together they fit 63 bits.
+#: Sequence numbers per term, and the number of terms after which the ranges repeat. The product fits in 63 bits.
 _SEQUENCES_PER_TERM = 1 << 40
 _TERMS_NUMBERED = 1 << 23
 
 
 def sequence_before(term: Term) -> int:
-    """The leader of `term` numbers its messages from the next one on. A term has one leader, in one boot."""
+    """Returns the number before the first sequence number of `term`. Only one process ever leads a given term."""
     return term % _TERMS_NUMBERED * _SEQUENCES_PER_TERM
 
 
 class CoreMessage(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What all of them say. On the wire a message is a list: its tag, then its fields in their order. So a tag is
-    never used again, and a new field goes to the end, with a default."""
+    """Fields common to all messages. A message is encoded as a list of its tag and its fields in order. Never reuse
+    a tag, and add new fields at the end, with a default."""
 
     sender: NodeId
     to: NodeId
-    #: The sender's.
+    #: The sender's term.
     term: Term
     sequence: int
 
 
 class RequestVote(CoreMessage, frozen=True, tag=1):
-    """Paper 5.2. With `pre_vote`, `term` is the term that the sender *would* campaign in (thesis 9.6) and nobody's
-    term changes. With `transfer`, the old leader has asked for this election: receivers that still hear a leader must
-    not ignore it (thesis 3.10)."""
+    """Paper 5.2. With `pre_vote`, `term` is the term in which the sender *would* campaign, and no node changes its
+    term (thesis 9.6). With `transfer`, the old leader requested this election, so receivers must consider the
+    request even if they are in contact with a leader (thesis 3.10)."""
 
     last_log_index: Index
     last_log_term: Term
@@ -43,7 +43,7 @@ class RequestVote(CoreMessage, frozen=True, tag=1):
 
 
 class RequestVoteReply(CoreMessage, frozen=True, tag=2):
-    """`term` is the responder's current term, but in a granted pre-vote it is the term of the request."""
+    """`term` is the responder's current term, except in a granted pre-vote, where it is the term of the request."""
 
     granted: bool
     pre_vote: bool = False
@@ -56,42 +56,45 @@ class AppendEntries(CoreMessage, frozen=True, tag=3):
     prev_log_term: Term
     leader_commit: Index
     entries: tuple[Entry, ...] = ()
-    #: The lease that this message grants: `(number of a reply of the follower's, duration in ms)`;
-    #: `(0, 0)` grants none. The cache's coherence protocol counts it from the follower's own send time.
+    #: Read lease grant: `(reply number, duration in ms)`, or `(0, 0)` for no grant. The lease starts at the time
+    #: when the follower sent that reply (`raft.core.leases`).
     lease: tuple[int, int] = (0, 0)
-    #: `(index, held)`: the answers to entries up to `index` are released, except those of the indexes in `held`.
+    #: `(index, withheld)`: clients may get the responses to entries up to `index`, except those in `withheld`.
     release: tuple[Index, tuple[Index, ...]] = (0, ())
-    #: The leader waits for this follower to apply something: it should say so with `Applied` at once.
+    #: True if the follower must send `Applied` as soon as it applies entries, because the leader is waiting.
     wants_applied: bool = False
-    #: The leader's cluster time when this was sent (`raft.core.cluster_time`).
+    #: The leader's cluster time when it sent this message (`raft.core.cluster_time`).
     time_ms: int = 0
 
 
 class AppendEntriesReply(CoreMessage, frozen=True, tag=4):
-    """On success `match_index` is the last entry that this request proved equal, durable at the follower.
-    On refusal `match_index` is 0 and the hint says where the logs may meet (paper 5.3, last paragraphs):
-    `hint_index` is the highest index worth probing, `hint_term` the follower's term there."""
+    """On success, `match_index` is the last index that the request proved to match and that is durable on the
+    follower.
+
+    On rejection, `match_index` is 0, `hint_index` is the highest index at which the logs can match, and `hint_term`
+    is the follower's term at that index (end of paper 5.3).
+    """
 
     success: bool
     match_index: Index = 0
-    #: On refusal: the `prev_log_index` that was refused, so that the leader recognises a stale refusal.
+    #: On rejection: the `prev_log_index` of the request. The leader uses it to detect stale rejections.
     rejected_index: Index = 0
     hint_index: Index = 0
     hint_term: Term = 0
-    #: Highest index that the follower has applied; the leader's coherence bookkeeping reads it.
+    #: Highest index that the follower has applied. The leader uses it for cache coherence.
     applied_index: Index = 0
-    #: The follower chooses it, a new one for each reply in all its boots; grants of leases name it.
+    #: Identifies this reply in a lease grant. The follower never reuses a number, even after a restart.
     number: int = 0
 
 
 class Applied(CoreMessage, frozen=True, tag=12):
-    """A follower tells the leader how far it has applied, because the leader waits for that."""
+    """A follower reports its applied index to a leader that has set `wants_applied`."""
 
     applied_index: Index
 
 
 class InstallSnapshot(CoreMessage, frozen=True, tag=5):
-    """Paper 7. The core sees the snapshot whole; the driver streams its data in chunks below this message."""
+    """Paper 7. The core handles only the metadata. The driver streams the snapshot's data in chunks."""
 
     snapshot: SnapshotMeta
 
@@ -103,18 +106,18 @@ class InstallSnapshotReply(CoreMessage, frozen=True, tag=6):
 
 
 class ReadIndex(CoreMessage, frozen=True, tag=7):
-    """A follower asks the leader for an index at which its reads are linearizable (thesis 6.4). `sequence` is unique
-    over restarts of the asker, so that it never takes a reply for the answer to another question."""
+    """A follower requests an index at which its reads are linearizable (thesis 6.4). `sequence` is unique across
+    restarts of the follower, so a reply cannot be matched to the wrong request."""
 
 
 class ReadIndexReply(CoreMessage, frozen=True, tag=8):
-    """`index` 0 means refused: the receiver does not lead."""
+    """An `index` of 0 is a rejection, for example because the responder is not the leader."""
 
     index: Index
 
 
 class TimeoutNow(CoreMessage, frozen=True, tag=9):
-    """The leader tells its chosen successor to campaign at once (thesis 3.10)."""
+    """The leader orders its successor to start an election immediately (thesis 3.10)."""
 
 
 Message = (

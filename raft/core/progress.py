@@ -1,8 +1,8 @@
-"""What a leader knows of one peer, and how much it may send it (etcd's flow control; paper 5.3, 7).
+"""The leader's replication state and flow control for one peer, as in etcd (paper 5.3, 7).
 
-PROBE      it is unknown where the logs meet: one AppendEntries at a time
-REPLICATE  they meet: entries are sent ahead of the answers, within a window
-SNAPSHOT   the peer needs entries that are compacted away: a snapshot is under way, no entries are sent
+PROBE      The last matching index is unknown. The leader sends one AppendEntries at a time.
+REPLICATE  The logs match. The leader pipelines entries, within a window.
+SNAPSHOT   The peer needs compacted entries. The leader is sending a snapshot and sends no entries.
 """
 
 from collections import deque
@@ -10,9 +10,9 @@ from enum import Enum
 
 from mufakat_server.raft.core.types import Index
 
-#: Send times remembered per peer; losing an old one only makes its late reply prove less.
+#: Number of send times stored per peer. Dropping an old one is safe: a late reply then proves less.
 SEND_TIMES_MAX = 256
-#: Whose clients have waited for a commit is taken to have such clients for so long.
+#: After a client on a peer has waited for a commit, the leader expects more such clients for this long.
 LISTENS_MS = 1_000
 
 
@@ -23,8 +23,8 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """One peer's replication state. Only this file assigns its state, indexes and window; the sender of a message
-    notes what the peer was last told."""
+    """Replication state of one peer. Only this module changes `state`, the log indexes and the window. The code
+    that sends a message updates the fields that record what was sent."""
 
     __slots__ = (
         "_inflight",
@@ -56,50 +56,50 @@ class Progress:
 
     def __init__(self, *, next_index: Index, now_ms: int, acked_sequence: int = 0) -> None:
         self.state = ProgressState.PROBE
-        #: Highest index known to be equal and durable there (paper: matchIndex).
+        #: Highest index known to match and to be durable on the peer (paper: matchIndex).
         self.match_index: Index = 0
         #: Next index to send (paper: nextIndex); always above `match_index`.
         self.next_index: Index = next_index
-        #: PROBE: an AppendEntries is out; the leader waits for its reply, or for the reply to the next heartbeat.
+        #: PROBE: a probe is outstanding. The leader waits for a reply to it or to the next heartbeat.
         self.probe_sent = False
-        #: PROBE: one with entries may be on its way still, for long on a slow line. The next ones ask without any.
+        #: PROBE: a probe with entries may still be in transit on a slow link, so further probes carry no entries.
         self.asks_again = False
-        #: SNAPSHOT: the last index of the snapshot under way.
+        #: SNAPSHOT: last index of the snapshot that is being sent.
         self.snapshot_index: Index = 0
-        #: SNAPSHOT: how much of it has come, from 0 to 1; and the bytes of the log after it when it was begun.
+        #: SNAPSHOT: the fraction transferred (0 to 1), and the bytes of log after the snapshot when the transfer
+        #: began.
         self.snapshot_share = 0.0
         self.snapshot_behind_bytes = 0
-        #: The peer got nothing of the last snapshot that was sent.
+        #: True if the last snapshot transfer failed and no chunk has arrived since.
         self.snapshot_failed = False
-        #: Highest commit index that this peer was sent.
+        #: Highest commit index sent to the peer.
         self.commit_sent: Index = 0
-        #: Clients at this peer wait for the commit of entries up to here: the leader tells it at once. A new leader
-        #: does not know of them, so at first it is all that the log holds, its no-op included.
+        #: Clients on the peer wait for entries up to this index, so their commit is reported immediately. A new
+        #: leader does not know which clients wait, so it starts with its whole log, including the no-op.
         self.commit_wanted: Index = next_index
-        #: Until then it is also told, a little later, of commits that no client there is known to wait for.
+        #: Until this time, other commits are also reported before the next heartbeat, after a short delay.
         self.listens_until_ms = now_ms + LISTENS_MS
-        #: When to tell the peer of a commit that no client there waits for; None if it knows all.
+        #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
-        #: The newest of the leader's releases that was sent to it (`raft.core.leases`).
+        #: The last `Leases.release_number` sent to the peer (`raft.core.leases`).
         self.release_sent = 0
-        #: By that one every answer up to here is released.
+        #: The `Leases.released_index` that was sent with it.
         self.released_index: Index = 0
-        #: The newest sequence that it answered in this leadership, and when that message was *sent*, by the leader's
-        #: clock. Before the first answer it is what `sequence_before` gives.
+        #: The highest sequence number that the peer acknowledged in this term (initially `sequence_before(term)`),
+        #: and the time when that message was *sent*, on the leader's clock.
         self.acked_sequence = acked_sequence
         self.acked_sent_ms = now_ms
-        #: When it last came nearer to the end of the log, by the leader's clock: by entries or by snapshot pieces.
+        #: Time when the peer last acknowledged new entries or snapshot chunks, on the leader's clock.
         self.advanced_ms = now_ms
-        #: Until when writers may be slowed down for it; None if they were not since it had last caught up.
+        #: Deadline for throttling proposals for this peer. None if there was no throttling since it last caught up.
         self.slows_until_ms: int | None = None
-        #: As the peer last reported.
+        #: The applied index that the peer last reported.
         self.applied_index: Index = 0
-        #: From when on a reply without news makes the leader ask whether something was lost.
+        #: Earliest time of the next check for lost messages.
         self.loss_check_due_ms = now_ms
         self.inflight_bytes = 0
         self._inflight: deque[tuple[int, Index, int]] = deque()
-        #: The newest message that had been sent when the state was last entered: a refusal of one up to there is no
-        #: news.
+        #: Last sequence number sent before the current state was entered. Rejections up to this number are stale.
         self._news_after = acked_sequence
         self._send_times: deque[tuple[int, int]] = deque(maxlen=SEND_TIMES_MAX)
 
@@ -109,13 +109,13 @@ class Progress:
 
     @property
     def needed_index(self) -> Index:
-        """The first entry that it lacks, as far as is known."""
+        """The first index that the peer is believed to lack."""
         if self.state is ProgressState.SNAPSHOT:
             return self.snapshot_index + 1
         return self.next_index if self.state is ProgressState.PROBE else self.match_index + 1
 
     def become_probe(self) -> None:
-        """Find out again where the logs meet, from the last proven point, or from the end of a snapshot under way."""
+        """Starts probing for the last matching index, from `match_index`."""
         self.next_index = self.match_index + 1
         self._enter(ProgressState.PROBE)
 
@@ -130,16 +130,16 @@ class Progress:
         return self.state is ProgressState.PROBE and not self.probe_sent
 
     def want_commit(self, index: Index, now_ms: int) -> None:
-        """Clients at this peer wait for the commit of entries up to `index`, and others may follow."""
+        """Records that clients on this peer wait for the commit of entries up to `index`."""
         self.commit_wanted = max(self.commit_wanted, index)
         self.listens_until_ms = now_ms + LISTENS_MS
 
     def on_sent(self, sequence: int, now_ms: int) -> None:
-        """A message was sent; its reply will prove that the follower still followed at `now_ms`."""
+        """Records a sent message. Its reply will prove that the peer still accepted this leader at `now_ms`."""
         self._send_times.append((sequence, now_ms))
 
     def on_entries_sent(self, sequence: int, last_index: Index, size: int) -> None:
-        """Entries up to `last_index`, `size` bytes of them, were sent; or a probe without any."""
+        """Records that `size` bytes of entries up to `last_index` were sent. A probe may have no entries."""
         if last_index >= self.next_index:
             self._inflight.append((sequence, last_index, size))
             self.inflight_bytes += size
@@ -149,8 +149,7 @@ class Progress:
             self.probe_sent = True
 
     def on_answer(self, sequence: int) -> None:
-        """Any reply of this term, success or refusal, proves that the follower still followed after `sequence` was
-        sent."""
+        """Records a reply. Even a rejection proves that the peer accepted this leader after `sequence` was sent."""
         if sequence <= self.acked_sequence:
             return
         self.acked_sequence = sequence
@@ -158,7 +157,7 @@ class Progress:
             self.acked_sent_ms = self._send_times.popleft()[1]
 
     def on_match(self, match_index: Index) -> bool:
-        """The logs are equal and durable up to `match_index`. True if that is news."""
+        """Records that the logs match and are durable up to `match_index`. Returns True if the index advanced."""
         while self._inflight and self._inflight[0][1] <= match_index:
             self.inflight_bytes -= self._inflight.popleft()[2]
         news = match_index > self.match_index
@@ -173,8 +172,8 @@ class Progress:
         return news
 
     def on_refusal(self, sequence: int, rejected_index: Index, meet_index: Index) -> bool:
-        """The peer refused because of the entry before those sent; `meet_index` is the best guess where the logs
-        meet. False if the refusal is stale (openraft fbbf37b1, CCF#3723: a stale one must not rewind)."""
+        """Handles a failed consistency check. `meet_index` is the best guess for the last matching index. Returns
+        False for a stale rejection, which must not rewind `next_index` (openraft fbbf37b1, CCF#3723)."""
         if sequence <= self._news_after or rejected_index <= self.match_index:
             return False
         if self.state is ProgressState.REPLICATE:
@@ -187,14 +186,14 @@ class Progress:
         return True
 
     def on_lost(self) -> None:
-        """What was on its way may be lost: send it again once the peer is heard from."""
+        """Assumes that the messages in flight are lost. They are sent again when the peer next replies."""
         if self.state is ProgressState.REPLICATE and self._inflight:
             self.become_probe()
         else:
             self._forget_inflight()
 
     def on_snapshot_advanced(self, share: float, now_ms: int) -> None:
-        """This share of the snapshot has arrived."""
+        """Records the fraction of the snapshot that the peer has received."""
         if self.state is ProgressState.SNAPSHOT:
             self.snapshot_share, self.snapshot_failed = share, False
             self.advanced_ms = now_ms
@@ -205,28 +204,28 @@ class Progress:
             self.become_probe()
 
     def on_snapshot_delivered(self) -> None:
-        """The peer has the data. Its reply may be lost, so the reply to the next heartbeat starts a probe after the
-        snapshot."""
+        """Records that the peer has the whole snapshot. Its reply may be lost, so the reply to the next heartbeat
+        starts a probe after the snapshot's index."""
         if self.state is ProgressState.SNAPSHOT:
             self.next_index = self.snapshot_index + 1
             self._enter(ProgressState.PROBE)
             self.probe_sent = True
 
     def take_loss_check(self, now_ms: int, pause_ms: int) -> bool:
-        """Whether to ask now if something was lost, at most once in `pause_ms`. Under load the reply to that question
-        brings no news either, and would lead to the next question, in a chain that never ends."""
+        """Returns True at most once per `pause_ms`, to limit checks for lost messages. Without a limit, under load
+        the reply to each check would show no progress and trigger the next check, forever."""
         if now_ms < self.loss_check_due_ms:
             return False
         self.loss_check_due_ms = now_ms + pause_ms
         return True
 
     def resume_probe(self) -> None:
-        """A heartbeat was answered: a probe that is still unanswered may have been lost."""
+        """Allows another probe after a heartbeat reply, because the outstanding probe may have been lost."""
         self.asks_again = self.asks_again or self.probe_sent
         self.probe_sent = False
 
     def _become_replicate(self) -> None:
-        """The logs meet. Any message may have shown that, while the entries of the probe are still on their way."""
+        """Starts pipelining. The entries of the probe may still be in flight, because any reply can prove a match."""
         self.state = ProgressState.REPLICATE
         self.probe_sent = self.asks_again = False
         if self._inflight:
@@ -234,12 +233,12 @@ class Progress:
 
     def _enter(self, state: ProgressState) -> None:
         self.state = state
-        # Once all are answered, the newest answer is that to the newest message.
+        # If every message is acknowledged, `acked_sequence` is the last number sent.
         self._news_after = self._send_times[-1][0] if self._send_times else self.acked_sequence
         self.probe_sent = self.asks_again = False
         self.snapshot_index = 0
         self.snapshot_share = 0.0
-        # Only a peer that gets entries needs notices; for another one the leader would wake without end.
+        # Commit notices are sent only in REPLICATE. In another state, a due notice would wake the leader forever.
         self.commit_notice_due_ms = None
         self._forget_inflight()
 

@@ -1,4 +1,4 @@
-"""Majorities as pure functions (paper 5.2, 5.3). A group without voters cannot decide anything."""
+"""Pure functions for majority decisions (paper 5.2, 5.3). A group without voters cannot decide anything."""
 
 from collections.abc import Mapping, Sequence
 from enum import Enum
@@ -13,15 +13,15 @@ class VoteResult(Enum):
 
 
 def quorum_size(voters: int) -> int:
-    """The smallest size of a group of voters such that any two groups of that size share a member."""
+    """Returns the size of a majority: the smallest size at which any two sets of voters overlap."""
     return voters // 2 + 1
 
 
 def quorum_value(values: Mapping[NodeId, int], voters: Sequence[NodeId]) -> int:
-    """The largest value that a quorum of `voters` has reached; a voter without a value counts as 0.
+    """Returns the largest value that a quorum of `voters` has reached. A missing value counts as 0.
 
-    With match indexes this is the index that is safely replicated, with acknowledged sequences the newest
-    round that a quorum confirmed, with times the moment of the last contact with a quorum.
+    For match indexes, this is the highest index stored on a quorum. For acknowledged sequence numbers, it is the
+    latest confirmed round. For times, it is the last contact with a quorum.
     """
     if not voters:
         return 0
@@ -30,7 +30,7 @@ def quorum_value(values: Mapping[NodeId, int], voters: Sequence[NodeId]) -> int:
 
 
 def vote_result(votes: Mapping[NodeId, bool], voters: Sequence[NodeId]) -> VoteResult:
-    """Whether an election with these votes is decided. Votes of non-voters do not count."""
+    """Returns the result of an election so far. Votes of non-voters are ignored."""
     if not voters:
         return VoteResult.LOST
     needed = quorum_size(len(voters))

@@ -1,10 +1,10 @@
-"""RaftCore: feed it events, then drain one `Ready`. One node's whole protocol state, without I/O.
+"""`RaftCore` is the Raft protocol state of one node, without I/O. The driver feeds it events and takes a `Ready`.
 
     receive / tick / propose / read / persisted / applied / peer_lost / ...   ->   take_ready()
 
-Every event brings `now_ms`, the node's own clock; randomness is the `Random` given at creation. Handlers are in the
-file named for their topic. The state that they share is in `server`, which also says which message may leave before
-the disk has answered. This file calls the handlers, and does what concerns several topics at a change of role.
+Events carry the local time `now_ms`, and all randomness comes from the `Random` passed to the constructor. This
+module dispatches events to the handler modules (`election`, `replication`, ...) and performs role changes. The
+state that the handlers share is in `raft.core.server`, which also decides which messages must wait for the disk.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,17 +40,17 @@ from mufakat_server.raft.core.types import (
     Term,
 )
 
-#: Only the leader of a term sends these: they make their sender the leader of that term.
+#: Only a leader sends these messages, so they identify the leader of their term.
 FROM_LEADER = (messages.AppendEntries, messages.InstallSnapshot)
 
 
 class RaftCore(Server):
-    """One replica of one group; `Server` says what it takes."""
+    """One replica of one Raft group. `Server` documents the constructor arguments."""
 
     # Events
 
     def receive(self, message: Message, now_ms: int) -> None:
-        """A peer's message arrived. Never raises for what a peer sent."""
+        """Handles a message from a peer. Never raises because of the message's content."""
         self.now_ms = max(self.now_ms, now_ms)
         if message.to != self.id or message.sender == self.id:
             self.rejected_messages += 1
@@ -60,7 +60,7 @@ class RaftCore(Server):
         _HANDLERS[type(message)](self, message)
 
     def tick(self, now_ms: int) -> None:
-        """Time passed. Call it at `next_deadline_ms` at the latest; more often does no harm."""
+        """Runs the timers. Call this no later than `next_deadline_ms`. Extra calls are harmless."""
         self.now_ms = max(self.now_ms, now_ms)
         if self.state.role is Role.LEADER:
             if self.now_ms >= self.heartbeat_deadline_ms:
@@ -69,8 +69,9 @@ class RaftCore(Server):
             election.maybe_start(self)
 
     def propose(self, commands: Sequence[bytes], now_ms: int, asker: NodeId = NOBODY) -> Index:
-        """Append one entry per command; returns the first one's index, in the current term. If they came through a
-        follower, `asker`, the leader tells it of their commit at once.
+        """Appends one entry per command in the current term, and returns the first index.
+
+        If a follower forwarded the commands, pass its id as `asker`. It is then notified of the commit immediately.
 
         Raises:
             NotLeading, TransferInProgress, TooMuchUncommitted, FollowerBehind: nothing was appended.
@@ -86,35 +87,35 @@ class RaftCore(Server):
         return first
 
     def hurry_commit(self, peer: NodeId) -> None:
-        """Leader: clients at `peer` wait for what is in the log now. Tell it of the commit at once."""
+        """Leader: notifies `peer` as soon as the entries now in the log commit, because clients there are waiting."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.want_commit(self.log.last_index, self.now_ms)
 
     def propose_advance(self, now_ms: int) -> Index:
-        """Append an entry that carries only cluster time. Raises as `propose`."""
+        """Appends an entry that only advances cluster time. Raises like `propose`."""
         self.now_ms = max(self.now_ms, now_ms)
         self._check_proposable(0)
         return self.append_own(EntryKind.ADVANCE, (b"",))
 
     def propose_configuration(self, configuration: Configuration, now_ms: int) -> Index:
-        """Append a membership change of one server. Raises NotLeading or ConfigurationRefused."""
+        """Appends a single-server membership change. Raises NotLeading or ConfigurationRefused."""
         self.now_ms = max(self.now_ms, now_ms)
         return reconfiguration.propose(self, configuration)
 
     def read(self, context: int, now_ms: int) -> None:
-        """Ask for a linearizable read index. A `ReadState` with this context follows, if this node knows a leader and
-        nothing is lost on the way. Contexts must be unique over restarts of the node."""
+        """Requests a linearizable read index. A later `Ready` has a `ReadState` with this `context`, unless a
+        message is lost. Contexts must be unique across restarts of the node."""
         self.now_ms = max(self.now_ms, now_ms)
         reads.read(self, context)
 
     def transfer_leadership(self, to: NodeId, now_ms: int) -> bool:
-        """Begin to hand leadership to another voter. False if that is not possible now."""
+        """Starts a leadership transfer to another voter. Returns False if that is not possible now."""
         self.now_ms = max(self.now_ms, now_ms)
         return transfer.start(self, to)
 
     def persisted(self, persist: Persist, now_ms: int) -> None:
-        """This write, and with it every earlier one, is durable."""
+        """Records that this write and all earlier writes are durable."""
         self.now_ms = max(self.now_ms, now_ms)
         written: Persist | None = None
         while written is not persist:
@@ -128,8 +129,8 @@ class RaftCore(Server):
             replication.maybe_commit(self)
 
     def waits_for_peers(self, persist: Persist) -> bool:
-        """Leader: whether nothing follows from this write, which is durable, until a peer has the same. Then
-        `persisted` may be told of it with that peer's answer."""
+        """Leader: returns True if this durable write has no effect until a peer has stored the same entries. The
+        driver may then delay `persisted` until that peer's reply arrives."""
         if self.state.role is not Role.LEADER or not persist.entries:
             return False
         if persist.hard_state is not None or persist.snapshot is not None:
@@ -140,8 +141,9 @@ class RaftCore(Server):
         )
 
     def may_wait(self, reply: messages.AppendEntriesReply) -> bool:
-        """Leader: whether nothing follows from a reply before the next heartbeat: its sender has all that there is,
-        all of that is committed, and nobody waits for more. Then `receive` may be told of it with what comes next."""
+        """Leader: returns True if `reply` has no effect before the next heartbeat, so the driver may delay
+        `receive` until the next event. This holds if the sender has the whole log, the log is committed, and
+        nothing is waiting."""
         if self.config.lease_ms or not self.config.commit_notice_ms:
             return False
         if not reply.match_index == self.log.commit_index == self.log.last_index:
@@ -149,39 +151,39 @@ class RaftCore(Server):
         progress = self.progress.get(reply.sender)
         if progress is None or self.reads.count or self.transfer.to:
             return False
-        # Else clients there may wait for the commit.
+        # Do not delay the reply if clients on that peer may be waiting for a commit notice.
         return self.now_ms >= progress.listens_until_ms and progress.commit_sent >= progress.commit_wanted
 
     def applied(self, index: Index) -> None:
-        """The driver has applied everything up to `index`."""
+        """Records that the driver has applied all entries up to `index`."""
         assert self.applied_index <= index <= self.log.applied_index
         self.applied_index = index
         if self.leases.wanted and self.state.role is Role.FOLLOWER and self.state.leader:
             self.send(messages.Applied(self.id, self.state.leader, self.state.term, 0, index))
 
     def publish_release(self, release: Release, wants: frozenset[NodeId]) -> None:
-        """Leader's driver: answers to entries up to `release[0]` are released, except those in `release[1]`, which
-        wait until the nodes in `wants` have applied them."""
+        """Leader: releases the responses to entries up to `release[0]`. The responses in `release[1]` stay withheld
+        until the nodes in `wants` have applied those entries (`raft.core.leases`)."""
         self.leases.publish(release, wants)
 
     def take_committed(self) -> tuple[Entry, ...]:
-        """The next committed entries to apply. For a driver that applies before it sends the messages of
-        `take_ready`, so that they carry what the apply released."""
+        """Returns the next committed entries to apply. A driver can apply them before it calls `take_ready`, so
+        that the outgoing messages already report the responses that were released."""
         return self.log.take_committed(
             entries_max=self.config.committed_entries_max, bytes_max=self.config.committed_bytes_max
         )
 
     def snapshot_taken(self, snapshot: SnapshotMeta, retain_from: Index) -> None:
-        """This node's own snapshot is durable; entries before `retain_from` may be forgotten."""
+        """Records that a local snapshot is durable. Entries before `retain_from` may be compacted."""
         snapshotting.on_taken(self, snapshot, retain_from)
 
     def snapshot_sent(self, peer: NodeId, *, delivered: bool, now_ms: int) -> None:
-        """How streaming an InstallSnapshot's data to `peer` ended. Call it for each one."""
+        """Records the result of streaming a snapshot to `peer`. Call this once for every InstallSnapshot."""
         self.now_ms = max(self.now_ms, now_ms)
         snapshotting.on_sent(self, peer, delivered)
 
     def peer_lost(self, peer: NodeId, now_ms: int) -> None:
-        """The connection to or from `peer` broke: messages may be lost, and a leader may be dead."""
+        """Handles a broken connection to or from `peer`. Messages may be lost, and the leader may have failed."""
         self.now_ms = max(self.now_ms, now_ms)
         progress = self.progress.get(peer)
         if progress is not None:
@@ -189,8 +191,8 @@ class RaftCore(Server):
         election.on_peer_lost(self, peer)
 
     def stalled(self, now_ms: int) -> None:
-        """The process stood still for longer than it may: what it believed about its peers is out of date. Call this
-        before you feed anything that arrived meanwhile."""
+        """Handles a long pause of this process, after which its view of the peers is out of date. Call this before
+        passing in any message that arrived during the pause."""
         self.now_ms = max(self.now_ms, now_ms)
         if self.state.role is Role.LEADER:
             self.become_follower(self.state.term, NOBODY)
@@ -199,8 +201,8 @@ class RaftCore(Server):
         self.leases.on_stalled()
 
     def admit(self, term: Term, vote: NodeId, now_ms: int) -> None:
-        """A core that holds nothing yet takes part from `term` on, as if it had voted for `vote` in that term: the
-        node that had this id and lost its disk may have voted in this term and before it."""
+        """Lets an empty node join in `term` as if it had already voted for `vote` in that term. A previous node
+        with the same id may have voted in this or an earlier term before it lost its disk."""
         self.now_ms = max(self.now_ms, now_ms)
         assert self.state.hard_state == HardState() and not self.log.last_index, "only an empty node is admitted"
         if term:
@@ -208,37 +210,36 @@ class RaftCore(Server):
             self.state.grant_vote(vote)
         election.reset_deadline(self)
 
-    # What the driver asks
+    # Queries for the driver
 
     def next_deadline_ms(self) -> int:
-        """When `tick` must be called next, on the node's clock."""
+        """Returns the local time at which `tick` must be called next."""
         if self.state.role is not Role.LEADER:
             return self.election.deadline_ms
         return replication.next_deadline_ms(self)
 
     def cluster_time_ms(self, now_ms: int) -> int:
-        """Cluster time as a leader would stamp it now. On another node, what it would begin from if it led; that
-        stands still while there is no leader."""
+        """Returns the leader's cluster time. Another node returns the value that it would start from if elected."""
         return cluster_time.now(self, now_ms)
 
     def estimated_time_ms(self, now_ms: int) -> int:
-        """Cluster time as far as this node can know it, for answers that show remaining times; never for apply."""
+        """Returns an estimate of cluster time, for displaying remaining times. Never use it to apply entries."""
         return cluster_time.estimate(self, now_ms)
 
     def time_entry_due_ms(self, due_ms: int) -> int:
-        """Leader: the cluster time that an entry must bring, if something is due at `due_ms`. It is earlier if the
-        last entry is old: time that no entry carries is lost when all nodes stop at once."""
+        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. This
+        can be before `due_ms`, because time that no entry records is lost if all nodes stop at once."""
         return min(due_ms, self.log.last_time_ms + self.config.time_entry_ms)
 
     def is_time_under_way(self, due_ms: int, applied_index: Index) -> bool:
-        """Whether an entry after `applied_index` brings cluster time to `due_ms`. Then the driver proposes no
-        advance: one at each tick would fill the log of a slow group faster than it commits, and no bound counts
-        entries without data."""
+        """Returns True if an entry after `applied_index` already advances cluster time to `due_ms`. The driver must
+        then not propose another ADVANCE entry. One per tick could fill the log faster than a slow group commits,
+        and the size limits do not count empty entries."""
         return self.log.last_index > applied_index and self.log.last_time_ms >= due_ms
 
     @property
     def is_installing(self) -> bool:
-        """A leader's snapshot has replaced the log and the next `Ready` brings it. Apply nothing before that."""
+        """True if the next `Ready` has a leader's snapshot that replaces the log. Apply nothing until then."""
         return self.snapshot_to_persist is not None
 
     def status(self) -> CoreStatus:
@@ -261,11 +262,11 @@ class RaftCore(Server):
         )
 
     def take_ready(self) -> Ready:
-        """What the driver must do now. Each thing is handed out once."""
+        """Returns the work that the driver must do now. Each item is returned only once."""
         if self.state.role is Role.LEADER:
             if self.reads.count and reads.maybe_start_round(self):
                 replication.broadcast_heartbeat(self)
-                # If nobody else votes, no reply will come to confirm it.
+                # If this node is the only voter, no reply will arrive to confirm the round.
                 reads.on_answer(self)
             replication.flush(self)
             if self.retiring:
@@ -280,16 +281,16 @@ class RaftCore(Server):
         self._messages, self._messages_after_persist, self.read_states = [], [], []
         return Ready(tuple(messages), persist, tuple(later), committed, tuple(read_states))
 
-    # What the handlers have done here (raft.core.server)
+    # The abstract methods of `Server`
 
     def become_follower(self, term: Term, leader: NodeId) -> None:
-        """Follow `leader`, or nobody yet, in `term`. Everything that a leader or candidate had under way ends."""
+        """Becomes a follower in `term`, and ends all work as leader or candidate. `leader` may be `NO_NODE`."""
         was = self.state.role
         if term > self.state.term or was is Role.LEADER:
             self.leases.on_new_term()
         self.state.become_follower(term, leader)
         if was is Role.FOLLOWER:
-            # A vote request of a higher term must not postpone this node's own election (hashicorp 30f065a).
+            # Keep the timer: a vote request with a higher term must not delay our election (hashicorp 30f065a).
             return
         if was is Role.LEADER:
             reads.refuse_all(self)
@@ -303,7 +304,7 @@ class RaftCore(Server):
             election.reset_deadline(self)
 
     def become_leader(self) -> None:
-        """Won: append a no-op of the new term, which also commits what earlier terms left (paper 5.4.2, 8)."""
+        """Becomes leader and appends a no-op, whose commit also commits entries of earlier terms (paper 5.4.2, 8)."""
         self.state.become_leader()
         cluster_time.begin(self)
         self.last_sequence = max(self.last_sequence, messages.sequence_before(self.state.term))
@@ -317,7 +318,7 @@ class RaftCore(Server):
         self.append_own(EntryKind.NOOP, (b"",))
 
     def append_own(self, kind: EntryKind, datas: Sequence[bytes]) -> Index:
-        """Leader: append entries of the current term, stamped with cluster time; returns the first's index."""
+        """Leader: appends entries with the current term and cluster time, and returns the first index."""
         assert self.state.role is Role.LEADER
         time_ms = cluster_time.now(self, self.now_ms)
         first, term = self.log.last_index + 1, self.state.term
@@ -337,9 +338,9 @@ class RaftCore(Server):
             raise TooMuchUncommitted
 
     def _settle_term(self, message: Message) -> bool:
-        """Rules for all servers (Figure 2): adopt a higher term, answer or drop a lower one. False: dropped."""
+        """Applies the term rules for all servers (Figure 2). Returns False if the message must be dropped."""
         if isinstance(message, messages.RequestVote):
-            # Its handler judges the term: whoever hears a leader does not adopt it.
+            # The handler checks the term, because a node in contact with a leader must not adopt it.
             return True
         if message.term > self.state.term:
             if isinstance(message, messages.RequestVoteReply) and message.pre_vote and message.granted:
@@ -357,7 +358,7 @@ class RaftCore(Server):
         return True
 
     def _follow_sender(self, message: Message) -> bool:
-        """`message` comes from a leader of our term. False if it breaks the protocol."""
+        """Accepts the sender as leader of the current term. Returns False if the term already has another leader."""
         state = self.state
         if state.role is Role.LEADER or (state.leader and state.leader != message.sender):
             self.rejected_messages += 1
@@ -368,8 +369,8 @@ class RaftCore(Server):
         return True
 
     def _on_log_durable(self, written: Persist) -> None:
-        """Entries that a later write replaces do not count. They may be replaced twice, so that their index and term
-        are in the log again while the disk still has to do both writes."""
+        """Advances the durable index, but not over entries that a later write replaces. Comparing index and term is
+        not enough, because an entry can be replaced and then restored while both writes are pending."""
         if written.entries:
             index = written.entries[-1].index
         elif written.snapshot is not None:
@@ -386,7 +387,7 @@ class RaftCore(Server):
         self.log.on_durable(min(index, self.log.submitted_index))
 
     def _take_persist(self) -> Persist:
-        """What has changed since the last write."""
+        """Returns a write with all changes since the previous write."""
         hard_state = self.state.hard_state
         changed = hard_state if hard_state is not self._submitted_hard_state else None
         snapshot, self.snapshot_to_persist = self.snapshot_to_persist, None
@@ -396,7 +397,7 @@ class RaftCore(Server):
         return persist
 
 
-#: Each handler takes messages of its own class; the type of a table of handlers cannot say which.
+#: The message parameter is `Any` because the type system cannot link each handler to the class in its key.
 _HANDLERS: dict[type[Message], Callable[[Server, Any], None]] = {
     messages.RequestVote: election.on_request_vote,
     messages.RequestVoteReply: election.on_request_vote_reply,

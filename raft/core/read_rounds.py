@@ -1,38 +1,35 @@
-"""The reads that wait for a leader's round, and the rounds under way. `raft.core.reads` says what a round proves."""
+"""Tracks the leader's pending reads and ReadIndex rounds. `raft.core.reads` explains what a round proves."""
 
 from collections import deque
 
 from mufakat_server.raft.core.types import Index, NodeId
 
-#: Who asked, and under which context.
+#: The node that requested a read, and the context of the request.
 Question = tuple[NodeId, int]
 
-#: Rounds that may be under way at once. What comes beyond that shares the next one.
+#: Maximum number of concurrent rounds. Further reads wait and share the next round.
 ROUNDS_MAX = 64
-#: While others are under way, a round begins so long after the last one at the earliest. Between nodes that are near
-#: each other a round takes less, and each serves all reads that came during the one before.
+#: Minimum interval between the starts of overlapping rounds. On a fast network a round takes less time than this,
+#: so rounds do not overlap, and each round serves all reads that arrived during the previous one.
 ROUND_PAUSE_MS = 5
 
 
 class ReadRounds:
-    """Leader: reads waiting for a round, and the rounds under way."""
-
     __slots__ = ("_begun_ms", "_rounds", "_waiting", "count")
 
     def __init__(self) -> None:
         self._waiting: list[Question] = []
-        #: (sequence, index, questions), the oldest first. A round is confirmed once a quorum has answered this
-        #: sequence or a later one.
+        #: The rounds in progress as `(sequence, read index, requests)`, oldest first. A round is confirmed once a
+        #: quorum has acknowledged its sequence number or a later one.
         self._rounds: deque[tuple[int, Index, list[Question]]] = deque()
-        #: When the newest round began.
+        #: Start time of the latest round.
         self._begun_ms = 0
-        #: Questions without an answer, wherever they stand.
+        #: Number of pending reads, both waiting and in a round.
         self.count = 0
 
     @property
     def due_ms(self) -> int | None:
-        """When a round may begin beside those under way; None if nobody waits for that, or one of them has to end
-        first."""
+        """Time at which an overlapping round may start. None if no read waits, no round runs, or too many run."""
         if not self._waiting or not 0 < len(self._rounds) < ROUNDS_MAX:
             return None
         return self._begun_ms + ROUND_PAUSE_MS
@@ -52,7 +49,7 @@ class ReadRounds:
         self._waiting, self._begun_ms = [], now_ms
 
     def take_confirmed(self, acked_sequence: int) -> list[tuple[Index, list[Question]]]:
-        """The index and the questions of each round that a quorum has confirmed by answers up to `acked_sequence`."""
+        """Removes the rounds up to `acked_sequence`, and returns the read index and the requests of each."""
         confirmed = []
         while self._rounds and self._rounds[0][0] <= acked_sequence:
             _, index, questions = self._rounds.popleft()

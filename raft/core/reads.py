@@ -1,14 +1,15 @@
-"""Linearizable reads without a log entry: ReadIndex, thesis 6.4.
+"""Linearizable reads without a log entry (ReadIndex, thesis 6.4).
 
-The leader notes its commit index. Then it proves with a round of AppendEntries, *sent after that*, that a quorum
-still follows it, and names the index. Before it has committed an entry of its own term it does not know what is
-committed, so reads wait for its no-op (etcd#7331). One round serves every read that was waiting when it started.
-Later ones wait for the next, which may begin before this one has ended (`raft.core.read_rounds`). Contexts come from
-the driver and are unique over restarts (etcd-io/raft#397).
+The leader records its commit index as the read index. It returns that index once a quorum has acknowledged a round
+of AppendEntries that was *sent afterwards*. A new leader does not know the commit index until it has committed an
+entry of its own term, so reads wait for its no-op (etcd#7331). One round serves all reads that were waiting when it
+started. Later reads wait for the next round, which may overlap with it (`raft.core.read_rounds`). The driver
+chooses the context of each read, which is unique across restarts (etcd-io/raft#397).
 
-A follower's question is an acknowledgement itself, sent after its read came. Where the follower and the leader are a
-quorum, as among three voters, it needs no round: nobody had won a later term by then, since that takes the vote of
-one of them. It confirms no other reads, because they may have come after it was sent.
+A follower's ReadIndex request is itself an acknowledgement, sent after the follower's read arrived. If that
+follower and the leader form a quorum, as with three voters, the read needs no round: no node can have won a later
+term by then without the vote of one of the two. The request does not confirm other reads, which may have arrived
+after it was sent.
 """
 
 from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply
@@ -19,7 +20,7 @@ from mufakat_server.raft.core.types import NOBODY, Index, NodeId, Role
 
 
 def read(raft: Server, context: int) -> None:
-    """This node's own read: answered by a `ReadState` with the same context."""
+    """Starts a read for this node. The result is a `ReadState` with the same context."""
     if raft.state.role is Role.LEADER:
         _add(raft, raft.id, context)
     elif raft.state.leader != NOBODY:
@@ -38,7 +39,7 @@ def on_read_index(raft: Server, message: ReadIndex) -> None:
 
 
 def refuse(raft: Server, message: ReadIndex) -> None:
-    """The asker's term is old: it must learn who leads before it asks again."""
+    """Rejects a request from an old term. The sender must find the current leader and retry."""
     _answer(raft, message.sender, message.sequence, 0)
 
 
@@ -47,12 +48,12 @@ def on_read_index_reply(raft: Server, message: ReadIndexReply) -> None:
 
 
 def _knows_commit(raft: Server) -> bool:
-    """Whether the leader has committed an entry of its own term."""
+    """Returns True if the leader has committed an entry of its own term."""
     return raft.log.commit_index >= raft.term_start_index
 
 
 def _are_quorum(raft: Server, asker: NodeId) -> bool:
-    """Whether the leader and the asker are a quorum."""
+    """Returns True if the leader and `asker` together form a quorum."""
     return quorum_value({raft.id: 1, asker: 1}, raft.configuration.voters) == 1
 
 
@@ -69,7 +70,7 @@ def _answer(raft: Server, asker: NodeId, context: int, index: Index) -> None:
     else:
         progress = raft.progress.get(asker)
         if index and progress is not None:
-            # It reads once it has applied the index, so it must know that it is committed.
+            # The follower must apply the index before it can read, so it needs the commit index quickly.
             progress.want_commit(index, raft.now_ms)
         raft.send(
             ReadIndexReply(sender=raft.id, to=asker, term=raft.state.term, sequence=context, index=index)
@@ -77,8 +78,8 @@ def _answer(raft: Server, asker: NodeId, context: int, index: Index) -> None:
 
 
 def maybe_start_round(raft: Server) -> bool:
-    """Start a round for the waiting reads, unless the last one has only just begun or the no-op is not committed yet.
-    If it returns True, the messages that are sent next belong to the round."""
+    """Starts a round for the waiting reads, unless the previous round is too recent or the no-op is not committed.
+    If this returns True, the messages that are sent next belong to the round."""
     if not raft.reads.may_start(raft.now_ms) or not _knows_commit(raft):
         return False
     raft.reads.start(raft.last_sequence + 1, raft.log.commit_index, raft.now_ms)
@@ -86,7 +87,7 @@ def maybe_start_round(raft: Server) -> bool:
 
 
 def on_answer(raft: Server) -> None:
-    """A follower replied: perhaps a quorum has now confirmed a round."""
+    """Completes the reads of every round that a quorum has now confirmed."""
     if not raft.reads.count:
         return
     acked = {peer: progress.acked_sequence for peer, progress in raft.progress.items()}
@@ -97,6 +98,6 @@ def on_answer(raft: Server) -> None:
 
 
 def refuse_all(raft: Server) -> None:
-    """This node stopped leading: all askers must ask again."""
+    """Rejects all pending reads when this node steps down. The requesters must retry."""
     for asker, context in raft.reads.take_all():
         _answer(raft, asker, context, 0)

@@ -1,12 +1,10 @@
-"""What the core wants done: the driver feeds events, then drains one `Ready` (etcd's contract, made of fields).
+"""`Ready` is the output of the core, as in etcd. The driver feeds in events and then processes one `Ready`.
 
-Fields, not comments, say what must happen before what:
-
-1. `messages` may leave at once.
-2. `persist` goes to the disk through one ordered queue; no write overtakes another.
-3. `messages_after_persist` leave when that write, and with it every earlier one, is durable. They may come
-   without a `persist` of their own: they then wait for the writes already in the queue.
-4. `committed` is applied in order, at once.
+1. `messages` may be sent immediately.
+2. `persist` goes to the disk through one queue, which never reorders writes.
+3. `messages_after_persist` are sent once that write and all earlier writes are durable. If `persist` is None, they
+   wait for the writes that are already queued.
+4. `committed` is applied immediately, in order.
 """
 
 from dataclasses import dataclass
@@ -18,7 +16,7 @@ from mufakat_server.raft.core.types import Entry, HardState, Index, NodeId, Role
 
 
 class Persist(Struct, frozen=True):
-    """One ordered disk write. Entries replace everything at or after the first one's index."""
+    """One disk write. Its entries replace all existing entries at or after their first index."""
 
     #: Set if term or vote changed since the last write.
     hard_state: HardState | None
@@ -28,7 +26,7 @@ class Persist(Struct, frozen=True):
 
 
 class ReadState(Struct, frozen=True):
-    """`context` may be served once the applied index has reached `index`. `index` 0: refused, ask again."""
+    """The read `context` may be served once `index` is applied. An `index` of 0 means rejected: retry the read."""
 
     context: int
     index: Index
@@ -45,13 +43,13 @@ class Ready(Struct, frozen=True):
         return self is not NOTHING
 
 
-#: What most turns want. A core gives this very object where it wants nothing done.
+#: The core returns this exact object when there is no work, which is the most common case.
 NOTHING = Ready()
 
 
 @dataclass(frozen=True, slots=True)
 class CoreStatus:
-    """What a core knows about itself, for health pages and metrics."""
+    """The state of a core, for health endpoints and metrics."""
 
     id: NodeId
     role: Role
@@ -67,5 +65,5 @@ class CoreStatus:
     elections: int
     leader_changes: int
     rejected_messages: int
-    #: The highest commit index that a leader named, even if the entries up to it are not here yet.
+    #: Highest commit index received from a leader. It can be beyond the end of the local log.
     heard_commit_index: Index = 0

@@ -1,7 +1,7 @@
-"""Log replication and commitment: paper 5.3, 5.4.2, 8.
+"""Log replication and commitment (paper 5.3, 5.4.2, 8).
 
-The leader sends once per drained `Ready` (`flush`): everything that was proposed since goes out together. A new
-commit index travels with the entries, or in an empty AppendEntries of its own if there are none to send.
+The leader sends once per `Ready` (`flush`), so all entries proposed since the previous `Ready` are batched. A new
+commit index is sent along with entries. If there are none, it is sent in an empty AppendEntries, a *commit notice*.
 """
 
 from mufakat_server.raft.core import (
@@ -28,8 +28,8 @@ from mufakat_server.raft.core.types import Entry, EntryKind, NodeId, Role
 
 
 def broadcast_heartbeat(raft: Server) -> None:
-    """One empty AppendEntries per peer, at an index where its log is already proven equal. So the peer cannot refuse
-    that index, needs no disk for it, and the message never waits behind a large append."""
+    """Sends each peer an empty AppendEntries at its `match_index`. The consistency check cannot fail at that index,
+    the peer needs no disk write, and the message never waits behind a large append."""
     for peer, progress in raft.progress.items():
         index = progress.match_index
         term = raft.log.term_at(index)
@@ -39,7 +39,7 @@ def broadcast_heartbeat(raft: Server) -> None:
 
 
 def flush(raft: Server) -> None:
-    """Send every peer what it lacks, as far as its window allows."""
+    """Sends every peer the entries that it lacks, as far as its window allows."""
     log = raft.log
     for peer, progress in raft.progress.items():
         while progress.next_index <= log.last_index or progress.state is ProgressState.PROBE:
@@ -56,22 +56,22 @@ def flush(raft: Server) -> None:
 
 
 def _release_notice_is_due(raft: Server, peer: NodeId, progress: Progress) -> bool:
-    """Whether the leader must now tell a follower what it has released: clients there may wait for that, or answers
-    elsewhere wait for the follower's apply. Else the next message brings it."""
+    """Returns True if a follower needs the released responses (`raft.core.leases`) now instead of with the next
+    message. Either its clients are waiting for them, or withheld responses are waiting for this follower to apply."""
     return progress.released_index < progress.commit_wanted or raft.leases.wants_applied(peer)
 
 
 def _commit_notice_is_due(raft: Server, progress: Progress) -> bool:
-    """Whether the leader must now send a follower the commit index in a message of its own."""
+    """Returns True if the leader must send this follower a commit notice now."""
     known = min(raft.log.commit_index, progress.match_index)
     if progress.commit_sent >= known:
         progress.commit_notice_due_ms = None
         return False
-    # A leader that retires sends no later message that could carry the notice.
+    # A leader that is about to step down will send no later message with the commit index.
     if raft.retiring or progress.commit_sent < min(progress.commit_wanted, known):
         return True
     if raft.now_ms >= progress.listens_until_ms and raft.config.commit_notice_ms:
-        # No client there waits for anything: the next heartbeat tells it.
+        # No client is waiting on that follower, so the next heartbeat is soon enough.
         progress.commit_notice_due_ms = None
         return False
     if progress.commit_notice_due_ms is None:
@@ -80,7 +80,7 @@ def _commit_notice_is_due(raft: Server, progress: Progress) -> bool:
 
 
 def maybe_send_entries(raft: Server, peer: NodeId, progress: Progress) -> bool:
-    """Send the next batch of entries, or start a snapshot if they are compacted away."""
+    """Sends the next batch of entries, or a snapshot if they are compacted. Returns True if entries were sent."""
     config, log = raft.config, raft.log
     if not progress.may_send_entries(
         messages_max=config.inflight_messages_max, bytes_max=config.inflight_bytes_max
@@ -132,12 +132,12 @@ def _send(
 
 
 def _send_tail_probe(raft: Server, peer: NodeId, progress: Progress) -> None:
-    """An empty AppendEntries after everything that was sent: it brings the commit index, and the peer refuses it if
-    something was lost on the way."""
+    """Sends an empty AppendEntries after the last entry sent. It carries the commit index, and the peer rejects it
+    if an earlier message was lost."""
     index = progress.next_index - 1
     term = raft.log.term_at(index)
     if term is None:
-        # What was sent is compacted away meanwhile: only a new start can show what is missing.
+        # The last entry sent has been compacted since. Only a new probe can show what the peer lacks.
         progress.become_probe()
     else:
         _send(raft, peer, progress, index, term, ())
@@ -147,7 +147,7 @@ def _send_snapshot(raft: Server, peer: NodeId, progress: Progress) -> None:
     snapshot = raft.log.snapshot
     progress.become_snapshot(snapshot.index, raft.log.counted_bytes(snapshot.index, raft.log.last_index))
     if not progress.snapshot_failed:
-        # Starting a snapshot is progress. After a failure only its first piece is: else endless tries would count.
+        # Starting a snapshot counts as progress. A retry does not, or endless retries would look like progress.
         progress.advanced_ms = raft.now_ms
     sequence = raft.next_sequence()
     progress.on_sent(sequence, raft.now_ms)
@@ -157,7 +157,8 @@ def _send_snapshot(raft: Server, peer: NodeId, progress: Progress) -> None:
 
 
 def on_append_entries(raft: Server, message: AppendEntries) -> None:
-    """Receiver's rules of AppendEntries (Figure 2). The term was checked and the sender is the leader."""
+    """Follower: handles AppendEntries (Figure 2). The caller has checked the term and that the sender is the
+    leader."""
     if not _is_well_formed(message):
         raft.rejected_messages += 1
         return
@@ -168,7 +169,7 @@ def on_append_entries(raft: Server, message: AppendEntries) -> None:
     previous, entries = message.prev_log_index, message.entries
     verified = previous + len(entries)
     if previous < log.compacted_index:
-        # Up to the compaction point everything is committed and equal: skip it (openraft#511 deleted it).
+        # Skip compacted entries: they are committed, so they match (openraft#511 deleted them instead).
         entries = entries[log.compacted_index - previous :]
     elif log.term_at(previous) != message.prev_log_term:
         _refuse(raft, message)
@@ -178,22 +179,22 @@ def on_append_entries(raft: Server, message: AppendEntries) -> None:
         if own_term == entry.term:
             continue
         if entry.index <= log.commit_index:
-            # Committed entries never change: this sender breaks the protocol.
+            # Committed entries never change, so the sender violates the protocol.
             raft.rejected_messages += 1
             return
-        # Only a real conflict or the end of the log leads to a truncation: a stale or reordered request that matches
-        # what is here must not shorten the log (openraft 9540c904).
+        # Truncate only at a real conflict. A stale or reordered request that matches the local log must not shorten
+        # it (openraft 9540c904).
         log.append(entries[position:])
         reconfiguration.on_entries_appended(raft, entries[position:])
         break
-    # Not min(leader_commit, last_index): entries after `verified` may be a dead leader's (Figure 2, step 5).
+    # Not min(leader_commit, last_index): entries after `verified` may be from an old leader (Figure 2, step 5).
     log.commit_to(min(message.leader_commit, max(verified, log.commit_index)))
     _reply(raft, message, success=True, match_index=verified)
 
 
 def _is_well_formed(message: AppendEntries) -> bool:
-    """Whether the entries follow the previous one without a gap, in terms that a leader's log can hold, and every
-    configuration can be read. Check this before you use any of it."""
+    """Returns True if the indexes are consecutive, the terms never decrease or exceed the message's term, and all
+    configurations are valid. Call this before using any part of the message."""
     index, term = message.prev_log_index, message.prev_log_term
     if index < 0:
         return False
@@ -213,7 +214,7 @@ def _refuse(raft: Server, message: AppendEntries) -> None:
 
 
 def refuse_stale(raft: Server, message: AppendEntries | InstallSnapshot) -> None:
-    """A leader of an older term learns the current one and steps down (paper 5.1)."""
+    """Rejects a message from the leader of an older term, which then steps down (paper 5.1)."""
     raft.send(
         AppendEntriesReply(
             sender=raft.id,
@@ -252,7 +253,7 @@ def _reply(
 
 
 def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
-    """Leader: the reply of a follower in this term."""
+    """Leader: handles a follower's reply in the current term."""
     progress = raft.progress.get(message.sender)
     if progress is None:
         return
@@ -277,21 +278,22 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
         maybe_commit(raft)
         transfer.maybe_finish(raft, message.sender)
     elif progress.match_index < raft.log.last_index and message.match_index <= progress.match_index:
-        # Also less than what is known: heartbeats ask about index 0 if the known entry is compacted away.
+        # The reply's index can be lower than ours: heartbeats use index 0 if the entry at `match_index` is
+        # compacted.
         _recover_from_loss(raft, message.sender, progress)
 
 
 def on_applied(raft: Server, message: Applied) -> None:
-    """Leader: a follower says how far it has applied."""
+    """Leader: records the applied index that a follower reports."""
     progress = raft.progress.get(message.sender)
     if progress is not None:
         progress.applied_index = max(progress.applied_index, message.applied_index)
 
 
 def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
-    """A heartbeat was answered while entries are outstanding: ask whether they arrived, because nothing else shows a
-    lost message (etcd does the same on every reply to a heartbeat). A pause of half a heartbeat lets the reply to
-    every heartbeat ask, however much the replies jitter."""
+    """Checks if outstanding entries have arrived, after a reply that shows no progress. Nothing else detects a lost
+    message, and etcd does the same on every heartbeat reply. The minimum pause is half a heartbeat interval, so
+    that every heartbeat reply can trigger a check despite jitter."""
     if not progress.take_loss_check(raft.now_ms, raft.config.heartbeat_ms // 2):
         return
     if progress.state is ProgressState.PROBE:
@@ -301,7 +303,7 @@ def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
 
 
 def on_install_snapshot_reply(raft: Server, message: InstallSnapshotReply) -> None:
-    """Leader: the follower holds a snapshot durably."""
+    """Leader: handles a follower's confirmation that a snapshot is durable."""
     progress = raft.progress.get(message.sender)
     if progress is None:
         return
@@ -313,12 +315,12 @@ def on_install_snapshot_reply(raft: Server, message: InstallSnapshotReply) -> No
     if progress.on_match(message.match_index):
         progress.advanced_ms = raft.now_ms
         maybe_commit(raft)
-        # A snapshot may reach to the end of the log; then no append follows that could tell the successor.
+        # If the snapshot covers the whole log, no later append will complete a pending leadership transfer.
         transfer.maybe_finish(raft, message.sender)
 
 
 def maybe_commit(raft: Server) -> None:
-    """Commit what a quorum holds durably, counting copies of the current term's entries only (5.4.2)."""
+    """Commits the entries that are durable on a quorum. Counts replicas only for the current term (paper 5.4.2)."""
     if raft.state.role is not Role.LEADER or raft.log.commit_index == raft.log.last_index:
         return
     matches = {peer: progress.match_index for peer, progress in raft.progress.items()}
@@ -332,8 +334,8 @@ def maybe_commit(raft: Server) -> None:
 
 
 def on_heartbeat_due(raft: Server) -> None:
-    """Leader: the work that comes with time, at the pace of heartbeats. Read rounds do not delay it: a leader that is
-    busy with reads must still notice that its disk hangs, and end a transfer that does not succeed."""
+    """Leader: runs the periodic work and sends heartbeats. ReadIndex rounds do not postpone this, because a leader
+    that is busy with reads must still detect a hanging disk and abort a failed transfer."""
     raft.heartbeat_deadline_ms = raft.now_ms + raft.config.heartbeat_ms
     if not election.check_leadership(raft):
         return
@@ -345,7 +347,7 @@ def on_heartbeat_due(raft: Server) -> None:
 
 
 def next_deadline_ms(raft: Server) -> int:
-    """Leader: when the next heartbeat, round of reads or commit notice is due."""
+    """Leader: returns the time of the next heartbeat, ReadIndex round or commit notice."""
     due_ms, round_due_ms = raft.heartbeat_deadline_ms, raft.reads.due_ms if raft.reads.count else None
     if round_due_ms is not None:
         due_ms = min(due_ms, round_due_ms)

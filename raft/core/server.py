@@ -1,8 +1,8 @@
-"""Server: the state that the handlers of one node share, and what they have to send.
+"""`Server` holds the state that the handler modules (`election`, `replication`, ...) share, and the outgoing
+messages.
 
-Handlers are in the file named for their topic. Each takes the `Server`, so it knows neither `RaftCore`, which calls
-it, nor the handlers that use it. This file has what belongs to no topic: the fields, and one place (`send`) that says
-which message may leave before the disk has answered. The subclass does what concerns several topics at once.
+Handlers take a `Server`, so they do not depend on its subclass `RaftCore`, which calls them and implements the role
+changes. `Server.send` is the only code that decides which messages must wait for a disk write.
 """
 
 from abc import ABC, abstractmethod
@@ -34,7 +34,7 @@ from mufakat_server.raft.core.types import (
 
 
 class Election:
-    """What a follower or candidate remembers between messages."""
+    """Election state of a follower or candidate."""
 
     __slots__ = (
         "deadline_ms",
@@ -46,27 +46,27 @@ class Election:
     )
 
     def __init__(self) -> None:
-        #: When this node starts its next pre-vote, unless it hears a leader first.
+        #: Time at which this node starts a pre-vote, unless a message from the leader arrives first.
         self.deadline_ms = 0
-        #: Last message from the current leader; start of this node's promise to vote for nobody else.
+        #: Time of the last message from the leader. The node grants no votes for `election_timeout_min_ms` after
+        #: it.
         self.leader_contact_ms = 0
-        #: The connection from the leader broke, and this node has not heard the leader since.
+        #: True if the connection from the leader broke and no message from a leader has arrived since.
         self.leader_lost = False
         self.fast_attempts = 0
-        #: Replies of the running pre-vote or vote, and the sequence of its requests.
+        #: Replies in the current pre-vote or election, and the sequence number of its requests.
         self.votes: dict[NodeId, bool] = {}
         self.round_sequence = 0
 
 
 class Transfer:
-    """The transfer under way, if any. Cleared whenever this node stops leading (hashicorp/raft#696)."""
+    """The leadership transfer in progress, if any. Cleared whenever this node steps down (hashicorp/raft#696)."""
 
     __slots__ = ("deadline_ms", "to", "told")
 
     def __init__(self) -> None:
         self.to: NodeId = NOBODY
         self.deadline_ms = 0
-        #: TimeoutNow was sent.
         self.told = False
 
     def clear(self) -> None:
@@ -75,30 +75,29 @@ class Transfer:
 
 
 class ClusterTime:
-    """What one node knows of the group's clock."""
+    """The state of `raft.core.cluster_time` on one node."""
 
     __slots__ = ("base_ms", "heard_at_ms", "heard_ms", "heard_term", "since_ms")
 
     def __init__(self, now_ms: int) -> None:
-        #: Leader: cluster time at its election, and when that was by its own clock.
+        #: Leader: the cluster time and the local time at its election.
         self.base_ms = 0
         self.since_ms = now_ms
-        #: Newest cluster time that the leader of `heard_term` told (it may be this node), and when this node heard
-        #: it.
+        #: The latest cluster time from the leader of `heard_term` (possibly this node), and its local arrival time.
         self.heard_term: Term = 0
         self.heard_ms = 0
         self.heard_at_ms = now_ms
 
 
 class Server(ABC):
-    """One replica of one group, as its handlers see it.
+    """The state of one replica of one Raft group.
 
     Args:
-        config: times and limits.
-        configuration: the members to start with; a snapshot or an entry in the log overrides it.
-        hard_state, snapshot, entries: what the disk held; all of it counts as durable.
-        random: the only source of chance.
-        now_ms: the node's clock at this moment.
+        config: timeouts and limits.
+        configuration: the initial members. A snapshot or a configuration entry overrides them.
+        hard_state, snapshot, entries: the state recovered from disk, which must be durable.
+        random: the only source of randomness.
+        now_ms: the current local time.
     """
 
     def __init__(
@@ -121,35 +120,35 @@ class Server(ABC):
         base = snapshot or SnapshotMeta(configuration=configuration)
         self.log = RaftLog(base, entries)
         self.configurations = ConfigurationHistory(base.index, base.configuration, entries)
-        #: What the driver has applied; at most `log.applied_index`, which it was handed.
+        #: Highest index that the driver has finished applying. At most `log.applied_index`.
         self.applied_index: Index = base.index
         self.election = Election()
         self.transfer = Transfer()
         self.reads = ReadRounds()
-        # Replies are numbered from chance on, so that a grant for a reply of an earlier boot counts for none of this
-        # one. Time would not do: a node's clock begins anew when its machine does.
+        # Reply numbers start at a random value, so a lease grant from before a restart matches no new reply. The
+        # clock cannot be used for this, because it restarts when the host reboots.
         self.leases = Leases(now_ms, last_reply=random.getrandbits(61) if config.lease_ms else 0)
         self.election.deadline_ms = now_ms + config.draw_election_timeout_ms(random)
         self.cluster_time = ClusterTime(now_ms)
-        #: This node's machine is being restored, so another one should lead: it lets a first election timeout pass.
+        #: If True, the node skips one election timeout so that another node wins. Set while its state is restored.
         self.gives_way = False
-        #: Leader: one for each other member. Rebuilt in sorted order, so that every walk has one order.
+        #: Leader: the progress of every other member, in sorted order so that iteration is deterministic.
         self.progress: dict[NodeId, Progress] = {}
         self.heartbeat_deadline_ms = 0
-        #: Leader: learners that the driver does not want to vote yet, however much they hold.
+        #: Leader: learners that the driver does not want promoted yet, even if they have caught up.
         self.held_back: frozenset[NodeId] = frozenset()
-        #: Whether every member can read a configuration with the length of leases; the driver knows.
+        #: True if every member can decode a configuration that has `lease_ms`. Set from outside the core.
         self.may_agree = True
-        #: Leader: index of its no-op; reads and membership changes wait for its commit.
+        #: Leader: index of its no-op. Reads and membership changes wait until it is committed.
         self.term_start_index: Index = 0
-        #: The highest commit index that a leader has named, even if the entries up to it are not here yet.
+        #: Highest commit index received from a leader. It can be beyond the end of the local log.
         self.heard_commit_index: Index = 0
         #: Leader: bytes of entries after the commit index.
         self.uncommitted_bytes = 0
-        #: Leader that removed itself: steps down after its next flush.
+        #: Leader: True if its own removal is committed. It steps down after the next flush.
         self.retiring = False
         self.last_sequence = 0
-        #: Peers' messages that broke the protocol and were dropped.
+        #: Number of peer messages that were dropped because they violated the protocol.
         self.rejected_messages = 0
         self.read_states: list[ReadState] = []
         self.snapshot_to_persist: SnapshotMeta | None = None
@@ -158,21 +157,21 @@ class Server(ABC):
         self._messages: list[Message] = []
         self._messages_after_persist: list[Message] = []
 
-    # What a subclass brings
+    # Implemented by `RaftCore`
 
     @abstractmethod
     def become_follower(self, term: Term, leader: NodeId) -> None:
-        """Follow `leader`, or nobody yet, in `term`. Everything that a leader or candidate had under way ends."""
+        """Becomes a follower in `term`, and ends all work as leader or candidate. `leader` may be `NO_NODE`."""
 
     @abstractmethod
     def become_leader(self) -> None:
-        """Won: lead the present term, beginning with a no-op."""
+        """Becomes the leader of the current term and appends a no-op."""
 
     @abstractmethod
     def append_own(self, kind: EntryKind, datas: Sequence[bytes]) -> Index:
-        """Leader: append entries of the current term, stamped with cluster time; returns the first's index."""
+        """Leader: appends entries with the current term and cluster time, and returns the first index."""
 
-    # What the handlers share
+    # Helpers for the handlers
 
     @property
     def configuration(self) -> Configuration:
@@ -184,20 +183,19 @@ class Server(ABC):
 
     @property
     def may_campaign(self) -> bool:
-        """A server that its own latest configuration leaves out campaigns until it knows that this configuration is
-        committed (thesis 4.2.2). Its log may be longer than the others', so that only this server can win, and then
-        it commits the removal."""
+        """True for a voter, and for a removed voter until it knows that its removal is committed (thesis 4.2.2).
+        The removed server may have the longest log. Then only it can win an election and commit the removal."""
         return self.is_voter or any(
             self.id in configuration.voters for configuration in self.configurations.since(self.log.commit_index)
         )
 
     @property
     def oldest_persist_ms(self) -> int | None:
-        """Since when the disk has not answered; None if it has answered everything."""
+        """Submission time of the oldest pending disk write, or None if no write is pending."""
         return self._outstanding[0][1] if self._outstanding else None
 
     def new_progress(self, contact_ms: int) -> Progress:
-        """Leader: of a member that has told nothing yet."""
+        """Leader: returns the initial progress for a member that has not replied yet."""
         acked_sequence = messages.sequence_before(self.state.term)
         return Progress(next_index=self.log.last_index + 1, now_ms=contact_ms, acked_sequence=acked_sequence)
 
@@ -206,11 +204,11 @@ class Server(ABC):
         return self.last_sequence
 
     def send(self, message: Message) -> None:
-        """Queue a message for the moment at which it may leave.
+        """Queues a message, either for immediate sending or until the pending disk writes are durable.
 
-        No message of a new term or vote leaves before both are durable, vote requests included. A success reply
-        leaves once the entries that it confirms are durable. Pre-votes and their grants bind nobody and leave at
-        once. A refused pre-vote waits as the others do, because the asker adopts the term that it names.
+        Every message, including a vote request, waits until the current term and vote are durable. A success reply
+        also waits for the entries that it confirms. Pre-votes and granted pre-votes promise nothing, so they are
+        sent immediately. A rejected pre-vote does wait, because the requester adopts its term.
         """
         if self._must_wait_for_disk(message):
             self._messages_after_persist.append(message)

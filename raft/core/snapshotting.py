@@ -1,4 +1,4 @@
-"""Snapshots and log compaction: paper 7, thesis 5. Taking, sending and storing the data is the driver's work."""
+"""Snapshots and log compaction (paper 7, thesis 5). The driver creates, sends and stores the snapshot data."""
 
 from mufakat_server.raft.core.membership import ConfigurationHistory
 from mufakat_server.raft.core.messages import InstallSnapshot, InstallSnapshotReply
@@ -8,49 +8,50 @@ from mufakat_server.raft.core.types import Index, SnapshotMeta
 
 
 def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:
-    """The meta of a snapshot of the state after `index`. The entry must still be in memory."""
+    """Returns the metadata for a snapshot at `index`. That entry must be applied and still in memory."""
     term = raft.log.term_at(index)
     assert term is not None and index <= raft.log.applied_index
     return SnapshotMeta(index, term, time_ms, raft.configurations.at(index))
 
 
 def may_take(raft: Server, index: Index) -> bool:
-    """Whether a snapshot after `index` can have a meta. A server that joins knows no configuration until the entry
-    that added it: a snapshot from before would tell others that there are no voters."""
+    """Returns True if the configuration at `index` is known. A joining server knows no configuration before the
+    entry that added it, and a snapshot of that state would tell other servers that there are no voters."""
     return bool(raft.configurations.at(index).voters)
 
 
 def on_taken(raft: Server, snapshot: SnapshotMeta, retain_from: Index) -> None:
-    """This node's own snapshot is durable: forget the log before `retain_from`."""
+    """Compacts the log after a local snapshot has become durable, unless the snapshot is outdated."""
     if snapshot.index <= raft.log.snapshot.index:
         return
     compact(raft, snapshot, retain_from)
 
 
 def compact(raft: Server, snapshot: SnapshotMeta, retain_from: Index) -> None:
-    """Forget the log before `retain_from`, as far as `snapshot` covers it."""
+    """Drops the entries before `retain_from` that `snapshot` covers."""
     raft.log.compact(snapshot, retain_from)
     raft.configurations.compact(raft.log.compacted_index)
 
 
 def would_install(raft: Server, message: InstallSnapshot) -> bool:
-    """Whether the snapshot brings anything new. The driver asks this before it fetches the data."""
+    """Returns True if the snapshot is ahead of the local state. The driver checks this before it receives the data.
+    """
     return message.term >= raft.state.term and message.snapshot.index > raft.log.commit_index
 
 
 def on_install_snapshot(raft: Server, message: InstallSnapshot) -> None:
-    """Receiver's rules (paper Figure 13). The term was checked and the sender is the leader."""
+    """Follower: handles InstallSnapshot (Figure 13). The caller has checked the term and that the sender leads."""
     snapshot, log = message.snapshot, raft.log
     if not snapshot.configuration.voters:
-        # A server that installed it could never take part in an election again, and would pass it on.
+        # With no voters, this server could never take part in an election again, and could spread the snapshot.
         raft.rejected_messages += 1
         return
     if snapshot.index <= log.commit_index:
-        # Never install something older (NuRaft#407); what is committed here is as good as the snapshot.
+        # Never install an older snapshot (NuRaft#407). The committed entries already cover it.
         _reply(raft, message, log.commit_index)
         return
     if log.term_at(snapshot.index) == snapshot.term:
-        # The log already holds the snapshot's last entry: keep what follows it, only commit.
+        # The log contains the snapshot's last entry. Keep the log and only advance the commit index.
         log.commit_to(snapshot.index)
         _reply(raft, message, snapshot.index)
         return
@@ -74,8 +75,8 @@ def _reply(raft: Server, message: InstallSnapshot, match_index: Index) -> None:
 
 
 def is_wanted(raft: Server, message: InstallSnapshot) -> bool:
-    """Leader: whether the peer still needs the snapshot that this message began to send. It does not if it has caught
-    up in another way or is no longer a member, or if this leadership is over."""
+    """Leader: returns True if the peer still needs the snapshot of this message. Returns False if the peer has
+    caught up in another way or was removed, or if this node is no longer the leader of that term."""
     progress = raft.progress.get(message.to)
     return (
         message.term == raft.state.term
@@ -85,15 +86,15 @@ def is_wanted(raft: Server, message: InstallSnapshot) -> bool:
 
 
 def on_advanced(raft: Server, peer: str, share: float) -> None:
-    """Leader: this share of the snapshot that is streamed to `peer` has arrived there, from 0 to 1."""
+    """Leader: records the fraction (0 to 1) of the snapshot that `peer` has received."""
     progress = raft.progress.get(peer)
     if progress is not None:
         progress.on_snapshot_advanced(share, raft.now_ms)
 
 
 def on_sent(raft: Server, peer: str, delivered: bool) -> None:
-    """Leader: the driver reports how sending a snapshot to `peer` ended. If it was delivered, the peer's reply
-    follows, but it may be lost; the leader waits for nothing that can be lost."""
+    """Leader: records the result of a snapshot transfer. After a delivery, the leader does not wait for the peer's
+    InstallSnapshotReply, because that reply can be lost."""
     progress = raft.progress.get(peer)
     if progress is None:
         return

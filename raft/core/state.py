@@ -1,6 +1,7 @@
-"""Role, term, vote and leader: the only file that assigns them.
+"""Holds a node's role, term, vote and leader. No other module changes them.
 
-Legal moves are a table; an unlisted one is a bug of ours and raises with the recent history.
+A role transition that is not in `LEGAL_TRANSITIONS` is a bug, and raises an error that lists the recent
+transitions.
 
     FOLLOWER ──timeout──> PRE_CANDIDATE ──pre-vote won──> CANDIDATE ──won──> LEADER
         ^                       │ (without PreVote, or on TimeoutNow: straight to CANDIDATE)
@@ -33,22 +34,21 @@ class IllegalMove(AssertionError):
 
 
 class ServerState:
-    """One node's place in its group."""
-
     __slots__ = ("_history", "_id", "elections", "hard_state", "leader", "leader_changes", "role", "term", "vote")
 
     def __init__(self, id: NodeId, hard_state: HardState) -> None:
         self._id = id
         self.role = Role.FOLLOWER
-        #: Latest term that this node has seen; only grows (paper 5.1).
+        #: Latest term that this node has seen. It never decreases (paper 5.1).
         self.term: Term = hard_state.term
-        #: Whom this node voted for in `term`; changes at most once within a term.
+        #: The candidate that this node voted for in `term`. Set at most once per term.
         self.vote: NodeId = hard_state.vote
-        #: Both, as the disk gets them: another object exactly if one of them has changed.
+        #: Term and vote, to be persisted. The object is replaced only when they change, so callers compare with
+        #: `is`.
         self.hard_state = hard_state
         #: Leader of `term`, as far as this node knows.
         self.leader: NodeId = NOBODY
-        #: Campaigns started and leaders seen since this core was made.
+        #: Number of elections started and of leader changes seen since this core was created.
         self.elections = 0
         self.leader_changes = 0
         self._history: deque[tuple[Role, Role, Term]] = deque(maxlen=16)
@@ -58,12 +58,12 @@ class ServerState:
         self._follow(leader)
 
     def become_pre_candidate(self) -> None:
-        """Ask whether a campaign could be won; term and vote stay (thesis 9.6)."""
+        """Starts a pre-vote, which changes neither the term nor the vote (thesis 9.6)."""
         self._move(Role.PRE_CANDIDATE, self.term)
         self.leader = NOBODY
 
     def become_candidate(self) -> None:
-        """Paper 5.2: increment the term, vote for oneself."""
+        """Increments the term and votes for this node (paper 5.2)."""
         self._move(Role.CANDIDATE, self.term + 1)
         self.leader = NOBODY
         self._set_vote(self._id)
@@ -74,7 +74,7 @@ class ServerState:
         self._follow(self._id)
 
     def grant_vote(self, candidate: NodeId) -> None:
-        assert self.role is Role.FOLLOWER and self.vote in (NOBODY, candidate), "one vote a term (paper 5.2)"
+        assert self.role is Role.FOLLOWER and self.vote in (NOBODY, candidate), "one vote per term (paper 5.2)"
         if self.vote != candidate:
             self._set_vote(candidate)
 
@@ -91,8 +91,8 @@ class ServerState:
     def _move(self, role: Role, term: Term) -> None:
         self._history.append((self.role, role, term))
         if (self.role, role) not in LEGAL_MOVES:
-            raise IllegalMove(f"{self._id}: {self.role.name} to {role.name}; recently {list(self._history)}")
-        assert term >= self.term, "terms never fall (paper 5.1)"
+            raise IllegalMove(f"{self._id}: {self.role.name} to {role.name}; recent transitions: {list(self._history)}")
+        assert term >= self.term, "terms never decrease (paper 5.1)"
         is_new_term = term > self.term
         if is_new_term or (role is Role.FOLLOWER and self.role is Role.LEADER):
             self.leader = NOBODY

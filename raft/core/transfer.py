@@ -1,5 +1,5 @@
-"""Leadership transfer: thesis 3.10. The leader stops taking proposals, brings the successor up to date, and tells it
-to campaign at once. It takes proposals again if the successor does not win within an election timeout."""
+"""Leadership transfer (thesis 3.10). The leader stops accepting proposals, brings the successor up to date, and
+sends it TimeoutNow. The leader accepts proposals again if the successor has not won within an election timeout."""
 
 from mufakat_server.raft.core.messages import TimeoutNow
 from mufakat_server.raft.core.server import Server
@@ -7,8 +7,7 @@ from mufakat_server.raft.core.types import NodeId, Role
 
 
 def start(raft: Server, to: NodeId) -> bool:
-    """Hand leadership to `to`. False if this node does not lead, `to` is no other voter, or a transfer is under
-    way."""
+    """Starts a transfer. Returns False unless this node leads, `to` is another voter, and no transfer is pending."""
     if raft.state.role is not Role.LEADER or raft.transfer.to:
         return False
     if to == raft.id or to not in raft.configuration.voters:
@@ -20,7 +19,7 @@ def start(raft: Server, to: NodeId) -> bool:
 
 
 def maybe_finish(raft: Server, peer: NodeId) -> None:
-    """Once the successor's log is complete, tell it."""
+    """Sends TimeoutNow once if `peer` is the successor and has the whole log."""
     transfer = raft.transfer
     if peer == transfer.to and not transfer.told and raft.progress[peer].match_index >= raft.log.last_index:
         transfer.told = True

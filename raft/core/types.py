@@ -1,7 +1,6 @@
-"""The nouns of the protocol: entries, hard state, roles, configurations.
+"""The immutable data types of the Raft protocol: entries, hard state, roles and configurations.
 
-Everything here is immutable data. Times are integer milliseconds; each field says which clock they belong to. Node
-ids are short printable strings such as `node1`.
+Times are integer milliseconds. Node ids are short printable strings such as `node1`.
 """
 
 from dataclasses import dataclass
@@ -13,13 +12,12 @@ NodeId = str
 Term = int
 Index = int
 
-#: The id that stands for "nobody": no vote cast in this term, no leader known.
+#: Placeholder id for "no vote in this term" and "no known leader".
 NOBODY: NodeId = ""
 
 
 class Role(IntEnum):
-    """What a node is in the current term. The numbers are part of the HTTP contract, except `PRE_CANDIDATE`,
-    which `/health` reports as 1 like `CANDIDATE`."""
+    """A node's role. The numbers are part of the HTTP API, except that `/health` reports `PRE_CANDIDATE` as 1."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -28,13 +26,13 @@ class Role(IntEnum):
 
 
 class EntryKind(IntEnum):
-    """What an entry's data means. The numbers are on disk and on the wire: never reuse one."""
+    """The type of a log entry. The numbers are stored on disk and sent to peers, so never reuse one."""
 
     #: Opaque bytes for the state machine.
     COMMAND = 0
-    #: Empty: a new leader's first entry of its term (paper section 8).
+    #: The empty entry with which a new leader starts its term (paper section 8).
     NOOP = 1
-    #: Empty: moves cluster time forward when something is due and no traffic flows.
+    #: An empty entry that advances cluster time when a timer is due and there are no other entries.
     ADVANCE = 2
     #: An encoded `Configuration` (thesis section 4.1).
     CONFIGURATION = 3
@@ -43,11 +41,11 @@ class EntryKind(IntEnum):
 class Entry(Struct, frozen=True, gc=False):
     """One entry of the replicated log (paper section 5.3)."""
 
-    #: Position in the log; the first entry ever has index 1.
+    #: Position in the log, starting at 1.
     index: Index
-    #: Term of the leader that created it.
+    #: Term of the leader that created the entry.
     term: Term
-    #: Cluster time in milliseconds, stamped by that leader; never falls along the log.
+    #: That leader's cluster time (`raft.core.cluster_time`). It never decreases from one entry to the next.
     time_ms: int
     kind: EntryKind
     #: Command bytes, or the encoded configuration, or empty.
@@ -56,7 +54,7 @@ class Entry(Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What must be durable before any message of its term leaves (paper Figure 2): one record, never two."""
+    """Term and vote. They are stored as one record and must be durable before a message is sent (paper Figure 2)."""
 
     term: Term = 0
     vote: NodeId = NOBODY
@@ -64,21 +62,21 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Who takes part. Voters count in quorums; learners receive the log and count nowhere (thesis 4.2.1).
-    Both are sorted tuples so that every walk over peers has one order."""
+    """The members of a group. Voters count towards quorums. Learners only receive the log (thesis 4.2.1).
+
+    Both tuples are sorted so that iteration is deterministic.
+    """
 
     voters: tuple[NodeId, ...] = ()
     learners: tuple[NodeId, ...] = ()
-    #: Where members are reached, as `(id, host:port)`, sorted; the core only carries it along.
+    #: Sorted `(id, "host:port")` pairs. The core stores them but does not use them.
     addresses: tuple[tuple[NodeId, str], ...] = ()
-    #: The data directory that a member's id stands for, as `(id, incarnation)`, sorted. A member without one is not
-    #: bound yet. The core compares incarnations and never makes one.
+    #: Sorted `(id, incarnation)` pairs. An incarnation identifies the data directory that a member's id is bound
+    #: to. A member that is not listed is not bound yet. The core compares incarnations but never creates them.
     incarnations: tuple[tuple[NodeId, str], ...] = ()
-    #: The life of the group (`raft.group_identity`); empty while it has none. Once it is set it never changes. The core only
-    #: carries it along.
+    #: The group identity (`raft.group_identity`), or empty if there is none yet. Once set, it never changes.
     life: str = ""
-    #: Bound of the read leases that a leader may give; the group agrees on it as on the members (`raft.core.leases`).
-    #: 0: the group has not agreed, and no leader may give any.
+    #: Maximum duration of the read leases that a leader may grant (`raft.core.leases`). 0 allows no leases.
     lease_ms: int = 0
 
     @property
@@ -87,15 +85,15 @@ class Configuration:
 
     @property
     def needs_later_version(self) -> bool:
-        """Whether it says something that the first version of the formats cannot say."""
+        """True if the configuration has a field that version 1 of the formats cannot represent."""
         return bool(self.life or self.lease_ms)
 
     def address_of(self, member: NodeId) -> str:
-        """`host:port`, or empty if the configuration does not know it."""
+        """Returns the member's `host:port`, or an empty string if it is unknown."""
         return _value_of(self.addresses, member)
 
     def incarnation_of(self, member: NodeId) -> str:
-        """The incarnation that the id is bound to; empty if it is not bound."""
+        """Returns the incarnation that the member's id is bound to, or an empty string if it is not bound."""
         return _value_of(self.incarnations, member)
 
 
@@ -108,7 +106,7 @@ def _value_of(pairs: tuple[tuple[NodeId, str], ...], wanted: NodeId) -> str:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """What a snapshot is of: the state after applying every entry up to `index`."""
+    """Metadata of a snapshot, which holds the state after applying all entries up to `index`."""
 
     index: Index = 0
     term: Term = 0

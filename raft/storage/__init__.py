@@ -1,4 +1,4 @@
-"""What a node keeps on disk: the write-ahead log and the snapshots. DESIGN.md tells the format and its reasons."""
+"""Stores a node's write-ahead log and snapshots on disk. DESIGN.md explains the format and the design."""
 
 from mufakat_server.raft.storage.errors import (
     CorruptLog,

@@ -1,13 +1,13 @@
-"""A backup file: one group's state at one moment, in one file, for another day and another cluster.
+"""Encodes and reads backup files. A backup holds one group's state at one log index, for a later restore.
 
     offset  content
-    0       file header: magic "MUFAKBAK", version, seed; then one BACKUP record:
-                u64 wall clock in milliseconds, then group, node, software version and cluster, each as u8 length and
-                UTF-8; the cluster is missing in files of `fc3f489`
-    n       from the record's end on a whole snapshot file, header included, as `snapshot_file.py` has it
+    0       file header (magic "MUFAKBAK", version, seed), then one BACKUP record:
+                u64 wall clock in milliseconds, then group, node, software version and cluster id, each as u8 length
+                and UTF-8. Release `fc3f489` did not write the cluster id.
+    n       a complete snapshot file with its own header (`snapshot_file.py`), directly after the BACKUP record
 
-Records are those of `record.py`: each has a checksum that is bound to its offset. The END record of the snapshot
-tells a whole file from one that was cut short. The rule: check all of a backup before you use any of it.
+Each record has a checksum that depends on its offset (`record.py`). The snapshot's END record proves that the file
+is not truncated. Always verify the whole backup before using any part of it.
 """
 
 import struct
@@ -34,33 +34,33 @@ from mufakat_server.raft.storage.record import (
 )
 from mufakat_server.raft.storage.snapshot_file import SnapshotEncoder, check_snapshot, read_chunks
 
-#: Texts of the head: those that every version wrote, and all.
+#: Number of strings in the BACKUP record, without and with the cluster id.
 _TEXTS_MIN, _TEXTS_MAX = 3, 4
-#: A backup's first record is no longer than this: a wall clock and the texts.
+#: Maximum size of the file header plus the BACKUP record.
 _HEAD_BYTES_MAX = FILE_HEADER_BYTES + RECORD_BYTES_MIN + 8 + _TEXTS_MAX * 256
 _TAKEN = struct.Struct("<Q")
 
 
 @dataclass(frozen=True, slots=True)
 class BackupHead:
-    """Where a backup comes from."""
+    """The content of the BACKUP record, which describes the origin of a backup."""
 
-    #: Wall clock when it was taken, milliseconds since 1970.
+    #: Wall-clock time of the backup, in milliseconds since 1970.
     taken_ms: int
     group: str
-    #: The node that it was taken at.
+    #: The node that created the backup.
     node: str
-    #: Of the software.
+    #: The software version of that node.
     version: str
-    #: The cluster of the node; empty if it knew none, and if the file says nothing of it.
+    #: The cluster id. Empty if the node had none or the file has no such field.
     cluster: str = ""
-    #: Whether `fc3f489` wrote the file, which says nothing of it.
+    #: True if release `fc3f489` wrote the file. Such files have no cluster id field.
     is_version0: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """What a backup file holds, after all of it was checked."""
+    """Metadata of a backup file that was fully verified."""
 
     path: Path
     head: BackupHead
@@ -74,7 +74,7 @@ class Backup:
 
 
 class BackupEncoder(SnapshotEncoder):
-    """Makes the bytes of a backup, as `SnapshotEncoder` does those of the snapshot in it."""
+    """A `SnapshotEncoder` that writes the backup's header before the snapshot."""
 
     def __init__(self, head: BackupHead, meta: SnapshotMeta) -> None:
         super().__init__(meta)
@@ -88,11 +88,11 @@ class BackupEncoder(SnapshotEncoder):
 
 
 def verify_backup(path: Path) -> Backup:
-    """Check a whole backup file and say what it holds.
+    """Verifies a whole backup file and returns its metadata.
 
     Raises:
-        CorruptSnapshot: it is damaged, cut short, or no backup.
-        UnknownFormat: a newer version wrote it.
+        CorruptSnapshot: the file is damaged, truncated or not a backup.
+        UnknownFormat: a newer version wrote the file.
     """
     with closing(REAL_FILES.open_readonly(path)) as file:
         head, start = _read_head(file, path)
@@ -100,21 +100,21 @@ def verify_backup(path: Path) -> Backup:
 
 
 def backup_chunks(path: Path) -> Iterator[bytes]:
-    """The chunks of the state, from a file that `verify_backup` found whole. Raises as that does."""
+    """Yields the snapshot chunks of a file that passed `verify_backup`. Raises like `verify_backup`."""
     with closing(REAL_FILES.open_readonly(path)) as file:
         _, start = _read_head(file, path)
         yield from read_chunks(_Shifted(file, start), path)
 
 
 def _read_head(file: File, path: Path) -> tuple[BackupHead, int]:
-    """Where the backup comes from, and the offset at which the snapshot file in it begins."""
+    """Returns the BACKUP record and the offset of the embedded snapshot file."""
     raw = file.read(0, _HEAD_BYTES_MAX)
     seed = decode_file_header(raw, BACKUP_MAGIC, str(path))
     if seed is None:
         raise CorruptSnapshot(str(path), 0, "not a backup file")
     record = read_record(raw, FILE_HEADER_BYTES, seed)
     if record is None or record.type != RecordType.BACKUP:
-        raise CorruptSnapshot(str(path), FILE_HEADER_BYTES, "the head of the backup is damaged")
+        raise CorruptSnapshot(str(path), FILE_HEADER_BYTES, "the backup's header is damaged")
     return _decode_head(record.body, path), record.end
 
 
@@ -135,11 +135,11 @@ def _decode_head(body: bytes, path: Path) -> BackupHead:
         group, node, version, cluster = (*texts, "") if is_version0 else texts
         return BackupHead(_TAKEN.unpack_from(body)[0], group, node, version, cluster, is_version0)
     except (struct.error, IndexError, UnicodeDecodeError) as error:
-        raise CorruptSnapshot(str(path), FILE_HEADER_BYTES, f"the head of the backup: {error}") from None
+        raise CorruptSnapshot(str(path), FILE_HEADER_BYTES, f"invalid backup header: {error}") from None
 
 
 class _Shifted:
-    """The file that begins at `start` inside another one; for reading."""
+    """A read-only view of a file from the offset `start` on."""
 
     def __init__(self, file: File, start: int) -> None:
         self._file = file

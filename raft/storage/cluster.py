@@ -1,8 +1,8 @@
-"""The cluster of a node's data: the file CLUSTER in its data directory, beside the folders of its groups.
+"""Reads and writes the file CLUSTER, which stores the cluster id at the top of a node's data directory.
 
-Two clusters may have nodes with the same names, the same ports and the same secret. So a cluster has an id, and a
-node keeps the first id that its settings say or that it learns. The rule of the file: it is written once and never
-changed, and a node whose settings say another id does not start.
+Two clusters can have the same node names, ports and secret, so only the cluster id distinguishes them. A node
+stores the first id that it gets from its settings or from a peer. The file never changes after that, and a node
+that is configured with a different id refuses to start.
 """
 
 import re
@@ -18,14 +18,13 @@ _ID = re.compile(rb"[A-Za-z0-9._-]{1,%d}" % CLUSTER_ID_LENGTH_MAX)
 
 
 def check_cluster(directory: Path, told: str, *, files: Files = REAL_FILES) -> tuple[str, str]:
-    """The cluster of a node with this data directory, and the one that the directory says; empty if neither says one.
-    This writes nothing.
+    """Returns the cluster id to use and the id stored in the directory. Either may be empty. Writes nothing.
 
     Args:
-        told: what the settings say; may be empty.
+        told: the cluster id from the settings, or an empty string.
 
     Raises:
-        WrongCluster: the two differ, or the file cannot be read.
+        WrongCluster: the two ids differ, or the file is invalid.
     """
     path = directory / CLUSTER_NAME
     try:
@@ -34,19 +33,19 @@ def check_cluster(directory: Path, told: str, *, files: Files = REAL_FILES) -> t
         kept = ""
     except CorruptStorage as error:
         raise WrongCluster(
-            f"{path} holds no id of a cluster",
-            "write the id of the cluster that this data is of into it; `/status` of the other nodes tells it",
+            f"{path} does not contain a valid cluster id",
+            "write the cluster id into the file; `/status` of the other nodes shows the id",
         ) from error
     if kept and told and kept != told:
         raise WrongCluster(
-            f"the data in {directory} is of the cluster {kept}, and MUFAKAT_CLUSTER_ID says {told}",
-            f"set MUFAKAT_CLUSTER_ID to {kept} or leave it out, or name another directory with MUFAKAT_DATA_DIR",
+            f"the data in {directory} belongs to cluster {kept}, but MUFAKAT_CLUSTER_ID is {told}",
+            f"set MUFAKAT_CLUSTER_ID to {kept} or unset it, or choose another directory with MUFAKAT_DATA_DIR",
         )
     return kept or told, kept
 
 
 def kept_cluster(directory: Path) -> str:
-    """The cluster that the directory says; empty if it says none that can be read."""
+    """Returns the stored cluster id, or an empty string if the file is missing or unreadable."""
     try:
         return read_line(REAL_FILES, directory / CLUSTER_NAME, _ID)
     except (CorruptStorage, OSError):
@@ -54,6 +53,5 @@ def kept_cluster(directory: Path) -> str:
 
 
 def keep_cluster(directory: Path, id: str, *, files: Files = REAL_FILES) -> None:
-    """Note durably that the data in this directory is of this cluster. The directory must be there. Raises
-    OSError."""
+    """Stores the cluster id durably. The directory must exist. Raises OSError."""
     write_line(files, directory / CLUSTER_NAME, id)

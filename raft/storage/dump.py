@@ -1,7 +1,7 @@
-"""Looking at a data directory without changing it: every record in words, and a verdict.
+"""Verifies a data directory and prints its records, without changing it.
 
-Nothing here takes the lock or writes a byte, so you may use it beside a running node. What that node is just writing
-then looks like a torn end.
+This module takes no lock and writes nothing, so it can be used while the node runs. A write that is in progress
+then looks like a torn write.
 """
 
 import os
@@ -35,12 +35,12 @@ from mufakat_server.raft.storage.snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFI
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """What a node would decide about a directory on its start."""
+    """The result that a node would get if it started on this directory."""
 
     directory: Path
-    #: What it would start with, or why it would refuse.
+    #: The recovered state, or the error that would prevent the start.
     found: Recovered | CorruptStorage | UnknownFormat
-    #: Worth knowing, but no reason to refuse: a torn end, a damaged snapshot that is not needed.
+    #: Harmless findings, such as a torn last write or a damaged snapshot that is not needed.
     notes: tuple[str, ...]
 
     @property
@@ -68,16 +68,16 @@ class Verification:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The directories with a log that a path leads to."""
+    """The directories at or directly under a path that contain a log."""
 
-    #: The path itself if it holds a log, else one for each group of a node's data directory.
+    #: The path itself if it contains a log. Otherwise, the directory of each group.
     groups: tuple[Path, ...]
-    #: Directories beside these: put aside, or being written (`raft.storage.side_directories`).
+    #: Directories that were set aside or are still being written (`raft.storage.side_directories`).
     beside: tuple[Path, ...] = ()
 
 
 def data_directories(root: Path) -> Found:
-    """Find what `root`, a group's directory or a node's data directory, holds."""
+    """Finds the logs in `root`, which is a group's directory or a node's data directory."""
     if _holds_log(root):
         return Found((root,))
     found = [path for path in sorted(root.iterdir()) if path.is_dir() and _holds_log(path)]
@@ -86,26 +86,26 @@ def data_directories(root: Path) -> Found:
 
 
 def _holds_log(directory: Path) -> bool:
-    # Not `glob`: it treats a directory that cannot be read as an empty one.
+    # Do not use `glob`, which treats an unreadable directory as empty.
     return any(name.endswith(SEGMENT_SUFFIX) for name in os.listdir(directory))
 
 
 def verify(directory: Path, *, files: Files = REAL_FILES) -> Verification:
-    """Read and check everything in a data directory, as a node does on its start, and also every snapshot."""
+    """Runs the checks that a node runs at startup, and also verifies every snapshot file."""
     notes = _damaged_snapshots(files, directory)
     try:
         found = read_directory(directory, files=files)
     except (CorruptStorage, UnknownFormat) as error:
         return Verification(directory, error, tuple(notes))
     if found.cut_bytes:
-        notes.append(f"the last write is torn; the next start cuts {found.cut_bytes} bytes")
+        notes.append(f"the last write is torn; the next start truncates {found.cut_bytes} bytes")
     if found.damaged_snapshot and found.snapshot is not None:
-        notes.append(f"the snapshot at {found.snapshot.index} stands in for {found.damaged_snapshot}")
+        notes.append(f"the snapshot at {found.snapshot.index} replaces the damaged {found.damaged_snapshot}")
     return Verification(directory, found, tuple(notes))
 
 
 def dump(directory: Path, *, files: Files = REAL_FILES) -> Iterator[str]:
-    """Every file of a data directory in words, one line for each record, damage included."""
+    """Yields a description of every file in the directory, with one line per log record or damaged range."""
     for name in files.names(directory):
         path = directory / name
         if name.endswith(SEGMENT_SUFFIX):
@@ -117,7 +117,7 @@ def dump(directory: Path, *, files: Files = REAL_FILES) -> Iterator[str]:
 
 
 def _damaged_snapshots(files: Files, directory: Path) -> list[str]:
-    """What is wrong with each snapshot file that is not whole."""
+    """Returns an error message for each snapshot file that cannot be read."""
     snapshots = Snapshots(files, directory)
     damages: list[str] = []
     for index, term in snapshots.metas():
@@ -145,7 +145,7 @@ def _dump_segment(files: Files, path: Path) -> Iterator[str]:
         yield f"  {error}"
         return
     if seed is None:
-        yield "  not a segment of a log"
+        yield "  not a log segment"
         return
     position, end = FILE_HEADER_BYTES, len(raw.rstrip(b"\0"))
     while position < end:
@@ -155,7 +155,7 @@ def _dump_segment(files: Files, path: Path) -> Iterator[str]:
             position = record.end
         else:
             following = _next_intact(raw, position, seed) or end
-            yield f"{position:>12}  ?? {following - position} bytes that are no record"
+            yield f"{position:>12}  ?? {following - position} bytes that are not a valid record"
             position = following
 
 

@@ -1,13 +1,12 @@
-"""What can go wrong with a data directory.
+"""Errors of the storage package.
 
-Whatever uses the disk may also raise `OSError`, which names the file. One of a write or sync is fatal: after a failed
-fsync nobody knows what the disk holds (Rebello et al., ATC'20), so it is never retried and nothing is written after
-it.
+Any disk operation can also raise `OSError`, with the file name set. An `OSError` from a write or sync is fatal.
+After a failed fsync the content of the disk is unknown (Rebello et al., ATC'20), so nothing is retried or written.
 """
 
 
 class StorageError(Exception):
-    """Base of everything that this package raises itself."""
+    """Base class of all errors that this package defines."""
 
 
 class DataDirectoryInUse(StorageError):
@@ -15,22 +14,21 @@ class DataDirectoryInUse(StorageError):
 
 
 class DataDirectoryGone(StorageError):
-    """The data directory was deleted or replaced while this process held it."""
+    """The data directory was deleted or replaced while this process had it open."""
 
 
 class RecoveryUnfinished(StorageError):
-    """The directory is put aside, and the one that a recovery made from it does not have its name yet. A node that
-    opened an empty directory instead would begin a new group."""
+    """`mufakat recover` was interrupted after it moved the old directory away and before it renamed the new one.
+    The node must not start with an empty directory, because it would create a new group."""
 
 
 class DiskFull(StorageError):
-    """The disk has no room for this write. What was durable is still durable, and the same write may be tried
-    again."""
+    """The disk has no space for this write. Earlier data is still durable, and the write may be retried."""
 
 
 class CorruptStorage(StorageError):
-    """Something on disk is damaged, and a power loss cannot be the reason. The node may have lost data, so it must
-    not vote, lead or serve; `path` and `offset` say where to look."""
+    """A file is damaged in a way that a power loss cannot explain. The node may have lost data, so it must not
+    vote, lead or serve. `path` and `offset` locate the damage."""
 
     def __init__(self, path: str, offset: int, problem: str) -> None:
         super().__init__(f"{path}: damaged at byte {offset}: {problem}")
@@ -52,7 +50,7 @@ class UnknownFormat(StorageError):
 
 
 class RejectedChunk(StorageError):
-    """A chunk of a snapshot under way does not continue what is here. `expected_offset` says where to continue."""
+    """A snapshot chunk was not accepted. The sender must resume the transfer at `expected_offset`."""
 
     def __init__(self, problem: str, *, expected_offset: int) -> None:
         super().__init__(problem)
@@ -60,7 +58,7 @@ class RejectedChunk(StorageError):
 
 
 class WrongCluster(StorageError):
-    """A node's data directory is of another cluster than its settings say; `advice` tells what to do."""
+    """The data directory belongs to a different cluster than the settings specify. `advice` describes the fix."""
 
     def __init__(self, problem: str, advice: str) -> None:
         super().__init__(problem)

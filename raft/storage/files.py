@@ -1,12 +1,11 @@
-"""The filesystem seam: the few operations that storage needs, as Protocols, and their real implementation.
+"""The filesystem interface that the storage package uses, and its real implementation.
 
-Everything under `raft/storage` reaches the disk through a `Files` object. Tests replace it by a recording filesystem
-that lists everything that a power loss may leave (tests/storage/power_loss.py). That filesystem models what POSIX
-promises, and no more:
+Storage accesses the disk through a `Files` object. Tests substitute a recording filesystem that enumerates every
+state that a power loss can leave (tests/storage/power_loss.py). It models only the guarantees of POSIX:
 
-- a write is durable after `sync` of that file; until then each of its sectors may be kept or lost by itself;
-- a created, renamed or removed name is durable after `sync_directory`;
-- `rename` replaces atomically.
+- A write is durable after `sync` of that file. Until then, each sector can be kept or lost independently.
+- Creating, renaming or removing a file is durable after `sync_directory`.
+- `rename` replaces the target atomically.
 """
 
 import contextlib
@@ -21,12 +20,12 @@ from mufakat_server.raft.storage.errors import DataDirectoryInUse
 
 try:
     import fcntl
-except ImportError:  # Windows: nodes run in Docker there, but the command line must still be able to import this
-    fcntl = None  # type: ignore[assignment]  # the type of the name is the module
+except ImportError:  # On Windows nodes run in Docker, but the CLI must still be able to import this module.
+    fcntl = None  # type: ignore[assignment]  # mypy expects a module
 
-#: Errors that mean "no room" and leave the earlier content unchanged.
+#: Errors that mean that the disk is full. They leave existing data unchanged.
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
-#: So many bytes at the end of reserved space are filled with zeroes.
+#: `preallocate` writes zeroes to at most this many bytes at the end of the reserved space.
 ZEROED_BYTES_MAX = 1024 * 1024
 
 
@@ -34,7 +33,7 @@ class ReadableFile(Protocol):
     """An open file, for reading. Offsets and sizes in bytes."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes; fewer only at the end of the file."""
+        """Returns `size` bytes, or fewer at the end of the file."""
 
     def size(self) -> int: ...
 
@@ -43,62 +42,59 @@ class File(ReadableFile, Protocol):
     """An open file, for reading and writing."""
 
     def write(self, offset: int, data: bytes) -> None:
-        """All of `data`, not yet durable."""
+        """Writes all of `data`. The data is not durable until `sync`."""
 
     def sync(self) -> None:
-        """Make what was written durable, with the size that it needs (fdatasync)."""
+        """Makes the written data and the file size durable (fdatasync)."""
 
     def truncate(self, size: int) -> None:
-        """Drop everything from `size` on; not durable before `sync`."""
+        """Truncates the file to `size` bytes. The change is not durable until `sync`."""
 
     def preallocate(self, size: int) -> None:
-        """Reserve space up to `size`, which reads as zeroes, so that a later `sync` does not have to write
-        metadata."""
+        """Reserves zero-filled space up to `size`, so that a later `sync` does not have to write metadata."""
 
     def close(self) -> None: ...
 
 
 class Lock(Protocol):
-    """Held until closed, or until the process dies."""
+    """A file lock, held until it is closed or the process exits."""
 
     def close(self) -> None: ...
 
 
 class Files(Protocol):
-    """A filesystem. Every method raises `OSError` as the operating system does, with the name of the file."""
+    """A filesystem. Every method can raise `OSError`, with the file name set."""
 
     def make_directory(self, path: Path) -> bool:
-        """Create it and its parents, mode 0700, durably; False if it was there already."""
+        """Durably creates the directory and its parents with mode 0700. Returns False if it already exists."""
 
     def names(self, directory: Path) -> list[str]:
-        """Names in the directory, sorted."""
+        """Returns the sorted names in the directory."""
 
     def create(self, path: Path) -> File:
-        """A new empty file, mode 0600; an old file with that name becomes empty."""
+        """Creates an empty file with mode 0600, or truncates an existing file."""
 
     def open(self, path: Path) -> File:
-        """An existing file, for reading and writing."""
+        """Opens an existing file for reading and writing."""
 
     def open_readonly(self, path: Path) -> File: ...
 
     def rename(self, old: Path, new: Path) -> None:
-        """Of a file, or of a directory with all in it."""
+        """Renames a file or a directory."""
 
     def remove(self, path: Path) -> None: ...
 
     def sync_directory(self, directory: Path) -> None: ...
 
     def lock(self, path: Path) -> Lock:
-        """Create this file if needed and take the exclusive lock on it. Raises `DataDirectoryInUse` if it is
-        taken."""
+        """Takes an exclusive lock on the file, creating it if needed. Raises `DataDirectoryInUse` if it is locked."""
 
     def lock_shared(self, path: Path) -> Lock:
-        """Take the shared lock on this file, which must be there, without changing anything. Raises
-        `DataDirectoryInUse` if the exclusive lock is taken."""
+        """Takes a shared lock on an existing file. Raises `DataDirectoryInUse` if it is locked exclusively."""
 
 
 def _names_file(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Calls on an open descriptor fail without a name; the reader of the error needs to know which file it was."""
+    """Decorator that adds the file name to an `OSError`. Errors from calls on a file descriptor have none."""
 
     @wraps(method)
     def call(self: "RealFile", *arguments: Any) -> Any:
@@ -112,8 +108,6 @@ def _names_file(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class RealFile:
-    """A file of the operating system."""
-
     __slots__ = ("_descriptor", "path")
 
     def __init__(self, path: Path, flags: int) -> None:
@@ -125,7 +119,7 @@ class RealFile:
         data = os.pread(self._descriptor, size, offset)
         if len(data) == size or not data:
             return data
-        parts = [data]  # one call returns at most about 2 GiB, and a signal may cut it short
+        parts = [data]  # One call returns at most about 2 GiB, and a signal can interrupt it.
         position = offset + len(data)
         while position < offset + size:
             data = os.pread(self._descriptor, offset + size - position, position)
@@ -162,8 +156,8 @@ class RealFile:
         except OSError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
                 raise
-        # ext4 notes of reserved space when it is first written, which makes each sync there write once more. So the
-        # part that small writes come into is written now.
+        # ext4 updates metadata on the first write to reserved space, which costs each sync an extra disk write.
+        # Writing zeroes now avoids that cost for the small appends that follow.
         start = max(before, size - ZEROED_BYTES_MAX)
         if start < size:
             self.write(start, bytes(size - start))
@@ -177,7 +171,7 @@ class RealFile:
 
 
 class RealLock:
-    """flock(2): the lock belongs to the open file, so the kernel releases it when the process dies in any way."""
+    """A flock(2) lock. The kernel releases it when the process exits, even after a crash."""
 
     def __init__(self, path: Path, *, shared: bool = False) -> None:
         if fcntl is None:
@@ -198,11 +192,9 @@ class RealLock:
 
 
 class RealFiles:
-    """The operating system's filesystem."""
-
     def make_directory(self, path: Path) -> bool:
         if path.is_dir():
-            with contextlib.suppress(PermissionError):  # not ours to change: a mounted volume
+            with contextlib.suppress(PermissionError):  # A mounted volume may belong to another user.
                 path.chmod(0o700)
             return False
         missing = [path, *(parent for parent in path.parents if not parent.exists())]
@@ -246,5 +238,4 @@ class RealFiles:
         return RealLock(path, shared=True)
 
 
-#: Whoever is given no other filesystem uses this one.
 REAL_FILES: Files = RealFiles()

@@ -1,14 +1,14 @@
-"""What a data directory says of itself, each in a small file of one line.
+"""Reads and writes the one-line files that identify a group's data directory.
 
-    INCARNATION     32 hexadecimal digits: a random name to which the group binds a node's id
-    LIFE            the life of the group (`raft.group_identity`), once the node knows that it is committed
-    VERSION         the version of the log (`raft.versions`) that it began with; if there is no such file: 1
-    *.new           a draft, synced and then renamed; one that a crash left counts for nothing
+    INCARNATION     a random id of this directory (32 hex digits). The group binds the node's id to it.
+    LIFE            the group identity (`raft.group_identity`), once the node knows that it is committed
+    VERSION         the log version (`raft.versions`) with which the log began; 1 if the file is missing
+    *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
 
-A directory without a log is a new one, whatever else is in it: it gets a new name, and its data is of no life. So a
-node whose disk was wiped does not count as the earlier one, whose votes and acknowledgements are lost with the disk
-(docs/membership.md). The log has the life, too. The file tells it from the first moment after a start, when nobody
-has said yet how far the log is committed.
+A directory without a log is treated as new, whatever other files it has: it gets a new incarnation and has no group
+identity. So a node with a wiped disk is not mistaken for the earlier node, whose votes and acknowledgements are
+lost (docs/membership.md). The log also contains the group identity, but LIFE is usable immediately after startup,
+before the node has learned the commit index.
 """
 
 import re
@@ -28,30 +28,28 @@ _INCARNATION = re.compile(rb"[0-9a-f]{32}")
 _LIFE = re.compile(rb"[!-~]{1,60}")
 _VERSION = re.compile(rb"%d|%d" % (VERSION_0, FIRST_VERSION))
 
-#: How many bytes are read; a longer file is not ours.
+#: Maximum number of bytes to read. A valid file is never longer.
 _READ_BYTES = 64
 
 
 def read_line(files: Files, path: Path, form: re.Pattern[bytes]) -> str:
-    """The one line that the file holds; empty if there is no such file.
+    """Returns the single line in the file, or an empty string if the file does not exist.
 
-    Raises:
-        CorruptStorage: it holds anything else than `form`.
+    Raises CorruptStorage if the content does not match `form`.
     """
     if path.name not in files.names(path.parent):
         return ""
     with closing(files.open_readonly(path)) as file:
         content = file.read(0, _READ_BYTES)
     if not content.endswith(b"\n") or not form.fullmatch(content[:-1]):
-        raise CorruptStorage(str(path), 0, f"no {path.name} of a data directory")
+        raise CorruptStorage(str(path), 0, f"not a valid {path.name} file")
     return content[:-1].decode()
 
 
 def write_line(files: Files, path: Path, line: str) -> None:
-    """Make the file hold this line, durably.
+    """Replaces the content of the file with `line`, atomically and durably.
 
-    Raises:
-        OSError: the disk does not do as asked; the file is as before, or already as it should be.
+    After an OSError, the file has either its old or its new content.
     """
     draft = path.with_name(path.name + ".new")
     with closing(files.create(draft)) as file:
@@ -64,14 +62,15 @@ def write_line(files: Files, path: Path, line: str) -> None:
 def take_incarnation(
     directory: Path, *, fresh: bool, files: Files = REAL_FILES, random: Random = SYSTEM_RANDOM
 ) -> str:
-    """The directory's incarnation; if there is none, make one, durably. The caller must hold the directory's lock.
+    """Returns the directory's incarnation, and durably creates one if needed. The caller must hold the directory
+    lock.
 
     Args:
-        fresh: the directory held no log when it was opened (`Recovered.fresh`).
-        random: of it a new one is made.
+        fresh: True if the directory had no log when it was opened (`Recovered.fresh`).
+        random: the source of a new incarnation.
 
     Raises:
-        CorruptStorage: the file is there and cannot be read.
+        CorruptStorage: the file exists but is invalid.
     """
     path = directory / INCARNATION_NAME
     kept = "" if fresh else read_line(files, path, _INCARNATION)
@@ -83,26 +82,25 @@ def take_incarnation(
 
 
 def kept_life(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> str:
-    """The life of the directory's data; empty if it does not say one. Arguments and errors are those of
-    `take_incarnation`."""
+    """Returns the stored group identity, or an empty string. See `take_incarnation` for arguments and errors."""
     return "" if fresh else read_line(files, directory / LIFE_NAME, _LIFE)
 
 
 def keep_life(directory: Path, life: str, *, files: Files = REAL_FILES) -> None:
-    """Note durably that the directory's data is of this life. Raises OSError."""
+    """Stores the group identity durably. Raises OSError."""
     write_line(files, directory / LIFE_NAME, life)
 
 
 def kept_beginning(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> int:
-    """The version that the directory's log began with. Arguments and errors are those of `take_incarnation`."""
+    """Returns the log version with which the log began. See `take_incarnation` for arguments and errors."""
     kept = read_line(files, directory / VERSION_NAME, _VERSION)
     if kept and fresh:
-        # Of a log that was there before; what begins now is no part of it.
+        # The file is left over from an earlier log and does not apply to the new one.
         keep_beginning(directory, FIRST_VERSION, files=files)
         return FIRST_VERSION
     return int(kept) if kept else FIRST_VERSION
 
 
 def keep_beginning(directory: Path, version: int, *, files: Files = REAL_FILES) -> None:
-    """Note durably which version the directory's log begins with. Raises OSError."""
+    """Durably stores the log version with which the log begins. Raises OSError."""
     write_line(files, directory / VERSION_NAME, str(version))

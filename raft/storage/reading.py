@@ -1,8 +1,8 @@
-"""What a data directory holds, read as a node does on its start: this changes not one byte of it.
+"""Reads a data directory in the same way as a starting node, but without changing it.
 
-The rule: a reader that is not the directory's node shares its lock, so that no node writes meanwhile. If there is no
-lock (a copy, a folder that was never opened) or we cannot take it (a folder that is not ours), we read without it. A
-node that then starts on the directory makes the reading fail or end early, and does not change what was read.
+A reader other than the node takes a shared lock, so that no node writes concurrently. It reads without the lock if
+the lock file is missing (as in a copy) or inaccessible. If a node then starts on the directory, the read can fail
+or end early, but the data that was already read stays valid.
 """
 
 import errno
@@ -18,27 +18,26 @@ from mufakat_server.raft.storage.recovery import LogContents, read_log
 from mufakat_server.raft.storage.snapshots import Snapshots
 
 LOCK_NAME = "LOCK"
-#: What the system says if we cannot take a lock although nobody holds it: no right to the file, or no locks on this
-#: filesystem.
+#: Errors that mean that locking is impossible: permission is denied, or the filesystem does not support locks.
 _NO_LOCK_ERRNOS = frozenset({errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS})
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What a data directory held when it was read."""
+    """The state that was read from a data directory."""
 
     directory: Path
     files: Files
     hard_state: HardState
-    #: From which the state starts; None if the log begins at index 1.
+    #: The snapshot to restore first, or None if the log begins at index 1.
     snapshot: SnapshotMeta | None
     #: All entries after the snapshot, contiguous.
     entries: list[Entry]
-    #: Bytes of a torn last write, which a start cuts off.
+    #: Size of a torn last write, which the node truncates at startup.
     cut_bytes: int
-    #: The directory held nothing: a new node, or one whose disk was wiped.
+    #: True if the directory had no log: the node is new or its disk was wiped.
     fresh: bool
-    #: Name of a damaged snapshot that an older one and more of the log replace; else empty.
+    #: File name of a damaged snapshot that was replaced by an older snapshot plus log entries. Otherwise empty.
     damaged_snapshot: str
 
     @property
@@ -50,13 +49,13 @@ class Recovered:
         return self.entries[-1].term if self.entries else self.snapshot.term if self.snapshot else 0
 
     def chunks(self) -> Iterator[bytes]:
-        """The chunks of the snapshot, as they were saved. Raises as `Snapshots.load`."""
+        """Returns the chunks of the snapshot as they were saved. Raises like `Snapshots.load`."""
         assert self.snapshot is not None
         return Snapshots(self.files, self.directory).load(self.snapshot)
 
 
 def recovered_from(log: LogContents, files: Files, directory: Path) -> Recovered:
-    """What a log and the snapshots beside it say together. Raises as `read_directory`."""
+    """Combines the log with the snapshot that it depends on. Raises like `read_directory`."""
     snapshot, damaged = _choose_snapshot(Snapshots(files, directory), log, directory)
     covered = snapshot.index if snapshot is not None else 0
     entries = log.entries[max(0, covered - log.base_index) :]
@@ -65,8 +64,8 @@ def recovered_from(log: LogContents, files: Files, directory: Path) -> Recovered
 
 
 def _choose_snapshot(snapshots: Snapshots, log: LogContents, directory: Path) -> tuple[SnapshotMeta | None, str]:
-    """The snapshot to start from: the newest that the log names, or an older one if the log has all entries after
-    that; in the second case also the name of the damaged one."""
+    """Returns the latest snapshot that the log references, and an empty string. If that snapshot is damaged and the
+    log has all entries after an older one, returns the older snapshot and the name of the damaged file."""
     newest = log.snapshot
     if newest is None:
         if not log.segments and snapshots.metas():
@@ -89,28 +88,27 @@ def _choose_snapshot(snapshots: Snapshots, log: LogContents, directory: Path) ->
 
 
 def read_directory(directory: Path, *, files: Files = REAL_FILES) -> Recovered:
-    """Read the log and choose the snapshot. Hold the lock, or share it, meanwhile.
+    """Reads the log and chooses the snapshot. The caller should hold the exclusive or the shared lock.
 
     Raises:
-        CorruptLog, CorruptSnapshot: damage that no power loss explains.
-        UnknownFormat: a newer version wrote it.
+        CorruptLog, CorruptSnapshot: there is damage that a power loss cannot explain.
+        UnknownFormat: a newer version wrote the data.
     """
     return recovered_from(read_log(files, directory), files, directory)
 
 
 @contextmanager
 def reading(directory: Path) -> Iterator[Recovered]:
-    """Share the directory's lock and read it. Raises as `shared` and `read_directory`."""
+    """Reads the directory under a shared lock. Raises like `shared` and `read_directory`."""
     with shared(directory / LOCK_NAME):
         yield read_directory(directory)
 
 
 @contextmanager
 def shared(path: Path) -> Iterator[None]:
-    """As far as possible, let nobody open the directory of this lock file meanwhile.
+    """Holds a shared lock on the lock file `path` if possible, so that no node can open its directory.
 
-    Raises:
-        DataDirectoryInUse: somebody has it open.
+    Raises DataDirectoryInUse if a node has the directory open.
     """
     lock: Lock | None = None
     try:

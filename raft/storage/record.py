@@ -1,39 +1,40 @@
-"""How one record looks on disk, in the log and in snapshot files. DESIGN.md tells the whole format.
+"""Encodes and decodes the records of log segments, snapshots and backups. DESIGN.md describes the whole format.
 
     offset  size  field
-    0       2     mark      "MR": never blank, so the first byte tells a record from zero-filled space
+    0       2     mark      "MR". The first byte distinguishes a record from zero-filled space.
     2       1     type      a RecordType
-    3       1     kind      of an entry (EntryKind), else 0
-    4       4     length    of the whole record, mark to checksum
+    3       1     kind      the EntryKind of an entry, otherwise 0
+    4       4     length    size of the whole record, including mark and checksum
     8       4     durable   all bytes of this file before this offset were durable when the record was written
-    12      n     body      by type, below
-    12+n    4     checksum  CRC-32 of all before it, begun from the file's seed plus the record's offset, so that a
-                            record of another file or another offset fails
+    12      n     body      depends on the type, see below
+    12+n    4     checksum  CRC-32 of the preceding fields. Its initial value is the file's seed plus the record's
+                            offset, so a record from another file or offset is invalid.
 
     type          body
-    SEGMENT       u64 sequence, u64 length of the segment before, u64 index and u64 term of the log's last entry
+    SEGMENT       u64 sequence, u64 length of the previous segment, u64 index and u64 term of the log's last entry
     HARD_STATE    u64 term, vote (UTF-8)
     ENTRY         u64 index, u64 term, u64 time_ms, data
-    SNAPSHOT      u64 index, u64 term, u64 time_ms, configuration: u16 voters, u16 learners, then each id as u8
-                  length and UTF-8; then, if any of the following is known, u16 addresses, u16 incarnations,
-                  then of each the id and the value, both as u8 length and UTF-8; then, if the life or the lease
-                  is known, the life as u8 length and UTF-8; then, if the group agreed on it, u32 lease_ms
-    RESET         like SNAPSHOT; every entry before it is void
+    SNAPSHOT      u64 index, u64 term, u64 time_ms, u16 voters, u16 learners, then each id as a string (u8 length
+                  and UTF-8). Three optional parts follow. Each is written if it or a later part is set:
+                  (1) u16 addresses, u16 incarnations, then each pair as two strings (id and value);
+                  (2) the group identity `life` as a string; (3) u32 lease_ms
+    RESET         like SNAPSHOT; discards all earlier entries
     SEAL          empty
-    CHUNK         u64 number from 0, bytes of the snapshot
-    END           u64 number of chunks, u64 bytes in them, u32 CRC-32 of all those bytes in a row
-    BACKUP        where a backup comes from (backup.py)
+    CHUNK         u64 chunk number (from 0), snapshot data
+    END           u64 number of chunks, u64 total size of their data, u32 CRC-32 of that data
+    BACKUP        the origin of a backup (backup.py)
 
-Integers are little-endian and unsigned. Every file starts with 16 bytes of header, and records follow it:
+Integers are little-endian and unsigned. Every file has a 16-byte header before its records:
 
     0       8     magic     "MUFAKWAL", "MUFAKSNP" or "MUFAKBAK"
-    8       4     version   of the format: 2 if its SNAPSHOT record has a life or a lease, else 1
-    12      4     seed      of the checksums in this file: in a log by chance, so that no data can forge a record;
-                            in a snapshot the CRC-32 of its SNAPSHOT body, so that equal snapshots are equal files
+    8       4     version   format version: 2 if the file's SNAPSHOT record has `life` or `lease_ms`, otherwise 1
+    12      4     seed      checksum seed. In a log it is random, so client data cannot forge a record. In a
+        snapshot
+                            it is the CRC-32 of the SNAPSHOT body, so equal snapshots give identical files.
 
-`durable` tells a torn tail from damage. A batch is written in one go and synced before the next begins. So a record
-whose `durable` is after a damaged place proves that the place was once intact: a power loss cannot have done that.
-Without such a proof the place belongs to the last batch, and nobody was told that it is safe.
+`durable` distinguishes a torn write from corruption. Each batch is synced before the next is written. If a record's
+`durable` is beyond a damaged offset, the data there was once intact, so a power loss is not the cause. Without such
+a record, the damaged offset is taken to be in the last batch, which was never acknowledged.
 """
 
 import struct
@@ -51,7 +52,7 @@ Parsed = TypeVar("Parsed")
 
 
 class RecordType(IntEnum):
-    """The numbers are on disk: never reuse one."""
+    """The numbers are stored on disk, so never reuse one."""
 
     SEGMENT = 1
     HARD_STATE = 2
@@ -65,10 +66,10 @@ class RecordType(IntEnum):
 
 
 class Record(NamedTuple):
-    """A record as it was read."""
+    """A record that was read from a file."""
 
     offset: int
-    #: Offset of the first byte after it.
+    #: Offset of the first byte after the record.
     end: int
     type: int
     kind: int
@@ -77,11 +78,11 @@ class Record(NamedTuple):
 
 
 class MalformedBody(ValueError):
-    """The checksum is right, but the body does not parse: no version of this code wrote it."""
+    """A record has a valid checksum but invalid content. No version of this code writes such a record."""
 
 
 def _parses(what: str) -> Callable[[Callable[[Given], Parsed]], Callable[[Given], Parsed]]:
-    """Of a function that parses a body: it raises `MalformedBody`, whatever is wrong with the bytes."""
+    """Decorator that converts the errors of a body parser to `MalformedBody`."""
 
     def decorate(parse: Callable[[Given], Parsed]) -> Callable[[Given], Parsed]:
         def parse_or_refuse(given: Given) -> Parsed:
@@ -107,7 +108,7 @@ FILE_HEADER_BYTES = _FILE_HEADER.size
 _HEADER = struct.Struct("<2sBBII")
 _CHECKSUM = struct.Struct("<I")
 _ENTRY = struct.Struct("<QQQ")
-#: Header and fixed part of an entry's body, packed together: one call less for each entry.
+#: The record header and the fixed part of an entry's body in one struct, which saves one call per entry.
 _ENTRY_RECORD = struct.Struct(_HEADER.format + _ENTRY.format[1:])
 _SEGMENT = struct.Struct("<QQQQ")
 _TERM = struct.Struct("<Q")
@@ -125,7 +126,7 @@ _ENTRY_OVERHEAD = _ENTRY_RECORD_BYTES + _CHECKSUM_BYTES
 _32_BITS = 0xFFFFFFFF
 #: A record's length and every offset in a file must fit in 32 bits.
 FILE_BYTES_MAX = _32_BITS
-#: Longest node id, address, incarnation or life in a configuration, bytes.
+#: Maximum size in bytes of a node id, address, incarnation or group identity in a configuration.
 TEXT_BYTES_MAX = 255
 
 _KINDS = {int(kind): kind for kind in EntryKind}
@@ -133,18 +134,16 @@ _ENTRY_TYPE = int(RecordType.ENTRY)
 
 
 def encode_file_header(magic: bytes, *, seed: int, meta: SnapshotMeta | None = None) -> bytes:
-    """The header of a file that holds `meta` in its first records. If an earlier version can read the file, the
-    header has that version."""
+    """Returns the header of a file whose first records contain `meta`, with the lowest possible format version."""
     later = meta is not None and meta.configuration.needs_later_version
     version = FORMAT_VERSION if later else 1
     return _FILE_HEADER.pack(magic, version, seed)
 
 
 def decode_file_header(raw: bytes, magic: bytes, path: str) -> int | None:
-    """The seed of the file, or None if this is no such file or its header is damaged.
+    """Returns the checksum seed, or None if the header is damaged or has another magic.
 
-    Raises:
-        UnknownFormat: a newer version wrote it.
+    Raises UnknownFormat if a newer version wrote the file.
     """
     if len(raw) < FILE_HEADER_BYTES:
         return None
@@ -158,7 +157,7 @@ def decode_file_header(raw: bytes, magic: bytes, path: str) -> int | None:
 
 
 def encode_record(type: RecordType, body: bytes, *, offset: int, durable: int, seed: int) -> bytes:
-    """One record of any type, for this offset in its file; entries have a faster way in `encode_entries`."""
+    """Encodes a record for the given file offset. `encode_entries` is faster for entries."""
     record = _HEADER.pack(MARK, type, 0, RECORD_BYTES_MIN + len(body), durable) + body
     return record + _CHECKSUM.pack(crc32(record, seed + offset & _32_BITS))
 
@@ -166,8 +165,7 @@ def encode_record(type: RecordType, body: bytes, *, offset: int, durable: int, s
 def encode_entries(
     entries: tuple[Entry, ...], *, offset: int, durable: int, seed: int, into: list[bytes]
 ) -> int:
-    """Append the records of `entries`, which begin at this offset, to the byte strings `into`; returns the offset
-    after them."""
+    """Encodes `entries` for the given file offset, appends the bytes to `into`, and returns the end offset."""
     pack, pack_checksum, append = _ENTRY_RECORD.pack, _CHECKSUM.pack, into.append
     for entry in entries:
         data = entry.data
@@ -181,8 +179,8 @@ def encode_entries(
 
 
 def read_record(raw: bytes, at: int, seed: int, *, base: int = 0) -> Record | None:
-    """The record at `raw[at]`, or None if there is no intact one. `raw` begins at offset `base` of the file; the
-    record's offsets are those in the file."""
+    """Returns the record at `raw[at]`, or None if it is not intact. `base` is the file offset of `raw[0]`. The
+    offsets in the result are file offsets."""
     if at + RECORD_BYTES_MIN > len(raw):
         return None
     mark, type, kind, length, durable = _HEADER.unpack_from(raw, at)
@@ -198,7 +196,7 @@ def read_record(raw: bytes, at: int, seed: int, *, base: int = 0) -> Record | No
 
 
 def record_length(raw: bytes, offset: int) -> int:
-    """The length that the record at `offset` says, mark to checksum; 0 if there is no header of a record."""
+    """Returns the length field of the record at `offset`, or 0 if there is no valid record header."""
     if offset + RECORD_BYTES_MIN > len(raw):
         return 0
     mark, _, _, length, _ = _HEADER.unpack_from(raw, offset)
@@ -206,19 +204,19 @@ def record_length(raw: bytes, offset: int) -> int:
 
 
 class EntryRun(NamedTuple):
-    """Entries whose records follow one another in a file."""
+    """Entries from consecutive records of a file."""
 
     entries: list[Entry]
     #: Offset of the first byte after the last record.
     end: int
-    #: What the last record says is durable.
+    #: The `durable` field of the last record.
     durable: int
 
 
 def read_entries(raw: bytes, offset: int, seed: int, *, durable: int, first_index: int) -> EntryRun:
-    """The intact entry records from `offset` on that continue the log from `first_index`. The result is that of
-    `read_record` and `decode_entry`, in a third of the time, because a log is nearly all entries. It ends at the
-    first record that is anything else, damaged or out of place; `read_record` then finds out what it is."""
+    """Reads consecutive entry records at `offset`, starting with index `first_index`. This fast path takes a third
+    of the time of `read_record` plus `decode_entry`. It stops at the first record that is damaged, out of order or
+    not an entry. The caller examines that record with `read_record`."""
     unpack, unpack_checksum, kinds, mark = _ENTRY_RECORD.unpack_from, _CHECKSUM.unpack_from, _KINDS, MARK
     entries: list[Entry] = []
     append, size, index = entries.append, len(raw), first_index
@@ -253,7 +251,7 @@ def decode_hard_state(body: bytes) -> HardState:
 
 
 def encode_meta(meta: SnapshotMeta) -> bytes:
-    """A snapshot's index, term and time, and the configuration there, for SNAPSHOT and RESET."""
+    """Encodes the body of a SNAPSHOT or RESET record."""
     configuration = meta.configuration
     voters, learners = configuration.voters, configuration.learners
     parts = [_META.pack(meta.index, meta.term, meta.time_ms, len(voters), len(learners))]
@@ -301,7 +299,7 @@ def decode_meta(body: bytes) -> SnapshotMeta:
 
 
 def _decode_texts(body: bytes, position: int, count: int) -> tuple[list[str], int]:
-    """`count` texts from `position` on, and the position after them."""
+    """Returns `count` length-prefixed strings from `position`, and the position after them."""
     texts: list[str] = []
     for _ in range(count):
         start = position + 1
@@ -313,12 +311,12 @@ def _decode_texts(body: bytes, position: int, count: int) -> tuple[list[str], in
 
 
 class SegmentStart(NamedTuple):
-    """What the first record of a segment says of the log before it."""
+    """The first record of a segment, which describes the log before that segment."""
 
     sequence: int
-    #: Bytes of the segment before; 0 for the first ever. It must still be that long and intact.
+    #: Size of the previous segment, or 0 for the first. Recovery checks that this many bytes are still intact.
     previous_bytes: int
-    #: The log's last entry when this segment began; 0 if there was none.
+    #: Index and term of the log's last entry when this segment was created, or 0.
     last_index: int
     last_term: int
 

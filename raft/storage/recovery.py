@@ -1,8 +1,8 @@
-"""Reading the log back: what it says, and whether a broken end may be cut or must be refused.
+"""Reads the write-ahead log at startup, and distinguishes a torn last write from corruption.
 
-Everything here only reads; `Wal.open` acts on what is found and `dump` prints it. The rule, from the checklist of
-what other systems lost: a power loss can only harm the last batch, and nobody was told that it is safe. Anything else
-that does not read back is damage: raise `CorruptLog` for it, never cut it.
+This module only reads. `Wal` truncates a torn write. A power loss can damage only the last batch, which was never
+acknowledged, so truncating that batch is safe. Any other unreadable data raises `CorruptLog` and must never be
+truncated: other systems have lost acknowledged data in that way.
 """
 
 import errno
@@ -36,10 +36,10 @@ from mufakat_server.raft.storage.record import (
 SEGMENT_SUFFIX = ".wal"
 _SEQUENCE_DIGITS = 16
 
-#: The smallest piece that a disk writes as a whole; a power loss keeps or loses at least this much at a time.
+#: The smallest unit that a disk writes atomically. A power loss keeps or loses whole sectors.
 SECTOR_BYTES = 512
-#: How often the search for intact records after damage may read the rest of a file. Bytes that imitate records could
-#: otherwise cost time without bound. Beyond this bound the answer is the safe one: refuse.
+#: The search for intact records after a damaged one may checksum at most this multiple of the file size. Data that
+#: imitates records could otherwise make it arbitrarily slow. At the limit, recovery safely raises `CorruptLog`.
 SEARCH_PASSES_MAX = 16
 
 
@@ -48,7 +48,7 @@ def segment_name(sequence: int) -> str:
 
 
 def segment_sequences(names: Iterable[str]) -> list[int]:
-    """The sequence numbers of the segments among these names, rising."""
+    """Returns the sorted sequence numbers of the segment files among `names`."""
     stems = [name.removesuffix(SEGMENT_SUFFIX) for name in names if name.endswith(SEGMENT_SUFFIX)]
     return sorted(int(stem) for stem in stems if len(stem) == _SEQUENCE_DIGITS and stem.isdigit())
 
@@ -59,19 +59,19 @@ class Segment:
 
     sequence: int
     path: Path
-    #: Bytes up to the end of its last record.
+    #: Offset of the end of the segment's last record.
     size: int
-    #: Highest index among its entries that no later record replaced; 0 for none. The segment may be dropped once a
+    #: Highest index of the segment's entries that were not replaced later, or 0. The segment may be deleted once a
     #: snapshot covers this index.
     index_max: Index = 0
 
 
 @dataclass(slots=True)
 class LogContents:
-    """What all records together say."""
+    """The state that results from replaying all records of the log."""
 
     hard_state: HardState = field(default_factory=HardState)
-    #: Meta of the newest snapshot that the log names; its file is the other half of the state.
+    #: Metadata of the latest snapshot that the log references. The snapshot's data is in a separate file.
     snapshot: SnapshotMeta | None = None
     #: Index before the first of `entries`.
     base_index: Index = 0
@@ -80,13 +80,13 @@ class LogContents:
     #: Contiguous, from `base_index + 1`; may begin before the snapshot's index.
     entries: list[Entry] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
-    #: Of the checksums in the last segment.
+    #: Checksum seed of the last segment.
     seed: int = 0
-    #: The last batch: where it starts in the last segment, and its bytes. We could read them, but after a failed
-    #: fsync that does not mean that they are on the disk.
+    #: Offset and bytes of the last batch in the last segment. After a failed fsync, these bytes can be readable
+    #: from the page cache although they are not on disk.
     tail_offset: int = 0
     tail: bytes = b""
-    #: Bytes after the last intact record that are not blank: a torn write.
+    #: Size of the torn write after the last intact record, without trailing zeroes.
     cut_bytes: int = 0
     #: Bytes of entry records since the newest snapshot.
     entry_bytes: int = 0
@@ -100,13 +100,13 @@ class LogContents:
         return self.entries[-1].term if self.entries else self.base_term
 
     def apply(self, record: Record) -> None:
-        """Take in one record that is no entry. Raises `MalformedBody` if it cannot follow what came before."""
+        """Replays a record that is not an entry. Raises `MalformedBody` if it conflicts with earlier records."""
         if record.type == RecordType.HARD_STATE:
             self.hard_state = decode_hard_state(record.body)
         elif record.type == RecordType.SNAPSHOT:
             meta = decode_meta(record.body)
             if meta.index > self.last_index:
-                raise MalformedBody(f"a snapshot at {meta.index} behind a log that ends at {self.last_index}")
+                raise MalformedBody(f"snapshot index {meta.index} is after the last log index {self.last_index}")
             if meta != self.snapshot:
                 self.entry_bytes = 0
             self.snapshot = meta
@@ -114,17 +114,17 @@ class LogContents:
             self.snapshot = decode_meta(record.body)
             self._forget(self.snapshot)
         elif record.type != RecordType.SEAL:
-            raise MalformedBody(f"a record of type {record.type} has no place here")
+            raise MalformedBody(f"unexpected record of type {record.type}")
 
     def extend(self, entries: list[Entry], size: int) -> None:
-        """Take in entries that continue the log, of `size` bytes of records."""
+        """Appends entries whose records take `size` bytes."""
         if entries:
             self.entries += entries
             self.segments[-1].index_max = entries[-1].index
             self.entry_bytes += size
 
     def start_segment(self, start: SegmentStart, path: Path) -> None:
-        """Begin a segment. Raises `MalformedBody` if it does not continue the one before."""
+        """Adds a segment. Raises `MalformedBody` if it does not continue the previous segment."""
         if not self.segments:
             self.base_index, self.base_term = start.last_index, start.last_term
         elif (start.last_index, start.last_term) != (self.last_index, self.last_term):
@@ -132,13 +132,13 @@ class LogContents:
         self.segments.append(Segment(start.sequence, path, 0))
 
     def replace_from(self, index: Index) -> None:
-        """The next record has another entry with this index: the old one and all after it are void (paper 5.3)."""
+        """Discards the entries from `index` on, because the next record overwrites that index (paper 5.3)."""
         if not 1 <= index <= self.last_index:
             raise MalformedBody(f"entry {index} follows entry {self.last_index}")
         if index <= self.base_index:
             self.base_index, self.base_term = index - 1, 0
         del self.entries[index - self.base_index - 1 :]
-        assert self.last_index == index - 1, "or it would be replaced again and again"
+        assert self.last_index == index - 1, "otherwise recovery would loop on this record"
         clamp_index_max(self.segments, index - 1)
 
     def _forget(self, snapshot: SnapshotMeta) -> None:
@@ -149,16 +149,16 @@ class LogContents:
 
 
 def clamp_index_max(segments: Iterable[Segment], index: Index) -> None:
-    """Entries after `index` were replaced: they are no reason to keep a segment."""
+    """Records that the entries after `index` were replaced, so that they no longer prevent deleting a segment."""
     for segment in segments:
         segment.index_max = min(segment.index_max, index)
 
 
 def read_log(files: Files, directory: Path) -> LogContents:
-    """Read every segment of a directory in order. With no segment at all, the contents are empty.
+    """Reads all segments of a directory in order. Returns empty contents if there are no segments.
 
     Raises:
-        CorruptLog: something is damaged or missing, and a power loss cannot be the reason.
+        CorruptLog: data is damaged or missing, and a power loss cannot explain that.
         UnknownFormat: a newer version wrote a segment.
     """
     contents = LogContents()
@@ -177,8 +177,8 @@ def read_log(files: Files, directory: Path) -> LogContents:
 
 @contextmanager
 def garbage_at_rest() -> Iterator[None]:
-    """Keep the garbage collector from running while many lasting objects are made, such as one for each entry of a
-    log. It would look through all of them again and again, which takes a third of the time."""
+    """Disables the garbage collector while many long-lived objects, such as log entries, are created. Its repeated
+    scans of these objects would take a third of the time."""
     enabled = gc.isenabled()
     gc.disable()
     try:
@@ -189,12 +189,7 @@ def garbage_at_rest() -> Iterator[None]:
 
 
 def read_whole(files: Files, path: Path) -> bytes:
-    """All bytes of a file.
-
-    Raises:
-        CorruptLog: the disk cannot read it.
-        OSError: it cannot be opened; the error names it.
-    """
+    """Returns the content of a file. Raises CorruptLog for EIO, and OSError with the file name for other errors."""
     try:
         file = files.open_readonly(path)
         try:
@@ -212,13 +207,13 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
     seed = decode_file_header(raw, LOG_MAGIC, str(path))
     first = read_record(raw, FILE_HEADER_BYTES, seed) if seed is not None else None
     if seed is None or first is None or first.type != RecordType.SEGMENT:
-        # A segment gets its name only after its start is durable: no power loss leaves this.
+        # A power loss cannot cause this: a segment gets its final name only after its first records are durable.
         raise CorruptLog(str(path), 0, "the start of the segment is unreadable")
     position, durable, at = first.end, 0, first
     try:
         start = decode_segment_start(first.body)
         if start.sequence != sequence:
-            raise MalformedBody(f"says that it is segment {start.sequence}")
+            raise MalformedBody(f"the file contains segment {start.sequence}")
         _check_whole(contents, start)
         contents.start_segment(start, path)
         while True:
@@ -232,7 +227,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
             if not durable <= at.durable <= at.offset:
                 raise MalformedBody(f"durable offset {at.durable} after {durable}")
             if at.type == RecordType.ENTRY:
-                # It does not continue the log, or it would be in the run. Then it begins the next one.
+                # `read_entries` stopped here, so this entry is out of sequence. It must replace earlier entries.
                 contents.replace_from(decode_entry(at).index)
                 continue
             contents.apply(at)
@@ -249,7 +244,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
 
 
 def _check_whole(contents: LogContents, start: SegmentStart) -> None:
-    """The segment before must read back up to the end that this one names: only the last segment may be torn."""
+    """Checks that the previous segment is intact up to the size in `start`. Only the last segment may be torn."""
     if contents.segments and contents.segments[-1].size != start.previous_bytes:
         previous = contents.segments[-1]
         raise CorruptLog(
@@ -260,7 +255,7 @@ def _check_whole(contents: LogContents, start: SegmentStart) -> None:
 
 
 def _check_covered(contents: LogContents, directory: Path) -> None:
-    """The entries must begin right after the snapshot, or earlier."""
+    """Checks that there is no gap between the snapshot and the first entry."""
     covered = contents.snapshot.index if contents.snapshot is not None else 0
     if contents.base_index > covered:
         first = contents.segments[0].path if contents.segments else directory
@@ -270,16 +265,17 @@ def _check_covered(contents: LogContents, directory: Path) -> None:
 
 
 def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
-    """Decide about the first place of the last segment that does not read back. If this returns, a power loss
-    explains it: the batch there was never durable as a whole, and may be cut.
+    """Checks that a power loss can explain the unreadable data at offset `damaged` of the last segment. If this
+    function returns, that batch was never completely durable and may be truncated.
 
-    The intact records after it may prove the contrary in two ways. A record that says that this place was durable is
-    a proof. A record of the same batch means that a disk kept the later part but not this one. Then a sector must be
-    missing as a whole, because a disk does not lose single bits of a sector that it wrote; if none is missing, that
-    is a proof.
+    A later intact record can prove corruption in two ways:
+
+    - Its `durable` field shows that the damaged offset was already durable.
+    - It is in the same batch, and no sector in between is blank. A power loss drops whole sectors, never single
+      bits.
 
     Raises:
-        CorruptLog: the place was once intact.
+        CorruptLog: the data at `damaged` was once intact.
     """
     damage = "a record is damaged, and intact ones follow"
     position, budget = damaged, len(raw) * SEARCH_PASSES_MAX
@@ -290,7 +286,7 @@ def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
             claimed = record_length(raw, found)
             budget -= claimed if found + claimed <= len(raw) else 0
             if budget < 0:
-                raise CorruptLog(path, damaged, "what follows the last intact record cannot be told apart")
+                raise CorruptLog(path, damaged, "cannot determine if this is a torn write or corruption")
             position = found + 1
             continue
         if record.durable > damaged:
@@ -302,8 +298,9 @@ def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
 
 
 def _lost_sector(raw: bytes, start: int, end: int) -> bool:
-    """Whether some sector between `start`, where a record should begin, and `end` is blank; of the first sector, only
-    the part from `start` on counts. Such a sector was never written, or was last written before that record."""
+    """Returns True if a sector between `start` and `end` is blank, which means that its write was lost. In the
+    first sector only the bytes from `start` on are checked, because the earlier bytes can be from a previous write.
+    """
     return any(
         not raw[max(sector, start) : sector + SECTOR_BYTES].strip(b"\0")
         for sector in range(start - start % SECTOR_BYTES, end, SECTOR_BYTES)

@@ -1,7 +1,7 @@
-"""The end of the log: the one segment file that is being written.
+"""Appends bytes to the last segment file of the write-ahead log.
 
-It knows its end, how much of it is durable, and how much space is reserved; it does not know what records mean. The
-space after its end always reads as zeroes: recovery finds the end of the log by that.
+The writer tracks the end of the data, the durable offset and the preallocated space. It does not interpret records.
+The space after the end always reads as zeroes, which is how recovery finds the end of the log.
 """
 
 from pathlib import Path
@@ -10,24 +10,24 @@ from mufakat_server.raft.storage.errors import DiskFull
 from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS, ZEROED_BYTES_MAX, File, Files
 from mufakat_server.raft.storage.record import FILE_BYTES_MAX, RecordType, encode_record
 
-#: Space is reserved in pieces of this size ahead of the end: a sync inside it writes no metadata.
+#: Space is preallocated in steps of this size, so that most syncs write no metadata.
 PREALLOCATE_BYTES = ZEROED_BYTES_MAX
-#: The end of the name of a file that is not complete; recovery removes it.
+#: Suffix of incomplete files. Recovery deletes them.
 TEMPORARY_SUFFIX = ".tmp"
 
 
 class SegmentWriter:
-    """One open segment file. Do not use it any more after any `OSError` of its methods."""
+    """An open segment file. Do not use the writer after any of its methods has raised `OSError`."""
 
     def __init__(self, file: File, *, seed: int, end: int, ahead_bytes: int) -> None:
-        """Everything up to `end` must be durable, and all after it zeroes."""
+        """The file must be durable up to `end` and contain only zeroes after it."""
         self._file = file
         self._ahead_bytes = min(PREALLOCATE_BYTES, ahead_bytes)
-        #: Size of the file; from `end` on it reads as zeroes.
+        #: Size of the file, including the preallocated space.
         self._allocated = max(end, file.size())
-        #: Of the checksums in this file.
+        #: Checksum seed of this file.
         self.seed = seed
-        #: Where the next record goes.
+        #: Offset of the next record.
         self.end = end
         #: Everything before this offset is durable.
         self.durable = end
@@ -36,10 +36,9 @@ class SegmentWriter:
     def create(
         cls, files: Files, path: Path, start: bytes, *, seed: int, ahead_bytes: int
     ) -> "SegmentWriter":
-        """A segment under its name, with `start` durable in it; or nothing, if the power fails first.
+        """Atomically creates a segment that durably contains `start`. After a power loss it is complete or absent.
 
-        Raises:
-            DiskFull: no room; nothing is left behind.
+        Raises DiskFull if there is no space. No file is left behind in that case.
         """
         temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
         file = None
@@ -60,16 +59,12 @@ class SegmentWriter:
         return cls(file, seed=seed, end=len(start), ahead_bytes=ahead_bytes)
 
     def record(self, type: RecordType, body: bytes, offset: int | None = None) -> bytes:
-        """A record as it must be at this offset; without `offset`, at the end."""
+        """Encodes a record for `offset`, which defaults to the end of the segment."""
         at = self.end if offset is None else offset
         return encode_record(type, body, offset=at, durable=self.durable, seed=self.seed)
 
     def append(self, data: bytes) -> None:
-        """Write at the end, not yet durable.
-
-        Raises:
-            DiskFull: nothing of it was written.
-        """
+        """Appends `data` without syncing. After DiskFull, no part of `data` is in the file."""
         end = self.end + len(data)
         assert end <= FILE_BYTES_MAX, f"a batch of {len(data)} bytes"
         if end > self._allocated:
@@ -79,24 +74,24 @@ class SegmentWriter:
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 raise
-            # Part of it may have been written. If that stayed, a shorter batch written over it would leave intact
-            # records after its own end.
+            # Remove a partial write. Otherwise a shorter batch could overwrite its start and leave intact records
+            # after the end of the log.
             self._file.truncate(self.end)
             self._allocated = self.end
             raise DiskFull(str(error)) from error
         self.end = end
 
     def sync(self) -> None:
-        """Make everything up to the end durable.
+        """Makes all appended data durable.
 
-        Raises:
-            OSError: what the disk holds is unknown from now on; a second try may "succeed" over lost pages.
+        After an OSError the content of the disk is unknown. Do not retry: a retry can succeed although pages are
+        lost.
         """
         self._file.sync()
         self.durable = self.end
 
     def trim(self) -> None:
-        """Give back the space that was reserved and not used, and make what is there durable."""
+        """Frees the unused preallocated space and syncs the file."""
         self._file.truncate(self.end)
         self._allocated = self.end
         self.sync()
@@ -105,7 +100,7 @@ class SegmentWriter:
         self._file.close()
 
     def _reserve(self, end: int) -> None:
-        """Reserve space up to `end`, and some more if there is room."""
+        """Preallocates space up to `end`, and beyond it if the disk has enough space."""
         ahead = self._ahead_bytes
         for size in (end - end % ahead + ahead, end):
             try:

@@ -1,14 +1,15 @@
-"""Directories beside those of the groups in a node's data directory, and how a directory gets its name there.
+"""Names and renames the side directories that repair, recovery and restore create in a node's data directory.
 
-    lock                              the group's data, which its node opens
-    lock.damaged-20260131T120000      put aside by a repair: the node refused to use it
-    lock.recovered-20260131T120000    put aside by a recovery, which began another life of the group with its data
-    lock.restoring                    written by a restore that is under way or was interrupted
-    lock.recovering-20260131T120000   the same of a recovery. If lock is missing and lock.recovered- of the same time
-                                      is there, this directory must still get the name lock
+    lock                              the live data of the group `lock`
+    lock.damaged-20260131T120000      damaged data that `mufakat repair` set aside
+    lock.recovered-20260131T120000    the old data, set aside by `mufakat recover` after it made a new group from it
+    lock.restoring                    output of a restore that is running or was interrupted
+    lock.recovering-20260131T120000   output of a recovery that is running or was interrupted. It must still be
+                                      renamed to `lock` if that is missing and the matching `lock.recovered-*`
+                                          exists.
 
-The rule of the file: the name of a group has no dot, so a directory whose name has one belongs to no group. A node
-never opens it, and only its writer deletes it.
+Group names contain no dot, so a directory with a dot in its name is a side directory. A node never opens a side
+directory, and only the command that wrote it may delete it.
 """
 
 import os
@@ -21,28 +22,26 @@ from mufakat_server.common.clock import wall_us
 from mufakat_server.raft.storage.errors import RecoveryUnfinished
 from mufakat_server.raft.storage.files import REAL_FILES, Files
 
-#: Between the name of a directory that was put aside and the time at which that was done.
+#: Suffixes of directories that were set aside. A timestamp follows the suffix.
 DAMAGED_SUFFIX, RECOVERED_SUFFIX = ".damaged-", ".recovered-"
-#: Between the name of a directory that a recovery writes and the time at which it puts the old one aside.
+#: Suffix of the directory that a recovery writes. It has the same timestamp as the directory that is set aside.
 RECOVERING_SUFFIX = ".recovering-"
-#: The end of the name of a directory that a restore writes.
+#: Suffix of the directory that a restore writes.
 RESTORING_SUFFIX = ".restoring"
 
 
 def is_beside(directory: Path) -> bool:
-    """Whether a directory in a node's data directory belongs to no group."""
+    """Returns True if `directory` is a side directory and not the live data of a group."""
     return "." in directory.name
 
 
 def real(directory: Path) -> Path:
-    """Where a directory really is: it may be a link to another disk. Rename and replace what the link leads to; the
-    link stays."""
+    """Resolves a symlink, which may point to another disk. Callers rename or replace the target and keep the link."""
     return directory.resolve() if directory.is_symlink() else directory
 
 
 def unfinished_recovery(directory: Path, *, files: Files = REAL_FILES) -> Path | None:
-    """The directory that a recovery has written and that only lacks its name, because the old directory is put aside;
-    None if there is none."""
+    """Returns the new directory of a recovery that was interrupted between its two renames, or None."""
     directory = real(directory)
     try:
         names = set(files.names(directory.parent))
@@ -57,11 +56,7 @@ def unfinished_recovery(directory: Path, *, files: Files = REAL_FILES) -> Path |
 
 
 def check_recovered(directory: Path, *, files: Files) -> None:
-    """Check that no recovery of a directory was interrupted between its two renames.
-
-    Raises:
-        RecoveryUnfinished: one was.
-    """
+    """Raises RecoveryUnfinished if a recovery of `directory` was interrupted between its two renames."""
     if unfinished_recovery(directory, files=files) is not None:
         again = f"`mufakat recover {shlex.quote(str(directory))}`"
         raise RecoveryUnfinished(f"the recovery of {directory} was interrupted; {again} finishes it")
@@ -70,8 +65,7 @@ def check_recovered(directory: Path, *, files: Files) -> None:
 def new_stamp(
     directory: Path, *suffixes: str, files: Files = REAL_FILES, wall_us: Callable[[], int] = wall_us
 ) -> str:
-    """The present time, with a number if needed, so that the directory's name with one of these suffixes is still
-    free."""
+    """Returns a timestamp that gives an unused directory name with each of `suffixes`. Adds a counter if needed."""
     taken, number = set(files.names(directory.parent)), 0
     now = stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(wall_us() // 1_000_000))
     while any(directory.name + suffix + stamp in taken for suffix in suffixes):
@@ -88,10 +82,9 @@ def put_aside(
     files: Files = REAL_FILES,
     wall_us: Callable[[], int] = wall_us,
 ) -> Path:
-    """Rename a group's directory durably, so that nothing reads it again; returns its new name.
+    """Durably renames a group's directory to a side directory, and returns the new path.
 
-    Raises:
-        OSError: it is where it was, or its new name may not be durable.
+    After an OSError, the directory either has its old name, or has a new name that may not be durable.
     """
     stamp = stamp or new_stamp(directory, suffix, files=files, wall_us=wall_us)
     aside = directory.with_name(directory.name + suffix + stamp)
@@ -100,19 +93,18 @@ def put_aside(
 
 
 def publish(draft: Path, directory: Path, *, files: Files = REAL_FILES) -> None:
-    """Give a directory that was written as a draft its final name, durably and in one step.
+    """Gives a temporary directory its final name, atomically and durably.
 
-    Raises:
-        OSError: it is a draft still, or its name may not be durable.
+    After an OSError, the directory either has its old name, or has a new name that may not be durable.
     """
     files.rename(draft, directory)
     files.sync_directory(directory.parent)
 
 
 def give_to_owner_of(model: Path, draft: Path) -> None:
-    """Give a directory and all in it to the user and group that own `model`: an administrator may have written it for
-    a node that runs as another user. There is nothing to do if they are ours, or `model` belongs to root, who may use
-    everything: a volume of Kubernetes does, and its group has the node's user."""
+    """Changes the owner and group of a directory and its files to those of `model`. An administrator may have
+    written the files for a node that runs as another user. Does nothing if root owns `model`: root can access all
+    files, and a Kubernetes volume is owned by root and gives the node access through its group."""
     owner = model.stat()
     if owner.st_uid == 0:
         return

@@ -1,7 +1,7 @@
-"""One snapshot file: writing it in chunks, reading it back with every check.
+"""Writes a snapshot file in chunks, and reads it back with full verification.
 
-A file is the header, a SNAPSHOT record with the meta, numbered CHUNK records, and END. `record.py` draws the records.
-`snapshots.py` knows which files there are and which of them counts.
+A file consists of the header, a SNAPSHOT record with the metadata, numbered CHUNK records and an END record.
+`record.py` defines the records, and `snapshots.py` manages the snapshot files of a directory.
 """
 
 from collections.abc import Iterable, Iterator
@@ -34,40 +34,41 @@ from mufakat_server.raft.storage.record import (
     record_length,
 )
 
-#: Records are gathered into writes of about this size, and read in pieces of it.
+#: Approximate size of each write and read.
 BLOCK_BYTES = 256 * 1024
-#: A snapshot that is being written is synced after this many bytes, so that its last sync does not delay the log's.
+#: Sync a snapshot each time this many bytes are written, so that one large final sync does not delay the log's
+#: syncs.
 SYNC_BYTES = 8 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInfo:
-    """What a snapshot file holds, after all of it was checked."""
+    """Metadata of a snapshot file that was fully verified."""
 
     path: Path
     meta: SnapshotMeta
     end: SnapshotEnd
-    #: Size of the file, bytes.
+    #: Size of the file in bytes.
     size: int
 
     @property
     def id(self) -> str:
-        """Names exactly these bytes: index and term in the log, size of the file and checksum of the content."""
+        """Identifies the file's content as `index-term-size-checksum`, in hexadecimal."""
         return f"{self.meta.index:x}-{self.meta.term:x}-{self.size:x}-{self.end.checksum:08x}"
 
 
 class SnapshotReader:
-    """An open snapshot file, for sending it. It stays readable after the file was removed."""
+    """An open snapshot file for sending to a follower. It stays readable after the file is deleted."""
 
     def __init__(self, file: File, info: SnapshotInfo) -> None:
         self._file = file
         self.id = info.id
         self.meta = info.meta
-        #: Bytes of the file.
+        #: Size of the file in bytes.
         self.size = info.size
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes from `offset`; empty at the end."""
+        """Returns up to `size` bytes from `offset`, or no bytes at the end of the file."""
         return self._file.read(offset, size)
 
     def close(self) -> None:
@@ -75,12 +76,12 @@ class SnapshotReader:
 
 
 class SnapshotEncoder:
-    """Makes the bytes of a snapshot file piece by piece: `begin`, each `chunk`, `end`, in this order."""
+    """Encodes a snapshot file incrementally. Call `begin`, then `chunk` for each chunk, then `end`."""
 
     def __init__(self, meta: SnapshotMeta) -> None:
         self.meta = meta
         self._seed = crc32(encode_meta(meta))
-        #: Of the next record in the file.
+        #: File offset of the next record.
         self._offset = FILE_HEADER_BYTES
         self._chunks = self._size = self._checksum = 0
 
@@ -98,7 +99,7 @@ class SnapshotEncoder:
         return self._record(RecordType.END, encode_end(SnapshotEnd(self._chunks, self._size, self._checksum)))
 
     def pieces(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """The whole file."""
+        """Yields the bytes of the whole file."""
         yield self.begin()
         yield from map(self.chunk, chunks)
         yield self.end()
@@ -110,7 +111,7 @@ class SnapshotEncoder:
 
 
 def write_snapshot(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
-    """Write everything that a snapshot file holds; the caller syncs the end of it."""
+    """Writes a complete snapshot file. The caller must do the final sync."""
     block: list[bytes] = []
     start = end = synced = 0
     for piece in SnapshotEncoder(meta).pieces(chunks):
@@ -126,11 +127,11 @@ def write_snapshot(file: File, meta: SnapshotMeta, chunks: Iterable[bytes]) -> N
 
 
 def read_snapshot(file: ReadableFile, path: Path) -> Iterator[SnapshotMeta | bytes | SnapshotEnd]:
-    """Read and check a snapshot file in order: its meta first, then each chunk, then its end.
+    """Verifies a snapshot file while it yields the metadata, then each chunk, then the END record.
 
     Raises:
-        CorruptSnapshot: something does not read back as it was written.
-        UnknownFormat: a newer version wrote it.
+        CorruptSnapshot: the file is damaged.
+        UnknownFormat: a newer version wrote the file.
     """
     seed = decode_file_header(file.read(0, FILE_HEADER_BYTES), SNAPSHOT_MAGIC, str(path))
     if seed is None:
@@ -147,13 +148,13 @@ def read_snapshot(file: ReadableFile, path: Path) -> Iterator[SnapshotMeta | byt
             elif record.type == RecordType.END:
                 end = decode_end(record.body)
                 if end != (number, size, checksum) or record.end != file.size():
-                    raise MalformedBody("the end does not fit what comes before or after it")
+                    raise MalformedBody("the END record does not match the chunks or the file size")
                 yield end
                 return
             else:
                 found, data = decode_chunk(_expect(record, RecordType.CHUNK))
                 if found != number:
-                    raise MalformedBody(f"chunk {found} where {number} should be")
+                    raise MalformedBody(f"expected chunk {number}, found chunk {found}")
                 number, size, checksum = number + 1, size + len(data), crc32(data, checksum)
                 yield data
     except MalformedBody as error:
@@ -161,12 +162,12 @@ def read_snapshot(file: ReadableFile, path: Path) -> Iterator[SnapshotMeta | byt
 
 
 def read_chunks(file: ReadableFile, path: Path) -> Iterator[bytes]:
-    """Only the chunks. Raises as `read_snapshot`."""
+    """Returns only the chunks of a snapshot file. Raises like `read_snapshot`."""
     return (part for part in read_snapshot(file, path) if isinstance(part, bytes))
 
 
 def check_snapshot(file: ReadableFile, path: Path) -> tuple[SnapshotMeta, SnapshotEnd]:
-    """Check a whole snapshot file. Raises as `read_snapshot`."""
+    """Verifies a whole snapshot file. Raises like `read_snapshot`."""
     meta = end = None
     for part in read_snapshot(file, path):
         if isinstance(part, SnapshotMeta):
@@ -178,13 +179,13 @@ def check_snapshot(file: ReadableFile, path: Path) -> tuple[SnapshotMeta, Snapsh
 
 
 def inspect(files: Files, path: Path) -> SnapshotInfo:
-    """Check a whole snapshot file and say what it holds. Raises as `read_snapshot`."""
+    """Verifies a whole snapshot file and returns its metadata. Raises like `read_snapshot`."""
     with closing(files.open_readonly(path)) as file:
         return SnapshotInfo(path, *check_snapshot(file, path), file.size())
 
 
 def intact_bytes(file: File, path: Path) -> int:
-    """Length of the prefix of a snapshot file whose records are intact; 0 if even the header is not."""
+    """Returns the offset after the last intact record at the start of a snapshot file, or 0 if there is none."""
     seed = decode_file_header(file.read(0, FILE_HEADER_BYTES), SNAPSHOT_MAGIC, str(path))
     position = 0
     if seed is not None:
@@ -195,15 +196,15 @@ def intact_bytes(file: File, path: Path) -> int:
 
 
 def _expect(record: Record, type: RecordType) -> bytes:
-    """The body of a record that must be of this type."""
+    """Returns the body of `record`. Raises MalformedBody if the record has another type."""
     if record.type != type:
-        raise MalformedBody(f"a record of type {record.type} where a {type.name} should be")
+        raise MalformedBody(f"expected a {type.name} record, found type {record.type}")
     return record.body
 
 
 def _read_records(file: ReadableFile, path: Path, seed: int) -> Iterator[Record]:
-    """The records of a file, read in blocks. It ends only by an error: the caller decides what may come after the END
-    record."""
+    """Yields the records of a file. Also raises CorruptSnapshot at the end of the file, so the caller must stop at
+    the END record."""
     position, start, block = FILE_HEADER_BYTES, 0, b""
     size = file.size()
     while True:

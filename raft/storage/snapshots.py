@@ -1,11 +1,11 @@
-"""The snapshot files: each is complete or absent, the last two are kept, and a leader's is gathered beside them.
+"""Saves, receives and deletes the snapshot files of one data directory. The latest two are kept.
 
-A file is written under a temporary name, synced and renamed, and then the directory is synced. So a file whose name
-ends in `.snapshot` is whole, unless the disk damaged it later. A snapshot counts only once the log names it; files
-that no log names are removed when the directory is opened.
+A file is written under a temporary name, synced and renamed, and then the directory is synced. So a `.snapshot`
+file is always complete, unless the disk damaged it later. A snapshot takes effect only when a log record references
+it. Snapshots that are newer than the referenced one are deleted when the directory is opened.
 
-A leader sends a snapshot as the bytes of its file. What has arrived stays on disk under the snapshot's id. So a
-broken transfer continues where it stopped, also after a restart, and chunks of two snapshots never mix.
+A leader sends a snapshot as the raw bytes of its file. The follower stores them in a `.part` file named after the
+snapshot's id. So an interrupted transfer can resume, even after a restart, and chunks of two snapshots never mix.
 """
 
 import errno
@@ -30,12 +30,12 @@ from mufakat_server.raft.storage.snapshot_file import (
 )
 
 SNAPSHOT_SUFFIX = ".snapshot"
-#: A leader's snapshot under way.
+#: Suffix of a partially received snapshot.
 PART_SUFFIX = ".part"
-#: A damaged snapshot that an older one replaced; kept for people to look at, never read.
+#: Suffix of a damaged snapshot that an older one replaced. The file is kept only for inspection.
 DAMAGED_SUFFIX = ".damaged"
 
-#: How many snapshots stay on disk: the newest, and one that can replace it.
+#: The latest snapshot is kept, plus one older snapshot as a fallback.
 SNAPSHOTS_KEPT = 2
 
 _NAME = re.compile(r"(\d{20})-(\d{20})\.snapshot")
@@ -47,13 +47,13 @@ def snapshot_name(meta: SnapshotMeta) -> str:
 
 
 def _size_of(snapshot_id: str) -> int:
-    """Bytes of the file that an id names."""
+    """Returns the file size that is encoded in a snapshot id."""
     return int(snapshot_id.split("-")[2], 16)
 
 
 @dataclass(slots=True)
 class _Part:
-    """What has arrived of a leader's snapshot."""
+    """A partially received snapshot."""
 
     id: str
     path: Path
@@ -62,17 +62,17 @@ class _Part:
 
 
 class Snapshots:
-    """The snapshot files of one data directory. Only one thread at a time may save and receive; `prune` and
-    `open_reader` may run beside it."""
+    """The snapshot files of one data directory. Only one thread at a time may save or receive. `prune` and
+    `open_reader` may run concurrently with that thread."""
 
     def __init__(self, files: Files, directory: Path) -> None:
         self._files = files
         self._directory = directory
-        #: Of the transfer under way.
+        #: The transfer in progress, if any.
         self._part: _Part | None = None
 
     def metas(self) -> list[tuple[Index, Term]]:
-        """Index and term of every complete snapshot, rising."""
+        """Returns the index and term of every complete snapshot, in ascending order."""
         matches = map(_NAME.fullmatch, self._files.names(self._directory))
         return sorted((int(match[1]), int(match[2])) for match in matches if match)
 
@@ -80,11 +80,11 @@ class Snapshots:
         return self._directory / snapshot_name(meta)
 
     def save(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
-        """Write a snapshot. When this returns, the snapshot is durable, but it counts only once the log names it.
+        """Writes a snapshot durably. It takes effect only when a log record references it.
 
         Raises:
-            DiskFull: nothing is left behind.
-            OSError: the disk must not be trusted any more.
+            DiskFull: there is no space. No file is left behind.
+            OSError: the disk has failed and must not be used any more.
         """
         path = self.path(meta)
         temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
@@ -107,37 +107,34 @@ class Snapshots:
         self._publish(temporary, path)
 
     def load(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """The chunks of a snapshot. Raises as `read_chunks`, possibly after some chunks."""
+        """Yields the chunks of a snapshot. Raises like `read_chunks`, possibly after some chunks."""
         path = self.path(meta)
         with closing(self._files.open_readonly(path)) as file:
             yield from read_chunks(file, path)
 
     def size(self, meta: SnapshotMeta) -> int:
-        """Bytes of a snapshot's file."""
+        """Returns the size of a snapshot's file in bytes."""
         with closing(self._files.open_readonly(self.path(meta))) as file:
             return file.size()
 
     def inspect(self, meta: SnapshotMeta) -> SnapshotInfo:
-        """See `inspect`, for the snapshot at this place."""
+        """Verifies the snapshot with the index and term of `meta`, and returns its metadata."""
         return inspect(self._files, self.path(meta))
 
     def open_reader(self, meta: SnapshotMeta) -> SnapshotReader:
-        """Check a snapshot and open it for sending: damage is found here and not at the follower.
-
-        Raises:
-            CorruptSnapshot: it is damaged.
+        """Verifies a snapshot and opens it for sending. Raises CorruptSnapshot, so that damaged data is never sent.
         """
         info = self.inspect(meta)
         return SnapshotReader(self._files.open_readonly(info.path), info)
 
     def prune(self, newest: SnapshotMeta) -> None:
-        """Keep the snapshot that the log names and the one before it; remove older ones."""
+        """Deletes old snapshots. Keeps `newest`, which the log references, and the snapshot before it."""
         named = [meta for meta in self.metas() if meta <= (newest.index, newest.term)]
         for index, term in named[:-SNAPSHOTS_KEPT]:
             self._files.remove(self.path(SnapshotMeta(index, term)))
 
     def remove_unnamed(self, newest: SnapshotMeta | None) -> None:
-        """Remove what a crash left behind: temporary files, and snapshots that the log does not name."""
+        """Deletes the leftovers of a crash: temporary files, and snapshots newer than the one in the log."""
         limit = (newest.index, newest.term) if newest is not None else (0, 0)
         for name in self._files.names(self._directory):
             match = _NAME.fullmatch(name)
@@ -146,22 +143,22 @@ class Snapshots:
                 self._files.remove(self._directory / name)
 
     def set_aside(self, meta: SnapshotMeta) -> None:
-        """Rename a damaged snapshot so that nothing reads it again."""
+        """Renames a damaged snapshot so that it is never loaded again."""
         path = self.path(meta)
         with suppress(FileNotFoundError):
             self._files.rename(path, path.with_name(path.name + DAMAGED_SUFFIX))
         self._files.sync_directory(self._directory)
 
-    # -- a leader's snapshot -------------------------------------------------------------------------------------
+    # Receiving a snapshot from the leader
 
     def received_bytes(self, snapshot_id: str) -> int:
-        """Where a transfer of this snapshot would continue: 0 if nothing of it is here."""
+        """Returns the offset at which a transfer of this snapshot resumes, or 0 if no part of it is stored."""
         if self._part is not None and self._part.id == snapshot_id:
             return self._part.size
         path = self._part_path(snapshot_id)
         if path.name not in self._files.names(self._directory):
             return 0
-        # Continue a transfer from before a restart, with the part of it that reads back.
+        # Resume a transfer from before a restart. Keep only the intact records.
         self.close()
         file = self._files.open(path)
         self._part = _Part(snapshot_id, path, file, intact_bytes(file, path))
@@ -169,22 +166,22 @@ class Snapshots:
         return self._part.size
 
     def receive(self, snapshot_id: str, offset: int, data: bytes, checksum: int) -> int:
-        """Take the next bytes of a leader's snapshot file; returns the offset at which to continue.
+        """Stores the next bytes of a leader's snapshot file, and returns the offset of the next chunk.
 
-        A chunk at offset 0 begins the transfer, and ends another one. `checksum` is the CRC-32 of `data`.
+        A chunk at offset 0 starts the transfer and aborts any other transfer. `checksum` is the CRC-32 of `data`.
 
         Raises:
-            RejectedChunk: it does not continue what is here, or was damaged on the way.
-            DiskFull: it was not taken; it may be sent again.
-            OSError: the disk must not be trusted any more.
+            RejectedChunk: the chunk has the wrong offset or was damaged in transit.
+            DiskFull: the chunk was not stored and may be sent again.
+            OSError: the disk has failed and must not be used any more.
         """
-        expected = self.received_bytes(snapshot_id)  # checks the id, too
+        expected = self.received_bytes(snapshot_id)  # also validates the id
         if crc32(data) != checksum:
-            raise RejectedChunk("damaged on the way", expected_offset=expected)
+            raise RejectedChunk("the chunk has a wrong checksum", expected_offset=expected)
         if offset != expected:
-            raise RejectedChunk(f"offset {offset} where {expected} comes next", expected_offset=expected)
+            raise RejectedChunk(f"expected offset {expected}, got {offset}", expected_offset=expected)
         if offset + len(data) > _size_of(snapshot_id):
-            raise RejectedChunk("longer than its id says", expected_offset=offset)
+            raise RejectedChunk("the data exceeds the size in the snapshot id", expected_offset=offset)
         try:
             if offset == 0:
                 self._begin(snapshot_id)
@@ -198,19 +195,20 @@ class Snapshots:
         return self._part.size
 
     def finish(self, snapshot_id: str) -> SnapshotMeta:
-        """Check the whole transfer and make it a snapshot, durably. It counts once the log is reset to it.
+        """Verifies the received file and durably makes it a snapshot. It takes effect with a RESET record in the
+        log.
 
         Raises:
-            RejectedChunk: what has arrived is not that snapshot; it was dropped.
-            DiskFull: the filesystem finds only now that there is no room; what has arrived was dropped.
-            OSError: the disk must not be trusted any more.
+            RejectedChunk: the data is incomplete, or it is not that snapshot and was deleted.
+            DiskFull: the filesystem reported only now that it has no space. The data was deleted.
+            OSError: the disk has failed and must not be used any more.
         """
         part = self._part
         if part is None or part.id != snapshot_id:
             expected = self.received_bytes(snapshot_id)
-            raise RejectedChunk("no such transfer is under way", expected_offset=expected)
+            raise RejectedChunk("no such transfer is in progress", expected_offset=expected)
         if part.size < _size_of(snapshot_id):
-            raise RejectedChunk("not all of it has come", expected_offset=part.size)
+            raise RejectedChunk("the snapshot is incomplete", expected_offset=part.size)
         try:
             part.file.sync()
         except OSError as error:
@@ -221,7 +219,7 @@ class Snapshots:
         try:
             info = inspect(self._files, part.path)
             if info.id != snapshot_id:
-                raise CorruptSnapshot(str(part.path), 0, f"it is {info.id}, not {snapshot_id}")
+                raise CorruptSnapshot(str(part.path), 0, f"the snapshot id is {info.id}, not {snapshot_id}")
         except CorruptSnapshot as error:
             self._drop_part()
             raise RejectedChunk(str(error), expected_offset=0) from None
@@ -240,18 +238,18 @@ class Snapshots:
 
     def _part_path(self, snapshot_id: str) -> Path:
         if not _ID.fullmatch(snapshot_id):
-            raise RejectedChunk("not the id of a snapshot", expected_offset=0)
+            raise RejectedChunk("invalid snapshot id", expected_offset=0)
         return self._directory / (snapshot_id + PART_SUFFIX)
 
     def _begin(self, snapshot_id: str) -> None:
         self._drop_part()
         for name in self._files.names(self._directory):
-            if name.endswith(PART_SUFFIX):  # of a transfer that ended before a restart
+            if name.endswith(PART_SUFFIX):  # left over from a transfer before a restart
                 self._files.remove(self._directory / name)
         path = self._part_path(snapshot_id)
         file = self._files.create(path)
         try:
-            # If there is no room for all of it, take nothing: the log needs the room that is left.
+            # Store nothing unless the whole snapshot fits, because the log needs the remaining space.
             file.preallocate(_size_of(snapshot_id))
         except (OSError, OverflowError) as error:
             file.close()
@@ -260,7 +258,7 @@ class Snapshots:
             self._files.remove(path)
             if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
                 raise
-            raise RejectedChunk("not the size of a snapshot", expected_offset=0) from None
+            raise RejectedChunk("invalid snapshot size", expected_offset=0) from None
         self._part = _Part(snapshot_id, path, file)
 
     def _drop_part(self) -> None:

@@ -1,7 +1,7 @@
-"""A data directory: the log and the snapshots of one group on one node, under an exclusive lock.
+"""Opens the data directory of one group, with its log and snapshots, under an exclusive lock.
 
-`open_storage` recovers; the disk queue drives `Storage`. One thread (raft/disk.py) writes, marks and compacts; one
-other thread saves and receives snapshot files.
+`open_storage` recovers the directory and returns a `Storage`. The disk thread (raft/disk.py) writes and compacts
+the log. A second thread saves and receives snapshot files.
 """
 
 from collections.abc import Iterator, Sequence
@@ -29,17 +29,17 @@ def open_storage(
     files: Files = REAL_FILES,
     random: Random = SYSTEM_RANDOM,
 ) -> tuple["Storage", Recovered]:
-    """Lock and recover a data directory; create it if there is none. What is returned is durable.
+    """Locks and recovers a data directory, and creates it if needed. The returned state is durable.
 
     Args:
-        random: of it the seeds of the log's segments are made; used on whichever thread writes.
+        random: the source of the segments' checksum seeds. It is used on the thread that writes the log.
 
     Raises:
-        DataDirectoryInUse: another process has it open.
-        RecoveryUnfinished: it is not in its place, because a recovery was interrupted.
-        CorruptLog, CorruptSnapshot: damage that no power loss explains. Nothing was changed.
-        UnknownFormat: a newer version wrote it.
-        DiskFull: no room for the first segment.
+        DataDirectoryInUse: another process has the directory open.
+        RecoveryUnfinished: the directory is missing because `mufakat recover` was interrupted.
+        CorruptLog, CorruptSnapshot: there is damage that a power loss cannot explain. Nothing was changed.
+        UnknownFormat: a newer version wrote the data.
+        DiskFull: there is no space for the first segment.
     """
     check_recovered(directory, files=files)
     files.make_directory(directory)
@@ -71,32 +71,32 @@ def _recover(
 
 
 class Storage:
-    """The log and the snapshots of one group on one node."""
+    """The log and the snapshots of one group on one node. Create it with `open_storage`."""
 
     def __init__(self, wal: Wal, snapshots: Snapshots, lock: Lock) -> None:
-        """Use `open_storage`."""
         self._wal = wal
         self._snapshots = snapshots
         self._lock = lock
         # For the disk thread.
         self.compact = wal.compact
         self.seal = wal.seal
-        # For the snapshot thread. What is saved or finished counts only after `mark_snapshot` or a `Persist` with its
-        # meta.
+        # For the snapshot thread. A saved or received snapshot takes effect only after `mark_snapshot`, or after
+        # writing a `Persist` with its metadata.
         self.save_snapshot = snapshots.save
         self.received_bytes = snapshots.received_bytes
         self.receive_snapshot = snapshots.receive
         self.finish_snapshot = snapshots.finish
 
-    # -- for the disk thread -------------------------------------------------------------------------------------
+    # Methods for the disk thread
 
     def write(self, batch: Sequence[Persist]) -> int:
-        """Make the batch durable with one sync. Of each write, the hard state comes first, then the snapshot that
-        replaces the log, then the entries. A snapshot must have been received (`finish_snapshot`) before. Returns the
-        bytes written; 0 means that there was nothing to do.
+        """Makes the batch durable with one sync, and returns the number of bytes written.
+
+        Each `Persist` is written in this order: hard state, snapshot marker, entries. The snapshot must already
+        have been received (`finish_snapshot`).
 
         Raises:
-            DiskFull: nothing of it was written; the same batch may be tried again.
+            DiskFull: nothing was written, and the batch may be retried.
             OSError: the storage must not be used any more.
         """
         for persist in batch:
@@ -111,8 +111,8 @@ class Storage:
         return written
 
     def mark_snapshot(self, meta: SnapshotMeta) -> None:
-        """From now on recovery starts from this snapshot, which was saved before; older files are removed. A snapshot
-        that is older than the newest is ignored: a leader's may have overtaken it. Raises as `write`."""
+        """Makes a saved snapshot the starting point for recovery, and deletes old snapshot files. Does nothing if a
+        newer snapshot, for example from the leader, is already in effect. Raises like `write`."""
         newest = self._wal.snapshot
         if newest is not None and meta.index <= newest.index:
             return
@@ -120,19 +120,19 @@ class Storage:
         self._snapshots.prune(meta)
 
     def close(self, *, seal: bool = True) -> None:
-        """Close everything and release the directory. Without `seal` this writes nothing more: use that after an
-        error, when nobody knows what the disk would do."""
+        """Closes all files and releases the lock. Pass `seal=False` after a disk error, so that nothing is written.
+        """
         try:
             self._wal.close(seal=seal)
         finally:
             self._snapshots.close()
             self._lock.close()
 
-    # -- for any thread ------------------------------------------------------------------------------------------
+    # Methods for any thread
 
     def load_snapshot(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
-        """The newest snapshot's meta and its chunks as they were saved; None if there is none. The iterator raises
-        `CorruptSnapshot` if the file was damaged since it was opened."""
+        """Returns the metadata and the chunks of the latest snapshot, or None if there is no snapshot. The iterator
+        raises `CorruptSnapshot` if the file was damaged after startup."""
         meta = self._wal.snapshot
         return None if meta is None else (meta, self._snapshots.load(meta))
 
@@ -143,10 +143,9 @@ class Storage:
         return 0 if meta is None else self._snapshots.size(meta)
 
     def open_snapshot(self) -> SnapshotReader | None:
-        """The newest snapshot's file, checked, for sending; None if there is none.
+        """Verifies the latest snapshot and opens it for sending. Returns None if there is none.
 
-        Raises:
-            CorruptSnapshot: it is damaged.
+        Raises CorruptSnapshot if the file is damaged.
         """
         meta = self._wal.snapshot
         return None if meta is None else self._snapshots.open_reader(meta)
@@ -158,5 +157,5 @@ class Storage:
 
     @property
     def bytes_since_snapshot(self) -> int:
-        """Bytes written to the log since the newest snapshot: when they are many, it is time for another one."""
+        """Bytes written to the log since the latest snapshot. Used to decide when to take the next snapshot."""
         return self._wal.entry_bytes

@@ -1,13 +1,11 @@
-"""The write-ahead log: hard state, entries and snapshot markers in one ordered series of segment files.
+"""The write-ahead log, which stores hard state, entries and snapshot markers in a series of segment files.
 
-Rules of the file:
+- Each batch takes one write and one sync. The next batch is written only after that sync has returned.
+- After a write or sync has failed, the `Wal` never writes again.
+- A segment gets its final name only after its first records are durable. These records repeat the state that is
+  needed from earlier segments, so old segments can be deleted as whole files.
 
-- One batch is one write and one sync. The next batch is written only after that sync has returned.
-- After an error of a write or a sync the log object writes nothing, ever.
-- A segment gets its name only after its first records are durable. It begins with all that the log needs from the
-  segments before it, so that whole old segments can be dropped.
-
-`record.py` draws the format; `recovery.py` says what recovery cuts and what it refuses.
+`record.py` defines the format. `recovery.py` decides if damage is a torn write or corruption.
 """
 
 from collections.abc import Sequence
@@ -38,8 +36,9 @@ SEGMENT_BYTES_MIN = 4096
 
 
 class Soundness:
-    """Ends with the first `OSError` that leaves it: after that nobody knows what the disk holds, and nothing may be
-    written any more. After `DiskFull` it holds the same as before."""
+    """A context manager that remembers if its block ever raised `OSError`. After such an error the content of the
+    disk is unknown, and nothing may be written. `DiskFull` does not count, because it leaves the content unchanged.
+    """
 
     __slots__ = ("lasts",)
 
@@ -54,7 +53,7 @@ class Soundness:
 
 
 class Wal:
-    """The log of one data directory. Not thread-safe: one thread at a time calls it."""
+    """The log of one data directory. Not thread-safe."""
 
     def __init__(
         self,
@@ -65,25 +64,21 @@ class Wal:
         segment_bytes: int,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
-        """Continue a log that `read_log` gave, or start one if there is none. After this, what was read is durable
-        and a torn end is cut.
-
-        Raises:
-            DiskFull: no room for the first segment.
-        """
+        """Opens the log that `read_log` returned, or creates a new log. Truncates a torn last write, and makes the
+        recovered data durable. Raises DiskFull if there is no space for the first segment."""
         assert SEGMENT_BYTES_MIN <= segment_bytes <= FILE_BYTES_MAX // 2, f"segments of {segment_bytes} bytes"
         self._files = files
         self._directory = directory
         self._segment_bytes = segment_bytes
-        #: Where the seeds of segments come from.
+        #: Source of the segments' checksum seeds.
         self._random = random
         #: Oldest first; the last one is being written.
         self._segments: list[Segment] = contents.segments
-        #: Of the last segment; None when the log is closed.
+        #: Writer of the last segment, or None after `close`.
         self._writer: SegmentWriter | None = None
-        #: Bytes with which the last segment began; it is not rotated before it has more.
+        #: Size of the last segment when it was created. A segment is not rotated until it has grown beyond this.
         self._start_bytes = 0
-        #: The last record is a seal, or a segment's start, which needs no seal.
+        #: True if no seal is needed: the log ends with a SEAL record or with the first records of a segment.
         self._sealed = False
         self._soundness = Soundness()
         #: Bytes of entries after the newest snapshot.
@@ -92,7 +87,7 @@ class Wal:
         self._snapshot: SnapshotMeta | None = contents.snapshot
         self._last_index: Index = contents.last_index
         self._last_term: Term = contents.last_term
-        # A name that was read may not be durable yet: nothing may depend on it before this.
+        # The file names that recovery saw may not be durable yet. Sync them before relying on them.
         files.sync_directory(directory)
         if contents.segments:
             self._continue(contents)
@@ -100,11 +95,10 @@ class Wal:
             self._start_segment()
 
     def write(self, batch: Sequence[Persist]) -> int:
-        """Append the batch and return when it is durable: the number of bytes that it took. It costs nothing if there
-        is nothing to write.
+        """Appends and syncs the batch, and returns the number of bytes written. An empty batch causes no I/O.
 
         Raises:
-            DiskFull: nothing of it was written; the same batch may be tried again.
+            DiskFull: nothing was written, and the batch may be retried.
             OSError: the log must not be used any more.
         """
         writer = self._usable()
@@ -124,11 +118,8 @@ class Wal:
         return len(data)
 
     def mark_snapshot(self, meta: SnapshotMeta) -> None:
-        """Record which of our own snapshots the log now depends on. Entries up to its index may be compacted from now
-        on; its file must be durable.
-
-        Raises: as `write`.
-        """
+        """Writes a SNAPSHOT record for a local snapshot, whose file must already be durable. Entries up to its
+        index may then be compacted. Raises like `write`."""
         writer = self._usable()
         assert meta.index <= self._last_index, f"snapshot at {meta.index}, log ends at {self._last_index}"
         with self._soundness:
@@ -138,28 +129,25 @@ class Wal:
         self.entry_bytes = 0
 
     def compact(self, index: Index) -> None:
-        """Drop the oldest segments whose entries are all at or before `index`, which a marked snapshot must cover.
+        """Deletes the oldest segments whose entries are all at or before `index`. A marked snapshot must cover
+        `index`.
 
-        Raises:
-            OSError: the log must not be used any more.
+        After an OSError, the log must not be used any more.
         """
         self._usable()
         covered = self._snapshot.index if self._snapshot is not None else 0
         assert index <= covered, f"compact to {index} with a snapshot at {covered}"
         while len(self._segments) > 1 and self._segments[0].index_max <= index:
-            # The oldest first, and each durably: after a power loss the rest must be without a gap.
+            # Delete the oldest first and sync each deletion, so that a power loss cannot leave a gap.
             with self._soundness:
                 self._files.remove(self._segments[0].path)
                 self._files.sync_directory(self._directory)
             del self._segments[0]
 
     def seal(self) -> None:
-        """Write a record that says that everything before it is durable, so that damage to the last batch is
-        recognised as damage. The seal itself is not durable; without it nothing is lost. It is cheap: use it when the
-        disk is idle.
-
-        Raises: as `write`.
-        """
+        """Appends a SEAL record, which proves that the last batch was durable. Recovery can then distinguish
+        corruption of that batch from a torn write. The seal is not synced, because losing it loses no data. Call
+        this when the disk is idle. Raises like `write`."""
         writer = self._usable()
         if not self._sealed:
             with self._soundness:
@@ -167,7 +155,7 @@ class Wal:
             self._sealed = True
 
     def close(self, *, seal: bool = True) -> None:
-        """Seal the log, if it is sound and the caller wants that, and close it."""
+        """Closes the log. Seals it first if `seal` is True and no write has failed."""
         writer = self._writer
         if writer is None:
             return
@@ -176,7 +164,7 @@ class Wal:
                 self.seal()
                 writer.sync()
         except DiskFull:
-            pass  # nothing needs the seal
+            pass  # the seal is optional
         finally:
             self._writer = None
             writer.close()
@@ -188,10 +176,10 @@ class Wal:
 
     @property
     def snapshot(self) -> SnapshotMeta | None:
-        """The newest snapshot that the log names."""
+        """The latest snapshot that the log references."""
         return self._snapshot
 
-    # -- batches -------------------------------------------------------------------------------------------------
+    # Batches
 
     def _encode(self, batch: Sequence[Persist], writer: SegmentWriter) -> bytes:
         parts: list[bytes] = []
@@ -212,7 +200,7 @@ class Wal:
         return b"".join(parts)
 
     def _check_batch(self, batch: Sequence[Persist]) -> None:
-        """What recovery would refuse must not be written: these are errors of the caller."""
+        """Asserts that the batch is consistent with the log. A bug in the caller must not make the log unreadable."""
         term, last_index = self._hard_state.term, self._last_index
         for persist in batch:
             if persist.hard_state is not None:
@@ -229,7 +217,7 @@ class Wal:
                 last_index = last
 
     def _note(self, persist: Persist) -> None:
-        """Keep account of what became durable."""
+        """Updates the in-memory state after `persist` has become durable."""
         if persist.hard_state is not None:
             self._hard_state = persist.hard_state
         if persist.snapshot is not None:
@@ -249,14 +237,14 @@ class Wal:
         self._segments[-1].size = writer.end
         self._sealed = False
 
-    # -- segments ------------------------------------------------------------------------------------------------
+    # Segments
 
     def _start_segment(self) -> SegmentWriter:
-        """Create the next segment and write there from now on. On `DiskFull` the current one stays in use."""
+        """Creates the next segment and switches to it. After `DiskFull`, the current segment stays in use."""
         previous = self._segments[-1] if self._segments else None
         sequence = previous.sequence + 1 if previous is not None else 1
         if self._writer is not None:
-            self._writer.trim()  # and with it a seal is durable: the next segment counts it
+            self._writer.trim()  # Also syncs a trailing seal, which the next segment's `previous_bytes` includes.
         seed = self._random.getrandbits(32)
         start = self._encode_start(sequence, previous.size if previous is not None else 0, seed)
         path = self._directory / segment_name(sequence)
@@ -270,7 +258,7 @@ class Wal:
         return writer
 
     def _encode_start(self, sequence: int, previous_bytes: int, seed: int) -> bytes:
-        """All that the log needs to know from the segments before."""
+        """Encodes the file header and the records that repeat the state from earlier segments."""
         start = SegmentStart(sequence, previous_bytes, self._last_index, self._last_term)
         records = [
             (RecordType.SEGMENT, encode_segment_start(start)),
@@ -284,10 +272,10 @@ class Wal:
         return encoded
 
     def _continue(self, contents: LogContents) -> None:
-        """Continue in the last segment: cut what is torn, and make what was read durable.
+        """Reopens the last segment, truncates a torn write, and makes the recovered data durable.
 
-        After a failed sync the kernel may hold pages that read well and are marked clean, but are not on the disk
-        (Rebello et al., ATC'20). This can only be so for the last batch, so it is written again.
+        After a failed sync, the page cache can hold readable pages that are marked clean but are not on disk
+        (Rebello et al., ATC'20). Only the last batch can be affected, so that batch is written again.
         """
         last = contents.segments[-1]
         file = self._files.open(last.path)
@@ -300,5 +288,5 @@ class Wal:
     def _usable(self) -> SegmentWriter:
         assert self._writer is not None, "the log is closed"
         if not self._soundness.lasts:
-            raise OSError("the log failed before; nothing may be written after that")
+            raise OSError("a write to the log failed before, so no more writes are allowed")
         return self._writer
