@@ -31,7 +31,7 @@ def needed_from(raft: Server) -> Index:
     return needed
 
 
-def would_overtake(raft: Server, size: int) -> bool:
+def would_exceed_budget(raft: Server, size: int) -> bool:
     """Leader: returns True if `size` more bytes of log would exceed the budget of a follower that is catching up."""
     log, bytes_max = raft.log, raft.config.catch_up_bytes_max
     if 4 * (log.memory_bytes + size) <= bytes_max:
@@ -42,11 +42,11 @@ def would_overtake(raft: Server, size: int) -> bool:
         # Skip a follower that is only slightly behind. Under load, every follower is.
         if 4 * (behind + size) <= bytes_max or not behind:
             continue
-        room = bytes_max
+        budget = bytes_max
         if progress.state is ProgressState.SNAPSHOT:
-            left = bytes_max - progress.snapshot_behind_bytes
-            room -= int(left * (1 - progress.snapshot_share) * 3 / 4)
-        if behind + size > room and _may_slow_writers(raft, progress):
+            remaining = bytes_max - progress.snapshot_behind_bytes
+            budget -= int(remaining * (1 - progress.snapshot_fraction) * 3 / 4)
+        if behind + size > budget and _may_slow_writers(raft, progress):
             return True
     return False
 
@@ -59,19 +59,19 @@ def _may_slow_writers(raft: Server, progress: Progress) -> bool:
 
 def on_advanced(raft: Server, progress: Progress) -> None:
     """Leader: called when a follower that caused throttling advances. Resets the time limit if it has caught up."""
-    log, held = raft.log, progress.match_index
-    if held < log.compacted_index:
+    log, match_index = raft.log, progress.match_index
+    if match_index < log.compacted_index:
         return
-    if 4 * log.counted_bytes(held, log.last_index) <= raft.config.catch_up_bytes_max:
+    if 4 * log.counted_bytes(match_index, log.last_index) <= raft.config.catch_up_bytes_max:
         progress.slows_until_ms = None
 
 
 def _catching_up(raft: Server) -> Iterator[Progress]:
     """Yields the peers that lack entries which are still in the log, and that recently replied and made progress."""
     log = raft.log
-    answers_since_ms = raft.now_ms - raft.config.election_timeout_max_ms
-    nearer_since_ms = raft.now_ms - raft.config.catch_up_patience_ms
+    replied_since_ms = raft.now_ms - raft.config.election_timeout_max_ms
+    advanced_since_ms = raft.now_ms - raft.config.catch_up_patience_ms
     for progress in raft.progress.values():
         lacks = log.compacted_index < progress.needed_index <= log.last_index
-        if lacks and progress.acked_sent_ms >= answers_since_ms and progress.advanced_ms >= nearer_since_ms:
+        if lacks and progress.acked_sent_ms >= replied_since_ms and progress.advanced_ms >= advanced_since_ms:
             yield progress

@@ -36,18 +36,18 @@ def now(raft: Server, now_ms: int) -> int:
     return max(raft.log.last_time_ms, raft.cluster_time.base_ms + elapsed_ms)
 
 
-def tell(raft: Server) -> int:
+def for_message(raft: Server) -> int:
     """Leader: returns the cluster time for an outgoing message, and records it in case this node is elected again."""
     time_ms = now(raft, raft.now_ms)
-    on_heard(raft, raft.state.term, time_ms)
+    on_received(raft, raft.state.term, time_ms)
     return time_ms
 
 
-def on_heard(raft: Server, term: Term, time_ms: int) -> None:
+def on_received(raft: Server, term: Term, time_ms: int) -> None:
     """Records the cluster time that the leader of `term` sent. Ignores the older time of a reordered message."""
     clock = raft.cluster_time
     if term != clock.heard_term or time_ms >= clock.heard_ms:
-        clock.heard_term, clock.heard_ms, clock.heard_at_ms = term, time_ms, raft.now_ms
+        clock.heard_term, clock.heard_ms, clock.received_at_ms = term, time_ms, raft.now_ms
 
 
 def estimate(raft: Server, now_ms: int) -> int:
@@ -56,7 +56,7 @@ def estimate(raft: Server, now_ms: int) -> int:
     if raft.state.role is Role.LEADER:
         return now(raft, now_ms)
     clock = raft.cluster_time
-    elapsed_ms = max(0, now_ms - clock.heard_at_ms) if clock.heard_term else 0
+    elapsed_ms = max(0, now_ms - clock.received_at_ms) if clock.heard_term else 0
     return max(_standing_ms(raft), clock.heard_ms + elapsed_ms)
 
 

@@ -40,7 +40,7 @@ def postpone_after_lost_pre_vote(raft: Server) -> None:
     raft.election.deadline_ms = raft.now_ms + raft.random.randint(heartbeat_ms, 3 * heartbeat_ms)
 
 
-def on_leader_heard(raft: Server) -> None:
+def on_leader_contact(raft: Server) -> None:
     """Records a message from the leader of the current term."""
     raft.election.leader_contact_ms = raft.now_ms
     raft.election.leader_lost = False
@@ -57,7 +57,7 @@ def on_peer_lost(raft: Server, peer: NodeId) -> None:
             reset_deadline(raft)
 
 
-def hears_leader(raft: Server) -> bool:
+def has_leader_contact(raft: Server) -> bool:
     """Returns True if this node believes that a leader is active, and so must not vote to depose it (thesis 4.2.3).
     """
     if not raft.config.check_quorum:
@@ -144,7 +144,7 @@ def on_hard_state_durable(raft: Server) -> None:
 
 def on_request_vote(raft: Server, message: RequestVote) -> None:
     """Handles RequestVote (Figure 2). A node in contact with a leader rejects the request, except in a transfer."""
-    if message.term < raft.state.term or (hears_leader(raft) and not message.transfer):
+    if message.term < raft.state.term or (has_leader_contact(raft) and not message.transfer):
         _reply(raft, message, granted=False)
         return
     if message.pre_vote:

@@ -33,7 +33,7 @@ class Leases:
         self.members_changed_ms = now_ms
         #: The responses that the leader of the current term has released.
         self.release: Release = NOTHING_RELEASED
-        self._held: frozenset[Index] = frozenset()
+        self._withheld: frozenset[Index] = frozenset()
         #: Follower: True if the leader is waiting for a report of this node's applied index.
         self.wanted = False
         #: Leader: cached expiry time of its own lease.
@@ -57,18 +57,18 @@ class Leases:
 
     def is_released(self, index: Index) -> bool:
         """Returns True if the leader of this term has released the response to the entry at `index`."""
-        return index <= self.release[0] and index not in self._held
+        return index <= self.release[0] and index not in self._withheld
 
     def released(self, indexes: Iterable[Index]) -> list[Index]:
-        """Returns the indexes whose responses are released."""
-        (last, _), held = self.release, self._held
-        return [index for index in indexes if index <= last and index not in held]
+        """Returns the subset of `indexes` with released responses."""
+        (last, _), withheld = self.release, self._withheld
+        return [index for index in indexes if index <= last and index not in withheld]
 
     @property
     def released_index(self) -> Index:
         """The highest index up to which all responses are released."""
-        index, held = self.release
-        return min(held) - 1 if held else index
+        index, withheld = self.release
+        return min(withheld) - 1 if withheld else index
 
     def on_new_term(self) -> None:
         """Forgets the replies and releases of the old term, so that no lease can start from an old reply. An
@@ -140,9 +140,9 @@ class Leases:
 
     def publish(self, release: Release, wants: frozenset[NodeId]) -> None:
         """Leader: sets the released responses, and the nodes that must report their applied index."""
-        held = release[1]
-        if len(held) > HELD_MAX:
-            release = (min(held) - 1, ())
+        withheld = release[1]
+        if len(withheld) > HELD_MAX:
+            release = (min(withheld) - 1, ())
         self._wants = wants
         if release != self.release:
             self._set_release(release)
@@ -163,4 +163,4 @@ class Leases:
 
     def _set_release(self, release: Release) -> None:
         self.release = release
-        self._held = frozenset(release[1])
+        self._withheld = frozenset(release[1])

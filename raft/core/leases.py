@@ -35,7 +35,7 @@ from mufakat_server.raft.core.types import NOBODY, Configuration, Index, NodeId,
 
 
 def longest_ms(raft: Server) -> int:
-    """Returns an upper bound on the duration of any lease granted so far, on this node's clock."""
+    """Returns an upper bound on the duration of any existing lease, on this node's clock."""
     return _longest_ms(raft, raft.configuration)
 
 
@@ -59,7 +59,7 @@ def _length_ms(raft: Server) -> int:
     return min(raft.config.lease_ms, raft.configurations.at(raft.log.commit_index).lease_ms)
 
 
-def check_agreement(raft: Server, configuration: Configuration) -> None:
+def check_lease_duration(raft: Server, configuration: Configuration) -> None:
     """Leader: raises ConfigurationRefused if it may not propose the lease duration in `configuration`."""
     lease_ms, agreed_ms = configuration.lease_ms, raft.configuration.lease_ms
     if lease_ms == agreed_ms:

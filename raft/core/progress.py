@@ -23,34 +23,34 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """Replication state of one peer. Only this module changes `state`, the log indexes and the window. The code
-    that sends a message updates the fields that record what was sent."""
+    """Replication state of one peer. Only this module changes `state`, the log indexes and the window.
+    `raft.core.replication` updates the fields about commit notices and releases when it sends a message."""
 
     __slots__ = (
         "_inflight",
-        "_news_after",
         "_send_times",
+        "_stale_up_to",
         "acked_sent_ms",
         "acked_sequence",
         "advanced_ms",
         "applied_index",
-        "asks_again",
         "commit_notice_due_ms",
         "commit_sent",
         "commit_wanted",
         "inflight_bytes",
-        "listens_until_ms",
         "loss_check_due_ms",
         "match_index",
         "next_index",
+        "notify_until_ms",
         "probe_sent",
+        "probes_without_entries",
         "release_sent",
         "released_index",
         "slows_until_ms",
         "snapshot_behind_bytes",
         "snapshot_failed",
+        "snapshot_fraction",
         "snapshot_index",
-        "snapshot_share",
         "state",
     )
 
@@ -63,12 +63,12 @@ class Progress:
         #: PROBE: a probe is outstanding. The leader waits for a reply to it or to the next heartbeat.
         self.probe_sent = False
         #: PROBE: a probe with entries may still be in transit on a slow link, so further probes carry no entries.
-        self.asks_again = False
+        self.probes_without_entries = False
         #: SNAPSHOT: last index of the snapshot that is being sent.
         self.snapshot_index: Index = 0
         #: SNAPSHOT: the fraction transferred (0 to 1), and the bytes of log after the snapshot when the transfer
         #: began.
-        self.snapshot_share = 0.0
+        self.snapshot_fraction = 0.0
         self.snapshot_behind_bytes = 0
         #: True if the last snapshot transfer failed and no chunk has arrived since.
         self.snapshot_failed = False
@@ -78,7 +78,7 @@ class Progress:
         #: leader does not know which clients wait, so it starts with its whole log, including the no-op.
         self.commit_wanted: Index = next_index
         #: Until this time, other commits are also reported before the next heartbeat, after a short delay.
-        self.listens_until_ms = now_ms + LISTENS_MS
+        self.notify_until_ms = now_ms + LISTENS_MS
         #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
         #: The last `Leases.release_number` sent to the peer (`raft.core.leases`).
@@ -100,7 +100,7 @@ class Progress:
         self.inflight_bytes = 0
         self._inflight: deque[tuple[int, Index, int]] = deque()
         #: Last sequence number sent before the current state was entered. Rejections up to this number are stale.
-        self._news_after = acked_sequence
+        self._stale_up_to = acked_sequence
         self._send_times: deque[tuple[int, int]] = deque(maxlen=SEND_TIMES_MAX)
 
     @property
@@ -132,7 +132,7 @@ class Progress:
     def want_commit(self, index: Index, now_ms: int) -> None:
         """Records that clients on this peer wait for the commit of entries up to `index`."""
         self.commit_wanted = max(self.commit_wanted, index)
-        self.listens_until_ms = now_ms + LISTENS_MS
+        self.notify_until_ms = now_ms + LISTENS_MS
 
     def on_sent(self, sequence: int, now_ms: int) -> None:
         """Records a sent message. Its reply will prove that the peer still accepted this leader at `now_ms`."""
@@ -174,7 +174,7 @@ class Progress:
     def on_refusal(self, sequence: int, rejected_index: Index, meet_index: Index) -> bool:
         """Handles a failed consistency check. `meet_index` is the best guess for the last matching index. Returns
         False for a stale rejection, which must not rewind `next_index` (openraft fbbf37b1, CCF#3723)."""
-        if sequence <= self._news_after or rejected_index <= self.match_index:
+        if sequence <= self._stale_up_to or rejected_index <= self.match_index:
             return False
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
@@ -192,10 +192,10 @@ class Progress:
         else:
             self._forget_inflight()
 
-    def on_snapshot_advanced(self, share: float, now_ms: int) -> None:
+    def on_snapshot_advanced(self, fraction: float, now_ms: int) -> None:
         """Records the fraction of the snapshot that the peer has received."""
         if self.state is ProgressState.SNAPSHOT:
-            self.snapshot_share, self.snapshot_failed = share, False
+            self.snapshot_fraction, self.snapshot_failed = fraction, False
             self.advanced_ms = now_ms
 
     def on_snapshot_failed(self) -> None:
@@ -221,23 +221,23 @@ class Progress:
 
     def resume_probe(self) -> None:
         """Allows another probe after a heartbeat reply, because the outstanding probe may have been lost."""
-        self.asks_again = self.asks_again or self.probe_sent
+        self.probes_without_entries = self.probes_without_entries or self.probe_sent
         self.probe_sent = False
 
     def _become_replicate(self) -> None:
         """Starts pipelining. The entries of the probe may still be in flight, because any reply can prove a match."""
         self.state = ProgressState.REPLICATE
-        self.probe_sent = self.asks_again = False
+        self.probe_sent = self.probes_without_entries = False
         if self._inflight:
             self.next_index = self._inflight[-1][1] + 1
 
     def _enter(self, state: ProgressState) -> None:
         self.state = state
         # If every message is acknowledged, `acked_sequence` is the last number sent.
-        self._news_after = self._send_times[-1][0] if self._send_times else self.acked_sequence
-        self.probe_sent = self.asks_again = False
+        self._stale_up_to = self._send_times[-1][0] if self._send_times else self.acked_sequence
+        self.probe_sent = self.probes_without_entries = False
         self.snapshot_index = 0
-        self.snapshot_share = 0.0
+        self.snapshot_fraction = 0.0
         # Commit notices are sent only in REPLICATE. In another state, a due notice would wake the leader forever.
         self.commit_notice_due_ms = None
         self._forget_inflight()

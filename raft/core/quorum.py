@@ -30,14 +30,14 @@ def quorum_value(values: Mapping[NodeId, int], voters: Sequence[NodeId]) -> int:
 
 
 def vote_result(votes: Mapping[NodeId, bool], voters: Sequence[NodeId]) -> VoteResult:
-    """Returns the result of an election so far. Votes of non-voters are ignored."""
+    """Returns the current result of an election. Votes of non-voters are ignored."""
     if not voters:
         return VoteResult.LOST
     needed = quorum_size(len(voters))
     granted = sum(1 for voter in voters if votes.get(voter) is True)
-    refused = sum(1 for voter in voters if votes.get(voter) is False)
+    rejected = sum(1 for voter in voters if votes.get(voter) is False)
     if granted >= needed:
         return VoteResult.WON
-    if len(voters) - refused < needed:
+    if len(voters) - rejected < needed:
         return VoteResult.LOST
     return VoteResult.PENDING

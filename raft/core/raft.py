@@ -79,7 +79,7 @@ class RaftCore(Server):
         self.now_ms = max(self.now_ms, now_ms)
         size = sum(map(len, commands))
         self._check_proposable(size)
-        if catching_up.would_overtake(self, size):
+        if catching_up.would_exceed_budget(self, size):
             raise FollowerBehind
         first = self.append_own(EntryKind.COMMAND, commands)
         if asker != NOBODY:
@@ -142,8 +142,8 @@ class RaftCore(Server):
 
     def may_wait(self, reply: messages.AppendEntriesReply) -> bool:
         """Leader: returns True if `reply` has no effect before the next heartbeat, so the driver may delay
-        `receive` until the next event. This holds if the sender has the whole log, the log is committed, and
-        nothing is waiting."""
+        `receive` until the next event. The sender must have the whole log, the log must be committed, and no client
+        may wait."""
         if self.config.lease_ms or not self.config.commit_notice_ms:
             return False
         if not reply.match_index == self.log.commit_index == self.log.last_index:
@@ -152,7 +152,7 @@ class RaftCore(Server):
         if progress is None or self.reads.count or self.transfer.to:
             return False
         # Do not delay the reply if clients on that peer may be waiting for a commit notice.
-        return self.now_ms >= progress.listens_until_ms and progress.commit_sent >= progress.commit_wanted
+        return self.now_ms >= progress.notify_until_ms and progress.commit_sent >= progress.commit_wanted
 
     def applied(self, index: Index) -> None:
         """Records that the driver has applied all entries up to `index`."""
@@ -293,7 +293,7 @@ class RaftCore(Server):
             # Keep the timer: a vote request with a higher term must not delay our election (hashicorp 30f065a).
             return
         if was is Role.LEADER:
-            reads.refuse_all(self)
+            reads.reject_all(self)
             self.transfer.clear()
             self.progress = {}
             self.retiring = False
@@ -304,7 +304,8 @@ class RaftCore(Server):
             election.reset_deadline(self)
 
     def become_leader(self) -> None:
-        """Becomes leader and appends a no-op, whose commit also commits entries of earlier terms (paper 5.4.2, 8)."""
+        """Becomes leader and appends a no-op. Committing it also commits entries of earlier terms (paper 5.4.2, 8).
+        """
         self.state.become_leader()
         cluster_time.begin(self)
         self.last_sequence = max(self.last_sequence, messages.sequence_before(self.state.term))
@@ -349,9 +350,9 @@ class RaftCore(Server):
             self.become_follower(message.term, leader)
         elif message.term < self.state.term:
             if isinstance(message, FROM_LEADER):
-                replication.refuse_stale(self, message)
+                replication.reject_stale(self, message)
             elif isinstance(message, messages.ReadIndex):
-                reads.refuse(self, message)
+                reads.reject(self, message)
             return isinstance(message, messages.ReadIndexReply)
         if isinstance(message, FROM_LEADER):
             return self._follow_sender(message)
@@ -365,7 +366,7 @@ class RaftCore(Server):
             return False
         if state.role is not Role.FOLLOWER or state.leader != message.sender:
             self.become_follower(state.term, message.sender)
-        election.on_leader_heard(self)
+        election.on_leader_contact(self)
         return True
 
     def _on_log_durable(self, written: Persist) -> None:

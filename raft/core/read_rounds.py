@@ -1,11 +1,11 @@
-"""Tracks the leader's pending reads and ReadIndex rounds. `raft.core.reads` explains what a round proves."""
+"""Tracks the leader's pending reads and ReadIndex rounds. `raft.core.reads` explains the protocol."""
 
 from collections import deque
 
 from mufakat_server.raft.core.types import Index, NodeId
 
 #: The node that requested a read, and the context of the request.
-Question = tuple[NodeId, int]
+ReadRequest = tuple[NodeId, int]
 
 #: Maximum number of concurrent rounds. Further reads wait and share the next round.
 ROUNDS_MAX = 64
@@ -18,10 +18,10 @@ class ReadRounds:
     __slots__ = ("_begun_ms", "_rounds", "_waiting", "count")
 
     def __init__(self) -> None:
-        self._waiting: list[Question] = []
+        self._waiting: list[ReadRequest] = []
         #: The rounds in progress as `(sequence, read index, requests)`, oldest first. A round is confirmed once a
         #: quorum has acknowledged its sequence number or a later one.
-        self._rounds: deque[tuple[int, Index, list[Question]]] = deque()
+        self._rounds: deque[tuple[int, Index, list[ReadRequest]]] = deque()
         #: Start time of the latest round.
         self._begun_ms = 0
         #: Number of pending reads, both waiting and in a round.
@@ -48,17 +48,17 @@ class ReadRounds:
         self._rounds.append((sequence, index, self._waiting))
         self._waiting, self._begun_ms = [], now_ms
 
-    def take_confirmed(self, acked_sequence: int) -> list[tuple[Index, list[Question]]]:
+    def take_confirmed(self, acked_sequence: int) -> list[tuple[Index, list[ReadRequest]]]:
         """Removes the rounds up to `acked_sequence`, and returns the read index and the requests of each."""
         confirmed = []
         while self._rounds and self._rounds[0][0] <= acked_sequence:
-            _, index, questions = self._rounds.popleft()
-            self.count -= len(questions)
-            confirmed.append((index, questions))
+            _, index, requests = self._rounds.popleft()
+            self.count -= len(requests)
+            confirmed.append((index, requests))
         return confirmed
 
-    def take_all(self) -> list[Question]:
-        everything = [question for _, _, questions in self._rounds for question in questions] + self._waiting
+    def take_all(self) -> list[ReadRequest]:
+        everything = [request for _, _, requests in self._rounds for request in requests] + self._waiting
         self._rounds.clear()
         self._waiting, self.count = [], 0
         return everything

@@ -38,7 +38,7 @@ def on_read_index(raft: Server, message: ReadIndex) -> None:
         _add(raft, message.sender, message.sequence)
 
 
-def refuse(raft: Server, message: ReadIndex) -> None:
+def reject(raft: Server, message: ReadIndex) -> None:
     """Rejects a request from an old term. The sender must find the current leader and retry."""
     _answer(raft, message.sender, message.sequence, 0)
 
@@ -92,12 +92,12 @@ def on_answer(raft: Server) -> None:
         return
     acked = {peer: progress.acked_sequence for peer, progress in raft.progress.items()}
     acked[raft.id] = raft.last_sequence + 1
-    for index, questions in raft.reads.take_confirmed(quorum_value(acked, raft.configuration.voters)):
-        for asker, context in questions:
+    for index, requests in raft.reads.take_confirmed(quorum_value(acked, raft.configuration.voters)):
+        for asker, context in requests:
             _answer(raft, asker, context, index)
 
 
-def refuse_all(raft: Server) -> None:
+def reject_all(raft: Server) -> None:
     """Rejects all pending reads when this node steps down. The requesters must retry."""
     for asker, context in raft.reads.take_all():
         _answer(raft, asker, context, 0)

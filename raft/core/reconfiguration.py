@@ -33,7 +33,7 @@ def propose(raft: Server, configuration: Configuration) -> Index:
         raise ConfigurationRefused("only one voter can be added or removed at a time")
     if len(set(current.members) ^ set(configuration.members)) > 1:
         raise ConfigurationRefused("only one server can be added or removed at a time")
-    leases.check_agreement(raft, configuration)
+    leases.check_lease_duration(raft, configuration)
     if not survives_encoding(configuration):
         raise ConfigurationRefused("ids must be sorted, unique, and in ASCII without commas and semicolons")
     if current.life not in ("", configuration.life):
@@ -52,7 +52,7 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
     """Switches to a newly appended configuration, or back to an earlier one if a configuration entry was replaced."""
     if not raft.configurations.may_change_by(entries):
         return
-    _notice_who_may_have_left(raft, entries)
+    _record_membership_change(raft, entries)
     before = dict(raft.configuration.incarnations)
     if not raft.configurations.append(entries) or raft.state.role is not Role.LEADER:
         return
@@ -69,11 +69,11 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
             known = raft.new_progress(contact_ms)
             raft.leases.on_joined(peer)
         raft.progress[peer] = known
-    # The replies so far may form a quorum of the new configuration, and there may be no further reply.
+    # The replies already received may form a quorum of the new configuration, and no further reply may arrive.
     reads.on_answer(raft)
 
 
-def _notice_who_may_have_left(raft: Server, entries: Sequence[Entry]) -> None:
+def _record_membership_change(raft: Server, entries: Sequence[Entry]) -> None:
     """Records the time of a membership change, because a removed node may still hold a read lease. Checks every
     entry, because one entry may remove a server and the next may add another server with the same id."""
     before = raft.configurations.at(entries[0].index - 1)
@@ -104,7 +104,7 @@ def maybe_promote(raft: Server, peer: NodeId) -> None:
         return  # retried on the learner's next reply
 
 
-def maybe_agree(raft: Server) -> None:
+def maybe_propose_lease_duration(raft: Server) -> None:
     """Leader: proposes its own read lease duration if the configuration has a different one."""
     lease_ms, configuration = raft.config.lease_ms, raft.configuration
     if lease_ms == configuration.lease_ms or not raft.may_agree:

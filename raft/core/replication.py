@@ -70,7 +70,7 @@ def _commit_notice_is_due(raft: Server, progress: Progress) -> bool:
     # A leader that is about to step down will send no later message with the commit index.
     if raft.retiring or progress.commit_sent < min(progress.commit_wanted, known):
         return True
-    if raft.now_ms >= progress.listens_until_ms and raft.config.commit_notice_ms:
+    if raft.now_ms >= progress.notify_until_ms and raft.config.commit_notice_ms:
         # No client is waiting on that follower, so the next heartbeat is soon enough.
         progress.commit_notice_due_ms = None
         return False
@@ -92,7 +92,7 @@ def maybe_send_entries(raft: Server, peer: NodeId, progress: Progress) -> bool:
         _send_snapshot(raft, peer, progress)
         return False
     entries: tuple[Entry, ...] = ()
-    if progress.next_index <= log.last_index and not progress.asks_again:
+    if progress.next_index <= log.last_index and not progress.probes_without_entries:
         entries = tuple(
             log.slice(
                 progress.next_index, entries_max=config.append_entries_max, bytes_max=config.append_bytes_max
@@ -126,7 +126,7 @@ def _send(
             lease=raft.leases.take_grant(peer),
             release=raft.leases.release,
             wants_applied=raft.leases.wants_applied(peer),
-            time_ms=cluster_time.tell(raft),
+            time_ms=cluster_time.for_message(raft),
         )
     )
 
@@ -137,7 +137,7 @@ def _send_tail_probe(raft: Server, peer: NodeId, progress: Progress) -> None:
     index = progress.next_index - 1
     term = raft.log.term_at(index)
     if term is None:
-        # The last entry sent has been compacted since. Only a new probe can show what the peer lacks.
+        # The last entry sent has been compacted since. Only a new probe can find the peer's last index.
         progress.become_probe()
     else:
         _send(raft, peer, progress, index, term, ())
@@ -162,7 +162,7 @@ def on_append_entries(raft: Server, message: AppendEntries) -> None:
     if not _is_well_formed(message):
         raft.rejected_messages += 1
         return
-    cluster_time.on_heard(raft, message.term, message.time_ms)
+    cluster_time.on_received(raft, message.term, message.time_ms)
     raft.leases.on_append_entries(message)
     raft.heard_commit_index = max(raft.heard_commit_index, message.leader_commit)
     log = raft.log
@@ -172,7 +172,7 @@ def on_append_entries(raft: Server, message: AppendEntries) -> None:
         # Skip compacted entries: they are committed, so they match (openraft#511 deleted them instead).
         entries = entries[log.compacted_index - previous :]
     elif log.term_at(previous) != message.prev_log_term:
-        _refuse(raft, message)
+        _reject(raft, message)
         return
     for position, entry in enumerate(entries):
         own_term = log.term_at(entry.index)
@@ -208,12 +208,12 @@ def _is_well_formed(message: AppendEntries) -> bool:
     return term <= message.term
 
 
-def _refuse(raft: Server, message: AppendEntries) -> None:
+def _reject(raft: Server, message: AppendEntries) -> None:
     hint_index, hint_term = raft.log.conflict_hint(message.prev_log_index, message.prev_log_term)
     _reply(raft, message, success=False, hint_index=hint_index, hint_term=hint_term)
 
 
-def refuse_stale(raft: Server, message: AppendEntries | InstallSnapshot) -> None:
+def reject_stale(raft: Server, message: AppendEntries | InstallSnapshot) -> None:
     """Rejects a message from the leader of an older term, which then steps down (paper 5.1)."""
     raft.send(
         AppendEntriesReply(
@@ -340,9 +340,9 @@ def on_heartbeat_due(raft: Server) -> None:
     if not election.check_leadership(raft):
         return
     transfer.check_deadline(raft)
-    cluster_time.tell(raft)
+    cluster_time.for_message(raft)
     raft.leases.on_heartbeat(raft.log.commit_index, raft.now_ms)
-    reconfiguration.maybe_agree(raft)
+    reconfiguration.maybe_propose_lease_duration(raft)
     broadcast_heartbeat(raft)
 
 

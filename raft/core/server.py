@@ -62,22 +62,23 @@ class Election:
 class Transfer:
     """The leadership transfer in progress, if any. Cleared whenever this node steps down (hashicorp/raft#696)."""
 
-    __slots__ = ("deadline_ms", "to", "told")
+    __slots__ = ("deadline_ms", "notified", "to")
 
     def __init__(self) -> None:
         self.to: NodeId = NOBODY
         self.deadline_ms = 0
-        self.told = False
+        #: True once TimeoutNow was sent.
+        self.notified = False
 
     def clear(self) -> None:
         self.to = NOBODY
-        self.told = False
+        self.notified = False
 
 
 class ClusterTime:
     """The state of `raft.core.cluster_time` on one node."""
 
-    __slots__ = ("base_ms", "heard_at_ms", "heard_ms", "heard_term", "since_ms")
+    __slots__ = ("base_ms", "heard_ms", "heard_term", "received_at_ms", "since_ms")
 
     def __init__(self, now_ms: int) -> None:
         #: Leader: the cluster time and the local time at its election.
@@ -86,7 +87,7 @@ class ClusterTime:
         #: The latest cluster time from the leader of `heard_term` (possibly this node), and its local arrival time.
         self.heard_term: Term = 0
         self.heard_ms = 0
-        self.heard_at_ms = now_ms
+        self.received_at_ms = now_ms
 
 
 class Server(ABC):

@@ -16,7 +16,7 @@ def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:
 
 def may_take(raft: Server, index: Index) -> bool:
     """Returns True if the configuration at `index` is known. A joining server knows no configuration before the
-    entry that added it, and a snapshot of that state would tell other servers that there are no voters."""
+    entry that added it, so an earlier snapshot would wrongly list no voters."""
     return bool(raft.configurations.at(index).voters)
 
 
@@ -85,11 +85,11 @@ def is_wanted(raft: Server, message: InstallSnapshot) -> bool:
     )
 
 
-def on_advanced(raft: Server, peer: str, share: float) -> None:
+def on_advanced(raft: Server, peer: str, fraction: float) -> None:
     """Leader: records the fraction (0 to 1) of the snapshot that `peer` has received."""
     progress = raft.progress.get(peer)
     if progress is not None:
-        progress.on_snapshot_advanced(share, raft.now_ms)
+        progress.on_snapshot_advanced(fraction, raft.now_ms)
 
 
 def on_sent(raft: Server, peer: str, delivered: bool) -> None:

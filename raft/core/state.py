@@ -91,7 +91,7 @@ class ServerState:
     def _move(self, role: Role, term: Term) -> None:
         self._history.append((self.role, role, term))
         if (self.role, role) not in LEGAL_MOVES:
-            raise IllegalMove(f"{self._id}: {self.role.name} to {role.name}; recent transitions: {list(self._history)}")
+            raise IllegalMove(f"{self._id}: {self.role.name} to {role.name}; history: {list(self._history)}")
         assert term >= self.term, "terms never decrease (paper 5.1)"
         is_new_term = term > self.term
         if is_new_term or (role is Role.FOLLOWER and self.role is Role.LEADER):

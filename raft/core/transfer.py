@@ -21,8 +21,8 @@ def start(raft: Server, to: NodeId) -> bool:
 def maybe_finish(raft: Server, peer: NodeId) -> None:
     """Sends TimeoutNow once if `peer` is the successor and has the whole log."""
     transfer = raft.transfer
-    if peer == transfer.to and not transfer.told and raft.progress[peer].match_index >= raft.log.last_index:
-        transfer.told = True
+    if peer == transfer.to and not transfer.notified and raft.progress[peer].match_index >= raft.log.last_index:
+        transfer.notified = True
         raft.send(TimeoutNow(sender=raft.id, to=peer, term=raft.state.term, sequence=raft.next_sequence()))
 
 

@@ -96,14 +96,14 @@ def verify_backup(path: Path) -> Backup:
     """
     with closing(REAL_FILES.open_readonly(path)) as file:
         head, start = _read_head(file, path)
-        return Backup(path, head, *check_snapshot(_Shifted(file, start), path))
+        return Backup(path, head, *check_snapshot(_OffsetView(file, start), path))
 
 
 def backup_chunks(path: Path) -> Iterator[bytes]:
     """Yields the snapshot chunks of a file that passed `verify_backup`. Raises like `verify_backup`."""
     with closing(REAL_FILES.open_readonly(path)) as file:
         _, start = _read_head(file, path)
-        yield from read_chunks(_Shifted(file, start), path)
+        yield from read_chunks(_OffsetView(file, start), path)
 
 
 def _read_head(file: File, path: Path) -> tuple[BackupHead, int]:
@@ -138,7 +138,7 @@ def _decode_head(body: bytes, path: Path) -> BackupHead:
         raise CorruptSnapshot(str(path), FILE_HEADER_BYTES, f"invalid backup header: {error}") from None
 
 
-class _Shifted:
+class _OffsetView:
     """A read-only view of a file from the offset `start` on."""
 
     def __init__(self, file: File, start: int) -> None:

@@ -17,31 +17,31 @@ CLUSTER_NAME = "CLUSTER"
 _ID = re.compile(rb"[A-Za-z0-9._-]{1,%d}" % CLUSTER_ID_LENGTH_MAX)
 
 
-def check_cluster(directory: Path, told: str, *, files: Files = REAL_FILES) -> tuple[str, str]:
+def check_cluster(directory: Path, configured: str, *, files: Files = REAL_FILES) -> tuple[str, str]:
     """Returns the cluster id to use and the id stored in the directory. Either may be empty. Writes nothing.
 
     Args:
-        told: the cluster id from the settings, or an empty string.
+        configured: the cluster id from the settings, or an empty string.
 
     Raises:
         WrongCluster: the two ids differ, or the file is invalid.
     """
     path = directory / CLUSTER_NAME
     try:
-        kept = read_line(files, path, _ID)
+        stored = read_line(files, path, _ID)
     except FileNotFoundError:
-        kept = ""
+        stored = ""
     except CorruptStorage as error:
         raise WrongCluster(
             f"{path} does not contain a valid cluster id",
             "write the cluster id into the file; `/status` of the other nodes shows the id",
         ) from error
-    if kept and told and kept != told:
+    if stored and configured and stored != configured:
         raise WrongCluster(
-            f"the data in {directory} belongs to cluster {kept}, but MUFAKAT_CLUSTER_ID is {told}",
-            f"set MUFAKAT_CLUSTER_ID to {kept} or unset it, or choose another directory with MUFAKAT_DATA_DIR",
+            f"the data in {directory} belongs to cluster {stored}, but MUFAKAT_CLUSTER_ID is {configured}",
+            f"set MUFAKAT_CLUSTER_ID to {stored} or unset it, or choose another directory with MUFAKAT_DATA_DIR",
         )
-    return kept or told, kept
+    return stored or configured, stored
 
 
 def kept_cluster(directory: Path) -> str:

@@ -28,7 +28,7 @@ from mufakat_server.raft.storage.record import (
     read_record,
 )
 from mufakat_server.raft.storage.recovery import SEGMENT_SUFFIX, read_whole
-from mufakat_server.raft.storage.side_directories import is_beside
+from mufakat_server.raft.storage.side_directories import is_side_directory
 from mufakat_server.raft.storage.snapshot_file import inspect
 from mufakat_server.raft.storage.snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFIX, Snapshots
 
@@ -81,7 +81,7 @@ def data_directories(root: Path) -> Found:
     if _holds_log(root):
         return Found((root,))
     found = [path for path in sorted(root.iterdir()) if path.is_dir() and _holds_log(path)]
-    beside = tuple(path for path in found if is_beside(path))
+    beside = tuple(path for path in found if is_side_directory(path))
     return Found(tuple(path for path in found if path not in beside), beside)
 
 

@@ -93,7 +93,7 @@ class Files(Protocol):
         """Takes a shared lock on an existing file. Raises `DataDirectoryInUse` if it is locked exclusively."""
 
 
-def _names_file(method: Callable[..., Any]) -> Callable[..., Any]:
+def _adds_file_name(method: Callable[..., Any]) -> Callable[..., Any]:
     """Decorator that adds the file name to an `OSError`. Errors from calls on a file descriptor have none."""
 
     @wraps(method)
@@ -114,7 +114,7 @@ class RealFile:
         self.path = path
         self._descriptor = os.open(path, flags | getattr(os, "O_CLOEXEC", 0), 0o600)
 
-    @_names_file
+    @_adds_file_name
     def read(self, offset: int, size: int) -> bytes:
         data = os.pread(self._descriptor, size, offset)
         if len(data) == size or not data:
@@ -129,24 +129,24 @@ class RealFile:
             position += len(data)
         return b"".join(parts)
 
-    @_names_file
+    @_adds_file_name
     def write(self, offset: int, data: bytes) -> None:
         written = os.pwrite(self._descriptor, data, offset)
         while written < len(data):
             written += os.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
 
-    @_names_file
+    @_adds_file_name
     def sync(self) -> None:
         if hasattr(fcntl, "F_FULLFSYNC"):  # macOS: fsync alone leaves the data in the drive's cache
             fcntl.fcntl(self._descriptor, fcntl.F_FULLFSYNC)
         else:
             os.fdatasync(self._descriptor)
 
-    @_names_file
+    @_adds_file_name
     def truncate(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)
 
-    @_names_file
+    @_adds_file_name
     def preallocate(self, size: int) -> None:
         if not hasattr(os, "posix_fallocate"):
             return
@@ -162,7 +162,7 @@ class RealFile:
         if start < size:
             self.write(start, bytes(size - start))
 
-    @_names_file
+    @_adds_file_name
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
 

@@ -5,7 +5,7 @@
     VERSION         the log version (`raft.versions`) with which the log began; 1 if the file is missing
     *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
 
-A directory without a log is treated as new, whatever other files it has: it gets a new incarnation and has no group
+A directory without a log is treated as new, even if it has other files: it gets a new incarnation and has no group
 identity. So a node with a wiped disk is not mistaken for the earlier node, whose votes and acknowledgements are
 lost (docs/membership.md). The log also contains the group identity, but LIFE is usable immediately after startup,
 before the node has learned the commit index.
@@ -51,11 +51,11 @@ def write_line(files: Files, path: Path, line: str) -> None:
 
     After an OSError, the file has either its old or its new content.
     """
-    draft = path.with_name(path.name + ".new")
-    with closing(files.create(draft)) as file:
+    temporary = path.with_name(path.name + ".new")
+    with closing(files.create(temporary)) as file:
         file.write(0, line.encode() + b"\n")
         file.sync()
-    files.rename(draft, path)
+    files.rename(temporary, path)
     files.sync_directory(path.parent)
 
 
@@ -73,9 +73,9 @@ def take_incarnation(
         CorruptStorage: the file exists but is invalid.
     """
     path = directory / INCARNATION_NAME
-    kept = "" if fresh else read_line(files, path, _INCARNATION)
-    if kept:
-        return kept
+    stored = "" if fresh else read_line(files, path, _INCARNATION)
+    if stored:
+        return stored
     incarnation = random.randbytes(16).hex()
     write_line(files, path, incarnation)
     return incarnation
@@ -93,12 +93,12 @@ def keep_life(directory: Path, life: str, *, files: Files = REAL_FILES) -> None:
 
 def kept_beginning(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> int:
     """Returns the log version with which the log began. See `take_incarnation` for arguments and errors."""
-    kept = read_line(files, directory / VERSION_NAME, _VERSION)
-    if kept and fresh:
+    stored = read_line(files, directory / VERSION_NAME, _VERSION)
+    if stored and fresh:
         # The file is left over from an earlier log and does not apply to the new one.
         keep_beginning(directory, FIRST_VERSION, files=files)
         return FIRST_VERSION
-    return int(kept) if kept else FIRST_VERSION
+    return int(stored) if stored else FIRST_VERSION
 
 
 def keep_beginning(directory: Path, version: int, *, files: Files = REAL_FILES) -> None:

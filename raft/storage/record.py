@@ -85,13 +85,13 @@ def _parses(what: str) -> Callable[[Callable[[Given], Parsed]], Callable[[Given]
     """Decorator that converts the errors of a body parser to `MalformedBody`."""
 
     def decorate(parse: Callable[[Given], Parsed]) -> Callable[[Given], Parsed]:
-        def parse_or_refuse(given: Given) -> Parsed:
+        def parse_or_raise(given: Given) -> Parsed:
             try:
                 return parse(given)
             except (struct.error, KeyError, IndexError, UnicodeDecodeError) as error:
                 raise MalformedBody(f"{what}: {error}") from None
 
-        return parse_or_refuse
+        return parse_or_raise
 
     return decorate
 
@@ -134,7 +134,7 @@ _ENTRY_TYPE = int(RecordType.ENTRY)
 
 
 def encode_file_header(magic: bytes, *, seed: int, meta: SnapshotMeta | None = None) -> bytes:
-    """Returns the header of a file whose first records contain `meta`, with the lowest possible format version."""
+    """Returns a file header with the lowest format version that can represent `meta`."""
     later = meta is not None and meta.configuration.needs_later_version
     version = FORMAT_VERSION if later else 1
     return _FILE_HEADER.pack(magic, version, seed)
@@ -221,16 +221,16 @@ def read_entries(raw: bytes, offset: int, seed: int, *, durable: int, first_inde
     entries: list[Entry] = []
     append, size, index = entries.append, len(raw), first_index
     while offset + _ENTRY_OVERHEAD <= size:
-        found, type, kind, length, stated, place, term, time_ms = unpack(raw, offset)
+        found, type, kind, length, stated, entry_index, term, time_ms = unpack(raw, offset)
         end = offset + length
-        if found != mark or type != _ENTRY_TYPE or place != index or not durable <= stated <= offset:
+        if found != mark or type != _ENTRY_TYPE or entry_index != index or not durable <= stated <= offset:
             break
         if length < _ENTRY_OVERHEAD or end > size or kind not in kinds:
             break
         checksum_at = end - _CHECKSUM_BYTES
         if crc32(raw[offset:checksum_at], seed + offset & _32_BITS) != unpack_checksum(raw, checksum_at)[0]:
             break
-        append(Entry(place, term, time_ms, kinds[kind], raw[offset + _ENTRY_RECORD_BYTES : checksum_at]))
+        append(Entry(entry_index, term, time_ms, kinds[kind], raw[offset + _ENTRY_RECORD_BYTES : checksum_at]))
         offset, durable, index = end, stated, index + 1
     return EntryRun(entries, offset, durable)
 

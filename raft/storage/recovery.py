@@ -117,7 +117,7 @@ class LogContents:
             raise MalformedBody(f"unexpected record of type {record.type}")
 
     def extend(self, entries: list[Entry], size: int) -> None:
-        """Appends entries whose records take `size` bytes."""
+        """Appends entries that take `size` bytes in the file."""
         if entries:
             self.entries += entries
             self.segments[-1].index_max = entries[-1].index
@@ -214,7 +214,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
         start = decode_segment_start(first.body)
         if start.sequence != sequence:
             raise MalformedBody(f"the file contains segment {start.sequence}")
-        _check_whole(contents, start)
+        _check_previous_segment(contents, start)
         contents.start_segment(start, path)
         while True:
             run = read_entries(raw, position, seed, durable=durable, first_index=contents.last_index + 1)
@@ -243,7 +243,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
         contents.tail_offset, contents.tail = durable, raw[durable:position]
 
 
-def _check_whole(contents: LogContents, start: SegmentStart) -> None:
+def _check_previous_segment(contents: LogContents, start: SegmentStart) -> None:
     """Checks that the previous segment is intact up to the size in `start`. Only the last segment may be torn."""
     if contents.segments and contents.segments[-1].size != start.previous_bytes:
         previous = contents.segments[-1]

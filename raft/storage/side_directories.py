@@ -30,7 +30,7 @@ RECOVERING_SUFFIX = ".recovering-"
 RESTORING_SUFFIX = ".restoring"
 
 
-def is_beside(directory: Path) -> bool:
+def is_side_directory(directory: Path) -> bool:
     """Returns True if `directory` is a side directory and not the live data of a group."""
     return "." in directory.name
 
@@ -92,23 +92,23 @@ def put_aside(
     return aside
 
 
-def publish(draft: Path, directory: Path, *, files: Files = REAL_FILES) -> None:
+def publish(temporary: Path, directory: Path, *, files: Files = REAL_FILES) -> None:
     """Gives a temporary directory its final name, atomically and durably.
 
     After an OSError, the directory either has its old name, or has a new name that may not be durable.
     """
-    files.rename(draft, directory)
+    files.rename(temporary, directory)
     files.sync_directory(directory.parent)
 
 
-def give_to_owner_of(model: Path, draft: Path) -> None:
+def give_to_owner_of(model: Path, temporary: Path) -> None:
     """Changes the owner and group of a directory and its files to those of `model`. An administrator may have
     written the files for a node that runs as another user. Does nothing if root owns `model`: root can access all
     files, and a Kubernetes volume is owned by root and gives the node access through its group."""
     owner = model.stat()
     if owner.st_uid == 0:
         return
-    for path in (draft, *draft.iterdir()):
+    for path in (temporary, *temporary.iterdir()):
         found = path.stat()
         if (found.st_uid, found.st_gid) != (owner.st_uid, owner.st_gid):
             os.chown(path, owner.st_uid, owner.st_gid)

@@ -133,7 +133,7 @@ class Snapshots:
         for index, term in named[:-SNAPSHOTS_KEPT]:
             self._files.remove(self.path(SnapshotMeta(index, term)))
 
-    def remove_unnamed(self, newest: SnapshotMeta | None) -> None:
+    def remove_unreferenced(self, newest: SnapshotMeta | None) -> None:
         """Deletes the leftovers of a crash: temporary files, and snapshots newer than the one in the log."""
         limit = (newest.index, newest.term) if newest is not None else (0, 0)
         for name in self._files.names(self._directory):
@@ -181,7 +181,7 @@ class Snapshots:
         if offset != expected:
             raise RejectedChunk(f"expected offset {expected}, got {offset}", expected_offset=expected)
         if offset + len(data) > _size_of(snapshot_id):
-            raise RejectedChunk("the data exceeds the size in the snapshot id", expected_offset=offset)
+            raise RejectedChunk("the data is longer than the size in the snapshot id", expected_offset=offset)
         try:
             if offset == 0:
                 self._begin(snapshot_id)

@@ -59,7 +59,7 @@ def _recover(
     wal = Wal(files, directory, log, segment_bytes=segment_bytes, random=random)
     snapshots = Snapshots(files, directory)
     try:
-        snapshots.remove_unnamed(log.snapshot)
+        snapshots.remove_unreferenced(log.snapshot)
         if recovered.damaged_snapshot:
             assert log.snapshot is not None and recovered.snapshot is not None
             wal.mark_snapshot(recovered.snapshot)
@@ -101,8 +101,8 @@ class Storage:
         """
         for persist in batch:
             if persist.snapshot is not None:
-                place = (persist.snapshot.index, persist.snapshot.term)
-                assert place in self._snapshots.metas(), f"snapshot {place} was never received"
+                position = (persist.snapshot.index, persist.snapshot.term)
+                assert position in self._snapshots.metas(), f"snapshot {position} was never received"
         written = self._wal.write(batch)
         for persist in batch:
             if persist.snapshot is not None:

@@ -35,21 +35,21 @@ from mufakat_server.raft.storage.segment import SegmentWriter
 SEGMENT_BYTES_MIN = 4096
 
 
-class Soundness:
+class FailureGuard:
     """A context manager that remembers if its block ever raised `OSError`. After such an error the content of the
     disk is unknown, and nothing may be written. `DiskFull` does not count, because it leaves the content unchanged.
     """
 
-    __slots__ = ("lasts",)
+    __slots__ = ("ok",)
 
     def __init__(self) -> None:
-        self.lasts = True
+        self.ok = True
 
     def __enter__(self) -> None: ...
 
     def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
         if kind is not None and issubclass(kind, OSError):
-            self.lasts = False
+            self.ok = False
 
 
 class Wal:
@@ -80,7 +80,7 @@ class Wal:
         self._start_bytes = 0
         #: True if no seal is needed: the log ends with a SEAL record or with the first records of a segment.
         self._sealed = False
-        self._soundness = Soundness()
+        self._guard = FailureGuard()
         #: Bytes of entries after the newest snapshot.
         self.entry_bytes = contents.entry_bytes
         self._hard_state: HardState = contents.hard_state
@@ -106,7 +106,7 @@ class Wal:
         data = self._encode(batch, writer)
         if not data:
             return 0
-        with self._soundness:
+        with self._guard:
             if writer.end + len(data) > self._segment_bytes and writer.end > self._start_bytes:
                 writer = self._start_segment()
                 data = self._encode(batch, writer)
@@ -118,11 +118,11 @@ class Wal:
         return len(data)
 
     def mark_snapshot(self, meta: SnapshotMeta) -> None:
-        """Writes a SNAPSHOT record for a local snapshot, whose file must already be durable. Entries up to its
-        index may then be compacted. Raises like `write`."""
+        """Writes a SNAPSHOT record for a local snapshot. The snapshot file must already be durable. Entries up to
+        its index may then be compacted. Raises like `write`."""
         writer = self._usable()
         assert meta.index <= self._last_index, f"snapshot at {meta.index}, log ends at {self._last_index}"
-        with self._soundness:
+        with self._guard:
             self._append(writer, writer.record(RecordType.SNAPSHOT, encode_meta(meta)))
             writer.sync()
         self._snapshot = meta
@@ -139,7 +139,7 @@ class Wal:
         assert index <= covered, f"compact to {index} with a snapshot at {covered}"
         while len(self._segments) > 1 and self._segments[0].index_max <= index:
             # Delete the oldest first and sync each deletion, so that a power loss cannot leave a gap.
-            with self._soundness:
+            with self._guard:
                 self._files.remove(self._segments[0].path)
                 self._files.sync_directory(self._directory)
             del self._segments[0]
@@ -150,7 +150,7 @@ class Wal:
         this when the disk is idle. Raises like `write`."""
         writer = self._usable()
         if not self._sealed:
-            with self._soundness:
+            with self._guard:
                 self._append(writer, writer.record(RecordType.SEAL, b""))
             self._sealed = True
 
@@ -160,7 +160,7 @@ class Wal:
         if writer is None:
             return
         try:
-            if seal and self._soundness.lasts:
+            if seal and self._guard.ok:
                 self.seal()
                 writer.sync()
         except DiskFull:
@@ -287,6 +287,6 @@ class Wal:
 
     def _usable(self) -> SegmentWriter:
         assert self._writer is not None, "the log is closed"
-        if not self._soundness.lasts:
+        if not self._guard.ok:
             raise OSError("a write to the log failed before, so no more writes are allowed")
         return self._writer
