@@ -16,10 +16,10 @@ is true. docs/coherence.md has the safety argument. Leases are enabled only if `
    restart, so it cannot count the grant from another reply.
 3. Nodes may have different settings, because a new leader waits for the duration in the configuration. A leader
    raises that duration before it grants longer leases, and lowers it only after all longer leases have expired.
-4. Only members of the committed configuration get a lease, and only after they have applied that configuration. A
-   new leader might not know any other node.
-5. If a node's lease expired while a response waited for it, the node must apply the latest entry that was released
-   without it before it gets a new lease. To get a lease from a new leader, it must apply that leader's no-op.
+4. Only members of the committed configuration get a lease, because a new leader might not know about other nodes.
+   A member must first apply that configuration.
+5. If a response was released because a node's lease expired, the node gets no new lease until it has applied that
+   entry. To get a lease from a new leader, a node must first apply that leader's no-op.
 6. A node gets no lease until it has applied all entries that were committed at M. Otherwise a node that replies but
    lags could delay responses forever, and there would be no bound on when all nodes know that a key was removed.
 7. A new leader does not know earlier grants. It assumes that every node, including a recently removed one, holds a
