@@ -293,17 +293,16 @@ class Peeked(Answer, kw_only=True):
 
 def with_raw_payloads(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Returns copies of the messages with payload and headers wrapped in `Raw`, so they are not encoded again."""
-    told = [{**message, "payload": Raw(message["payload"])} for message in messages]
-    for message in told:
+    copies = [{**message, "payload": Raw(message["payload"])} for message in messages]
+    for message in copies:
         if "headers" in message:
             message["headers"] = Raw(message["headers"])
-    return told
+    return copies
 
 
 def deliveries_of(
     messages: list[dict[str, Any]], *, many: bool, **more: Any
 ) -> Delivered | DeliveredMany | NothingDelivered:
-    """Returns the response to a `deq` that received these messages."""
     if many:
         if not messages:
             return NothingDelivered(messages=[], **more)

@@ -1,9 +1,7 @@
 """Request structs of the queue operations, and their conversion to commands.
 
-The API has two styles, `enq`/`deq` and `push`/`pop`. Some fields are accepted for compatibility and ignored:
-`payload` in a pop, and `queue` in an ack (message ids are unique across queues).
-
-Requests give times in seconds. Commands use whole milliseconds, rounded up so that a short time never becomes 0.
+For compatibility, `payload` in a pop and `queue` in an ack are accepted and ignored (message ids are unique across
+queues). Requests give times in seconds. Commands use milliseconds, rounded up so that a short time never becomes 0.
 The conversion functions raise `ApiError` 400 for an invalid field and 413 for a value that is too large.
 """
 
@@ -38,12 +36,12 @@ from mufakat_server.services.queue.replicated.limits import (
     PEEK_MAX,
     PRIORITY_MAX,
     REASON_MAX,
-    SOUGHT_MAX,
+    SEARCH_TEXT_MAX,
     VISIBILITY_MS_MAX,
     WAIT_MS_MAX,
 )
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
-from mufakat_server.services.queue.replicated.queries import STATES, Place, place_of
+from mufakat_server.services.queue.replicated.queries import STATES, Cursor, place_of
 
 QUEUE_DEFAULT = "default"
 
@@ -53,7 +51,7 @@ MSG_ID_DIGITS_MAX = 18
 Delay = Annotated[float, Meta(ge=0, le=DELAY_MS_MAX / 1000)]
 NotBefore = Annotated[
     Moment | None,
-    Meta(description="when it can be delivered, with its zone: `2026-12-21T08:00:00+01:00`; not with `delay`"),
+    Meta(description="earliest delivery time, with its zone: `2026-12-21T08:00:00+01:00`; excludes `delay`"),
 ]
 Ttl = Annotated[float, Meta(gt=0, le=DELAY_MS_MAX / 1000)]
 Visibility = Annotated[float, Meta(gt=0, le=VISIBILITY_MS_MAX / 1000)]
@@ -61,17 +59,15 @@ Wait = Annotated[float, Meta(ge=0, le=WAIT_MS_MAX / 1000)]
 Priority = Annotated[int, Meta(ge=0, le=PRIORITY_MAX)]
 MsgId = Annotated[str, Meta(min_length=1, max_length=64)]
 Receipt = Annotated[str, Meta(min_length=1, max_length=64)]
-MessageGroup = Annotated[Name | None, Meta(description="its messages are delivered in order, one after the other")]
-DedupId = Annotated[Name | None, Meta(description="another message with it is not put in as long as it is taken")]
+MessageGroup = Annotated[Name | None, Meta(description="message group; delivered in order, one message at a time")]
+DedupId = Annotated[Name | None, Meta(description="while this id is reserved, duplicates are not enqueued")]
 Dedup = Annotated[
     Literal["until_done", "window"] | None,
-    Meta(description="how long that is: until the message is done (none), or for the `dedup_window` of its queue"),
+    Meta(description="reserve `dedup_id` until the message is done (default), or for the queue's `dedup_window`"),
 ]
-Reason = Annotated[
-    Annotated[str, Meta(max_length=REASON_MAX)] | None, Meta(description="why, for who looks at the message")
-]
-Headers = Annotated[dict[str, Raw] | None, Meta(description="what else is known of it, told beside the payload")]
-Consumer = Annotated[Name | None, Meta(description="by which a peek names who has the messages; none: the address")]
+Reason = Annotated[Annotated[str, Meta(max_length=REASON_MAX)] | None, Meta(description="text that a peek shows")]
+Headers = Annotated[dict[str, Raw] | None, Meta(description="metadata that is delivered with the payload")]
+Consumer = Annotated[Name | None, Meta(description="consumer name that a peek shows; default: its address")]
 
 
 class EnqBody(Struct, forbid_unknown_fields=True):
@@ -82,7 +78,7 @@ class EnqBody(Struct, forbid_unknown_fields=True):
     queue: NewName = QUEUE_DEFAULT
     delay: Delay = 0
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
-    ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
+    ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
     not_before: NotBefore = None
     group: MessageGroup = None
     dedup_id: DedupId = None
@@ -97,7 +93,7 @@ class PushBody(Struct, forbid_unknown_fields=True):
     payload: Raw
     delay: Delay = 0
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
-    ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
+    ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
     not_before: NotBefore = None
     group: MessageGroup = None
     dedup_id: DedupId = None
@@ -116,7 +112,7 @@ class EnqItem(Struct, forbid_unknown_fields=True):
     queue: NewName | None = None
     delay: Delay = 0
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
-    ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
+    ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
     not_before: NotBefore = None
     group: MessageGroup = None
     dedup_id: DedupId = None
@@ -124,7 +120,6 @@ class EnqItem(Struct, forbid_unknown_fields=True):
     headers: Headers = None
 
 
-#: A request to enqueue one message.
 NewMessage = EnqBody | PushBody | EnqItem
 
 
@@ -142,24 +137,24 @@ class EnqBatchBody(Struct, forbid_unknown_fields=True):
     messages: Annotated[
         list[EnqItem], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000, each as in a push or enq")
     ]
-    queue: Annotated[NewName, Meta(description="for the messages that name none")] = QUEUE_DEFAULT
+    queue: Annotated[NewName, Meta(description="default queue of the messages")] = QUEUE_DEFAULT
 
 
 class DeqBody(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
     max: Annotated[int, Meta(ge=1, le=BATCH_MAX)] = 1
     several_per_group: Annotated[
-        bool, Meta(description="where there is room, more than one message of a group, to be done in their order")
+        bool, Meta(description="fill the batch with several messages per message group; process them in order")
     ] = False
     wait: Wait = 0
-    visibility: Annotated[Visibility | None, Meta(description="none: as the queue is configured")] = None
+    visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
     consumer: Consumer = None
     payload: Raw = field(default_factory=Raw)
 
 
 class ConsumeBody(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
-    visibility: Annotated[Visibility | None, Meta(description="none: as the queue is configured")] = None
+    visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
     consumer: Consumer = None
 
 
@@ -193,7 +188,7 @@ class AckBody(Struct, forbid_unknown_fields=True):
     then: (
         Annotated[
             list[EnqItem],
-            Meta(min_length=1, max_length=BATCH_MAX, description="to put in by the same step: both, or neither"),
+            Meta(min_length=1, max_length=BATCH_MAX, description="messages to enqueue atomically with the ack"),
         ]
         | None
     ) = None
@@ -208,8 +203,8 @@ class AckBatchBody(Struct, forbid_unknown_fields=True):
 class NackBody(Struct, forbid_unknown_fields=True):
     msg_id: MsgId
     receipt: Receipt | None = None
-    delay: Annotated[Delay, Meta(description="0: the queue's `retry_delay`, if it has one")] = 0
-    unseen: Annotated[bool, Meta(description="nobody has begun it: the delivery does not count")] = False
+    delay: Annotated[Delay, Meta(description="0 uses the queue's `retry_delay`, if it has one")] = 0
+    unseen: Annotated[bool, Meta(description="processing has not started; do not count this delivery")] = False
     reason: Reason = None
     queue: Raw = field(default_factory=Raw)
 
@@ -217,8 +212,8 @@ class NackBody(Struct, forbid_unknown_fields=True):
 class ExtendBody(Struct, forbid_unknown_fields=True):
     msg_id: MsgId
     receipt: Receipt | None = None
-    visibility: Annotated[Visibility | None, Meta(description="none: as the queue is configured")] = None
-    consumed: Annotated[bool, Meta(description="it came by `queue.consume`, and is with this connection now")] = False
+    visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
+    consumed: Annotated[bool, Meta(description="attach a delivery from `queue.consume` to this connection")] = False
     queue: Raw = field(default_factory=Raw)
 
 
@@ -242,14 +237,14 @@ class PurgeBody(Struct, forbid_unknown_fields=True):
 
 class DeleteBody(Struct, forbid_unknown_fields=True):
     queue: Name
-    force: Annotated[bool, Meta(description="also where messages are with consumers")] = False
+    force: Annotated[bool, Meta(description="delete even if messages are in flight")] = False
 
 
 class RedriveBody(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
     msg_ids: (
         Annotated[
-            list[MsgId], Meta(min_length=1, max_length=BATCH_MAX, description="only these, up to 1,000; none: all")
+            list[MsgId], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000 ids; default: all")
         ]
         | None
     ) = None
@@ -263,11 +258,11 @@ class PeekQuery(Struct, forbid_unknown_fields=True):
     queue: Name = QUEUE_DEFAULT
     state: Annotated[State, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = "ready"
     limit: Annotated[int, Meta(ge=1, le=PEEK_MAX)] = 10
-    after: Annotated[str, Meta(description="`next` of the page before")] = ""
+    after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     contains: Annotated[
-        str, Meta(max_length=SOUGHT_MAX, description="only with this text in the payload; case matters")
+        str, Meta(max_length=SEARCH_TEXT_MAX, description="text that the payload must contain; case-sensitive")
     ] = ""
-    msg_id: Annotated[MsgId | None, Meta(description="only this one, whatever its queue and state")] = None
+    msg_id: Annotated[MsgId | None, Meta(description="show only this message, in any queue and state")] = None
 
 
 def milliseconds(seconds: float | None) -> int:
@@ -275,52 +270,49 @@ def milliseconds(seconds: float | None) -> int:
     return ceil(seconds * 1000) if seconds else 0
 
 
-def times_of(asked: NewMessage, wall_us: Callable[[], int], place: str = "") -> tuple[int, int]:
-    """Returns the delay and the TTL in milliseconds.
-
-    Raises ApiError 400 if the message would expire during its delay, or if `not_before` is invalid.
-    """
-    delay_ms, ttl_ms = milliseconds(asked.delay), milliseconds(asked.ttl)
-    if asked.not_before is not None:
-        delay_ms = _delay_until(asked.not_before, asked.delay, wall_us() // 1000, place)
+def times_of(request: NewMessage, wall_us: Callable[[], int], path: str = "") -> tuple[int, int]:
+    """Returns the delay and the TTL in milliseconds. The TTL must be longer than the delay."""
+    delay_ms, ttl_ms = milliseconds(request.delay), milliseconds(request.ttl)
+    if request.not_before is not None:
+        delay_ms = _delay_until(request.not_before, request.delay, wall_us() // 1000, path)
     if ttl_ms and delay_ms >= ttl_ms:
-        delay = "delay" if asked.not_before is None else "not_before"
+        delay = "delay" if request.not_before is None else "not_before"
         raise bad_request(
-            f"The field `{place}ttl` must be longer than `{place}{delay}`: both begin when the message is put in, so "
-            "nobody would ever get it."
+            f"The field `{path}ttl` must be longer than `{path}{delay}`: both count from the enqueue, so the "
+            "message would expire before its delivery."
         )
     return delay_ms, ttl_ms
 
 
-def more_of(asked: NewMessage, name_bytes_max: int, place: str = "") -> More:
+def more_of(request: NewMessage, name_bytes_max: int, path: str = "") -> More:
     """Validates and returns the message group, `dedup_id` and headers of a message."""
-    if asked.dedup is not None and asked.dedup_id is None:
-        raise bad_request(f"The field `{place}dedup` needs a `dedup_id` beside it.")
-    group, dedup_id = asked.group, asked.dedup_id
+    if request.dedup is not None and request.dedup_id is None:
+        raise bad_request(f"The field `{path}dedup` requires a `dedup_id`.")
+    group, dedup_id = request.group, request.dedup_id
     return (
-        "" if group is None else check_name(group, f"{place}group", name_bytes_max),
-        "" if dedup_id is None else check_name(dedup_id, f"{place}dedup_id", name_bytes_max),
-        dedup_id is not None and asked.dedup != "window",
-        _headers_of(asked.headers, place),
+        "" if group is None else check_name(group, f"{path}group", name_bytes_max),
+        "" if dedup_id is None else check_name(dedup_id, f"{path}dedup_id", name_bytes_max),
+        dedup_id is not None and request.dedup != "window",
+        _headers_of(request.headers, path),
     )
 
 
-def _headers_of(headers: dict[str, Raw] | None, place: str) -> bytes:
+def _headers_of(headers: dict[str, Raw] | None, path: str) -> bytes:
     """Returns the headers as JSON, or empty bytes if there are no headers."""
     if not headers:
         return b""
-    return plain_payload(Raw(msgspec.json.encode(headers)), f"{place}headers", HEADERS_BYTES_MAX)
+    return plain_payload(Raw(msgspec.json.encode(headers)), f"{path}headers", HEADERS_BYTES_MAX)
 
 
-def _delay_until(moment: Moment, delay: float, now_ms: int, place: str) -> int:
+def _delay_until(moment: Moment, delay: float, now_ms: int, path: str) -> int:
     if delay:
-        raise bad_request(f"The fields `{place}delay` and `{place}not_before` exclude each other; give one of them.")
+        raise bad_request(f"The fields `{path}delay` and `{path}not_before` exclude each other; give one of them.")
     if moment.tzinfo is None:
-        raise bad_request(f"The field `{place}not_before` needs its zone, as in `2026-12-21T08:00:00+01:00`.")
+        raise bad_request(f"The field `{path}not_before` needs its zone, as in `2026-12-21T08:00:00+01:00`.")
     delay_ms = max(0, since_1970_ms(moment) - now_ms)
     if delay_ms > DELAY_MS_MAX:
         raise bad_request(
-            f"The field `{place}not_before` is too far away: the longest delay is {DELAY_MS_MAX // 1000} seconds, "
+            f"The field `{path}not_before` is too far ahead: the longest delay is {DELAY_MS_MAX // 1000} seconds, "
             f"{DELAY_MS_MAX // 86_400_000} days."
         )
     return delay_ms
@@ -365,26 +357,26 @@ def _batch_of(
     messages: list[NewFields] = []
     more: list[More] = []
     for number, item in enumerate(items):
-        place = f"{field}[{number}]"
+        path = f"{field}[{number}]"
         queue = queue_default
         if item.queue is not None:
             queue = item.queue
-            check_queue(queue, bounds.queues, bounds.name_bytes_max, f"{place}.queue")
+            check_queue(queue, bounds.queues, bounds.name_bytes_max, f"{path}.queue")
         if bool(memoryview(item.value)) == bool(memoryview(item.payload)):
-            raise bad_request(f"The field `{place}` must hold `value` or `payload`, and only one of them.")
+            raise bad_request(f"The field `{path}` must hold `value` or `payload`, and only one of them.")
         if memoryview(item.value):
             payload = keyed_payload(item.key, item.value, bounds.name_bytes_max, bounds.value_bytes_max)
         else:
             payload = plain_payload(item.payload, "payload", bounds.value_bytes_max)
-        messages.append((queue, payload, item.priority, *times_of(item, bounds.wall_us, f"{place}.")))
-        more.append(more_of(item, bounds.name_bytes_max, f"{place}."))
+        messages.append((queue, payload, item.priority, *times_of(item, bounds.wall_us, f"{path}.")))
+        more.append(more_of(item, bounds.name_bytes_max, f"{path}."))
     return tuple(messages), tuple(more) if any(each != PLAIN for each in more) else ()
 
 
 def ack_then_of(body: AckBody, bounds: Bounds) -> AckThen:
     done = ack_of(body)
     if isinstance(done, AckBatch) or body.then is None:
-        raise bad_request("The field `then` goes with one `msg_id`.")
+        raise bad_request("The field `then` requires a single `msg_id`.")
     return AckThen(done.msg_id, done.receipt, *_batch_of(body.then, "then", QUEUE_DEFAULT, bounds))
 
 
@@ -395,7 +387,7 @@ def ack_of(body: AckBody) -> Ack | AckBatch:
         return Ack(message_id_of(body.msg_id), body.receipt)
     assert body.messages is not None
     if body.receipt is not None:
-        raise bad_request("The field `receipt` stands in each of `messages`, beside its `msg_id`.")
+        raise bad_request("The field `receipt` belongs in each item of `messages`, next to its `msg_id`.")
     return ack_batch_of(body.messages)
 
 
@@ -447,9 +439,9 @@ def purge_of(body: PurgeBody, *, name_bytes_max: int) -> Purge:
     return Purge(body.queue, (STATES.index(body.state),))
 
 
-def place_after(body: PeekQuery) -> Place | None:
+def cursor_after(body: PeekQuery) -> Cursor | None:
     """Returns the cursor in `after`, or None for the first page. Raises ApiError 400 if the cursor is invalid."""
-    place = place_of(body.after, body.state)
-    if place is None and body.after:
+    path = place_of(body.after, body.state)
+    if path is None and body.after:
         raise bad_request("The parameter `after` must be the `next` of a page of the same `state`.")
-    return place
+    return path

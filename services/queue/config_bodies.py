@@ -31,20 +31,20 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
     max_dead: Annotated[int, Meta(ge=0, le=MESSAGES_PER_QUEUE_MAX)] | None = None
     max_dead_bytes: Annotated[int, Meta(ge=0, le=BYTES_PER_QUEUE_MAX)] | None = None
     dead_ttl: Delay | None = None
-    retry_delay: Annotated[Delay | None, Meta(description="until a message comes back for the first time")] = None
+    retry_delay: Annotated[Delay | None, Meta(description="delay before the first redelivery")] = None
     retry_factor: (
-        Annotated[float, Meta(ge=1, le=RETRY_FACTOR_MAX, description="by which that grows with each delivery")] | None
+        Annotated[float, Meta(ge=1, le=RETRY_FACTOR_MAX, description="growth of the delay with each delivery")] | None
     ) = None
-    retry_delay_max: Annotated[Ttl | None, Meta(description="it grows no longer than this")] = None
+    retry_delay_max: Annotated[Ttl | None, Meta(description="longest delay before a redelivery")] = None
     dedup_window: (
         Annotated[
-            float, Meta(gt=0, le=DEDUP_WINDOW_MS_MAX / 1000, description="how long a `dedup_id` is taken by `window`")
+            float, Meta(gt=0, le=DEDUP_WINDOW_MS_MAX / 1000, description="how long `window` reserves a `dedup_id`")
         ]
         | None
     ) = None
-    dead_letter_queue: Annotated[str | None, Meta(description="where dead letters go; empty: they stay")] = None
+    dead_letter_queue: Annotated[str | None, Meta(description="queue for dead letters; empty to unset")] = None
     labels: (
-        Annotated[dict[Name, str | None], Meta(description="texts by name that stay with it; null takes one away")]
+        Annotated[dict[Name, str | None], Meta(description="user-defined metadata; null removes a label")]
         | None
     ) = None
 
@@ -55,7 +55,7 @@ def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) 
     if body.dead_letter_queue:
         check_queue(body.dead_letter_queue, queues, name_bytes_max, "dead_letter_queue")
         if body.dead_letter_queue == body.queue:
-            raise bad_request("The field `dead_letter_queue` must name another queue; empty, dead letters stay here.")
+            raise bad_request("The field `dead_letter_queue` must name another queue, or be empty to unset it.")
     for name in body.labels or ():
         check_name(name, f"labels.{name[:60]}", name_bytes_max)
     return Configure(

@@ -1,7 +1,4 @@
-"""Builds the pages and the totals of `/queue/list`.
-
-Every page scans all queues. The scan yields to the event loop after each slice; see `services.api.ranking`.
-"""
+"""Builds the pages and totals of `/queue/list`. Each page scans all queues in slices; see `services.api.ranking`."""
 
 from collections.abc import Callable, Iterator
 from typing import Annotated, Literal
@@ -25,14 +22,14 @@ TOGETHER = 200
 
 class ListQuery(Struct, forbid_unknown_fields=True):
     prefix: str = ""
-    after: Annotated[str, Meta(description="`next` of the page before")] = ""
+    after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
-    contains: Annotated[str, Meta(description="only with this in the name; case matters")] = ""
+    contains: Annotated[str, Meta(description="text that the name must contain; case-sensitive")] = ""
     sort: Annotated[
         Literal["name", "ready", "in_flight", "delayed", "dead", "oldest"],
-        Meta(description="by name, or the most messages in a state first, or the oldest ready message"),
+        Meta(description="by name, by message count in a state (most first), or by the oldest ready message"),
     ] = "name"
-    totals: Annotated[bool, Meta(description="also how much all of them have together")] = False
+    totals: Annotated[bool, Meta(description="also return the totals of all matching queues")] = False
 
 
 #: The sort key for each value of `sort`. The lowest key comes first.
@@ -46,45 +43,45 @@ _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
 }
 
 
-async def page_of(call: Call, asked: ListQuery) -> Listed:
+async def page_of(call: Call, query: ListQuery) -> Listed:
     """Returns one page of queues. Raises ApiError 400 if `after` is invalid."""
-    is_by_name = asked.sort == "name"
-    after = (0, asked.after) if is_by_name else place_of(asked.after, is_most_first=asked.sort != "oldest")
+    is_by_name = query.sort == "name"
+    after = (0, query.after) if is_by_name else place_of(query.after, is_most_first=query.sort != "oldest")
     store: QueueStore = (await call.linearizable()).store
     totals = Totals()
-    first = await first_behind(after, _places(store, asked, totals), asked.limit + 1)
-    shown = _with_room(store, first[: asked.limit])
+    first = await first_behind(after, _places(store, query, totals), query.limit + 1)
+    shown = _limit_size(store, first[: query.limit])
     rows = queries.rows(store, [name for _, name in shown], call.node().cluster_time_ms())
     last = shown[-1] if len(first) > len(shown) else None
     return Listed(
         queues=[row async for row in in_slices(msgspec.convert(row, QueueState) for row in rows)],
         next=None if last is None else last[1] if is_by_name else written(last),
-        totals=totals if asked.totals else UNSET,
+        totals=totals if query.totals else UNSET,
     )
 
 
-def _with_room(store: QueueStore, places: list[Place]) -> list[Place]:
+def _limit_size(store: QueueStore, keys: list[Place]) -> list[Place]:
     """Shortens the page so that the response is not too large. Queues can have long labels."""
     size = 0
-    for number, (_, name) in enumerate(places):
+    for number, (_, name) in enumerate(keys):
         if size >= DELIVERY_BYTES_MAX:
-            return places[:number]
+            return keys[:number]
         if (queue := store.queues.get(name)) is not None:
             size += labels_bytes(queue.settings.labels)
-    return places
+    return keys
 
 
-def _places(store: QueueStore, asked: ListQuery, totals: Totals) -> Iterator[list[Place]]:
+def _places(store: QueueStore, query: ListQuery, totals: Totals) -> Iterator[list[Place]]:
     """Yields the sort key and name of each matching queue, in slices. Also adds the queues to `totals`."""
-    number_of = _NUMBERS[asked.sort]
+    number_of = _NUMBERS[query.sort]
     queues = list(store.queues.values())
     for begin in range(0, len(queues), TOGETHER):
         found = [
             queue
             for queue in queues[begin : begin + TOGETHER]
-            if asked.contains in queue.name and queue.name.startswith(asked.prefix)
+            if query.contains in queue.name and queue.name.startswith(query.prefix)
         ]
-        if asked.totals:
+        if query.totals:
             _add(totals, found)
         yield [(number_of(store, queue), queue.name) for queue in found]
 

@@ -54,7 +54,12 @@ from mufakat_server.services.queue.config_bodies import ConfigBody, configure_of
 from mufakat_server.services.queue.local.consuming import UndeliveredMessages, consume, named_in, store_of
 from mufakat_server.services.queue.local.dates import replicate_dated
 from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_put, measure
-from mufakat_server.services.queue.local.subscribing import AbandonedDeliveries, goes_on_here, heard_of, subscribe
+from mufakat_server.services.queue.local.subscribing import (
+    AbandonedDeliveries,
+    attach_delivery,
+    subscribe,
+    update_unacked,
+)
 from mufakat_server.services.queue.local.sweeping import swept
 from mufakat_server.services.queue.local.waiting import WaitingRoom
 from mufakat_server.services.queue.replicated import commands, queries
@@ -72,8 +77,8 @@ queue = Operations(GROUP)
 
 def attach(context: NodeContext, node: RaftNode) -> None:
     """Creates the local queue state of a node and registers the queue metrics."""
-    room = context.parts[WaitingRoom] = WaitingRoom(node)
-    node.count_waiting = lambda: room.waiting
+    wait_lists = context.parts[WaitingRoom] = WaitingRoom(node)
+    node.count_waiting = lambda: wait_lists.waiting
     unheard = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
     abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
     context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(unheard) + len(abandoned))])
@@ -82,7 +87,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     def read(named: Collection[str]) -> Iterable[Found]:
         for queue, count in deliveries.rows(named):
             yield context.metrics.mufakat_queue_delivered_total, (queue,), count
-        yield from measure(context.metrics, store_of(node), room, named, node.cluster_time_ms())
+        yield from measure(context.metrics, store_of(node), wait_lists, named, node.cluster_time_ms())
 
     context.metrics.watch(read)
     columns = ("queue.depth", "queue.in_flight", "queue.dead")
@@ -96,7 +101,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
 async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
     """Enqueue a message with the payload `{"key", "value"}`."""
     command = bodies.enqueue_of(body, _bounds(call))
-    return await _put(call, command, (body,), Enqueued)
+    return await _enqueue(call, command, (body,), Enqueued)
 
 
 @queue.answers(
@@ -106,9 +111,9 @@ async def enq(call: Call, body: bodies.EnqBody) -> Enqueued | NotKept:
     example={"queue": "default", "payload": {"n": 1}},
 )
 async def push(call: Call, body: bodies.PushBody) -> Enqueued | NotKept:
-    """Enqueue a message whose payload is delivered unchanged."""
+    """Enqueue a message. Its payload is delivered unchanged."""
     command = bodies.push_of(body, _bounds(call))
-    return await _put(call, command, (body,), Enqueued)
+    return await _enqueue(call, command, (body,), Enqueued)
 
 
 @queue.answers(
@@ -120,10 +125,10 @@ async def enq_batch(call: Call, body: bodies.EnqBatchBody) -> EnqueuedMany | Not
     The batch is one log entry.
     """
     command = bodies.enqueue_batch_of(body, _bounds(call))
-    return await _put(call, command, body.messages, EnqueuedMany)
+    return await _enqueue(call, command, body.messages, EnqueuedMany)
 
 
-async def _put(
+async def _enqueue(
     call: Call,
     command: commands.Enqueue | commands.EnqueueBatch,
     messages: Sequence[bodies.NewMessage],
@@ -166,9 +171,9 @@ async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | N
     """
     _check_consumer(call, body)
     visibility_ms = bodies.milliseconds(body.visibility)
-    asker = named_in(call, body.consumer)
+    fields = named_in(call, body.consumer)
     command = commands.Dequeue(
-        body.queue, body.max, visibility_ms, waits=body.wait > 0, several=body.several_per_group, **asker
+        body.queue, body.max, visibility_ms, waits=body.wait > 0, several=body.several_per_group, **fields
     )
     result = await consume(call, command, body.wait)
     check(result)
@@ -190,8 +195,8 @@ async def consume_on(call: Call, body: bodies.ConsumeBody) -> AsyncIterator[list
     """
     _check_consumer(call, body)
     visibility_ms = bodies.milliseconds(body.visibility)
-    async with aclosing(subscribe(call, body.queue, visibility_ms, body.consumer)) as told_of:
-        async for messages in told_of:
+    async with aclosing(subscribe(call, body.queue, visibility_ms, body.consumer)) as batches:
+        async for messages in batches:
             count_deliveries(call, body.queue, [message.delivery for message in messages])
             yield [Event("message", message) for message in messages]
 
@@ -235,9 +240,9 @@ async def ack(
         answer = to_answer(await _replicate_new(call, command, body.then), Acknowledged, NotCurrent)
         if answer.ok:
             count_put(call, len(body.then))
-        heard_of(call, command)
+        update_unacked(call, command)
         return answer
-    result = await _say_of(call, bodies.ack_of(body))
+    result = await _tracked(call, bodies.ack_of(body))
     if body.messages is not None:
         return to_answer(result, AcknowledgedMany, NotAllCurrent)
     return to_answer(result, Acknowledged, NotCurrent)
@@ -249,16 +254,16 @@ async def ack_batch(call: Call, body: bodies.AckBatchBody) -> AcknowledgedMany |
 
     The batch is one log entry, but each message succeeds or fails separately.
     """
-    return to_answer(await _say_of(call, bodies.ack_batch_of(body.messages)), AcknowledgedMany, NotAllCurrent)
+    return to_answer(await _tracked(call, bodies.ack_batch_of(body.messages)), AcknowledgedMany, NotAllCurrent)
 
 
 @queue.answers("queue.nack", post("/queue/nack"), refuses=WRITE, example=_ONE)
 async def nack(call: Call, body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
     """Requeue a message, immediately or after a `delay`.
 
-    The message goes to the front of the messages with its priority.
+    The message returns to the front of the queue, within its priority.
     """
-    return to_answer(await _say_of(call, bodies.nack_of(body, _reason_of(call, body))), GivenBack, NotCurrent)
+    return to_answer(await _tracked(call, bodies.nack_of(body, _reason_of(call, body))), GivenBack, NotCurrent)
 
 
 @queue.answers("queue.extend", post("/queue/extend"), refuses=WRITE, example=_ONE | {"visibility": 60})
@@ -268,9 +273,9 @@ async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended 
     The request fails if the message was cancelled.
     """
     command = commands.Extend(bodies.message_id_of(body.msg_id), body.receipt, bodies.milliseconds(body.visibility))
-    result = await _say_of(call, command)
+    result = await _tracked(call, command)
     if body.consumed:
-        goes_on_here(call, command)
+        attach_delivery(call, command)
     return to_answer(result, Extended, NotExtended)
 
 
@@ -278,7 +283,7 @@ async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended 
 async def reject(call: Call, body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
     """Make a message a dead letter immediately."""
     command = commands.Reject(bodies.message_id_of(body.msg_id), body.receipt, _reason_of(call, body))
-    return to_answer(await _say_of(call, command), Rejected, NotCurrent)
+    return to_answer(await _tracked(call, command), Rejected, NotCurrent)
 
 
 def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
@@ -287,10 +292,10 @@ def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
     return body.reason if body.reason is not None and is_known else ""
 
 
-async def _say_of(call: Call, command: Any) -> dict[str, Any]:
+async def _tracked(call: Call, command: Any) -> dict[str, Any]:
     """Replicates a command that ends or extends deliveries, and updates the deliveries of the caller's connection."""
     result = await call.replicate(command)
-    heard_of(call, command)
+    update_unacked(call, command)
     return result
 
 
@@ -302,9 +307,9 @@ async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
     """
     answer = done_of(await call.replicate(bodies.cancel_of(body)), Cancelled)
     if isinstance(answer, Cancelled):
-        for outcome, asked in zip(answer.results, body.msg_ids, strict=True):
+        for outcome, sent_id in zip(answer.results, body.msg_ids, strict=True):
             # An invalid id became 0 in the command. Return the id as the client sent it.
-            outcome.msg_id = asked
+            outcome.msg_id = sent_id
     return answer
 
 
@@ -395,7 +400,7 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
     You can page through a state, search the payloads for a text, or look up one message by its id.
     """
     _check_queue(call, body.queue)
-    after = bodies.place_after(body)
+    after = bodies.cursor_after(body)
     machine = await call.linearizable()
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.environment.wall_ms()
     if body.msg_id is not None:

@@ -17,7 +17,7 @@ import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated import commands, snapshots
-from mufakat_server.services.queue.replicated.capacity import Room, quota
+from mufakat_server.services.queue.replicated.capacity import Capacity, quota
 from mufakat_server.services.queue.replicated.limits import (
     BYTES_PER_QUEUE_MAX,
     DUE_PER_ENTRY_MAX,
@@ -50,7 +50,7 @@ class Version0Queue(Queue):
         """The size of the payloads only."""
         return self.bytes - MESSAGE_OVERHEAD_BYTES * len(self)
 
-    def lacks(self, count: int, size: int) -> str | None:
+    def exceeded_limit(self, count: int, size: int) -> str | None:
         if len(self) + count > self.settings.max_messages:
             return "max_messages"
         return "max_bytes" if self.shown_bytes + size > self.settings.max_bytes else None
@@ -60,11 +60,9 @@ class Version0Queue(Queue):
 
 
 class Version0Store(QueueStore):
-    """A store that creates version 0 queues."""
-
     def __init__(self) -> None:
         super().__init__()
-        self.old_left = NEVER
+        self.expiry_budget = NEVER
 
     def queue(self, name: str) -> Queue:
         queue = self.queues.get(name)
@@ -73,18 +71,18 @@ class Version0Store(QueueStore):
         return queue
 
 
-class Version0Room(Room):
+class Version0Capacity(Capacity):
     """The capacity checks of version 0, which count only payload bytes and include dead letters."""
 
-    def _all_full(self, count: int, size: int) -> Answer | None:
-        store, room = self._store, BYTES_MAX - size
+    def _check_total(self, count: int, size: int) -> Answer | None:
+        store, space = self._store, BYTES_MAX - size
         # Counting the messages is slow, so do it only near the limit.
-        if store.bytes <= room or store.bytes - MESSAGE_OVERHEAD_BYTES * len(store.messages) <= room:
+        if store.bytes <= space or store.bytes - MESSAGE_OVERHEAD_BYTES * len(store.messages) <= space:
             return None
         return quota(f"the queues together hold at most {BYTES_MAX} bytes; consume some first")
 
-    def _full(self, queue: Queue, lacks: str) -> Answer:
-        if lacks == "max_messages":
+    def _full_error(self, queue: Queue, limit: str) -> Answer:
+        if limit == "max_messages":
             return quota(f"this queue holds at most {queue.settings.max_messages} messages; consume some first")
         return quota(f"this queue holds at most {queue.settings.max_bytes} bytes; consume some first")
 
@@ -100,12 +98,12 @@ class Version0QueueMachine(QueueMachine):
 
     def _use(self, store: QueueStore) -> None:
         self.store = store
-        self._room = Version0Room(store, self._limit)
+        self._capacity = Version0Capacity(store, self._limit)
 
     def apply(self, context: ApplyContext, command: Any) -> Answer:
         self.advance(context)
         answer = self._handlers[type(command)](context, command)
-        self.store.moved.clear()
+        self.store.changed_queues.clear()
         return answer
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
@@ -117,7 +115,7 @@ class Version0QueueMachine(QueueMachine):
                 break
             store.on_due(context, message_id)
             context.spend(1)
-        store.moved.clear()
+        store.changed_queues.clear()
 
     def next_due_ms(self) -> int | None:
         return self.store.calendar.next_due_ms()
@@ -144,18 +142,16 @@ class Version0QueueMachine(QueueMachine):
         queue = self.store.queues.get(name)
         return 0 if queue is None else queue.settings.message_ttl_ms
 
-    # Snapshots
-
     def snapshot(self) -> Iterator[list[Any]]:
         """Returns records that release `fc3f489` can read, without the newer settings and counters."""
-        return map(_as_then, super().snapshot())
+        return map(_to_version0, super().snapshot())
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         store = Version0Store()
-        snapshots.read_into(store, map(_as_now, records))
+        snapshots.read_into(store, map(_from_version0, records))
         for name, queue in store.queues.items():
             store.queues[name] = _changed_into(Version0Queue, queue)
-        store.moved.clear()
+        store.changed_queues.clear()
         self._use(store)
 
     # Upgrade
@@ -180,14 +176,14 @@ class Version0QueueMachine(QueueMachine):
         to.take_over(store)
 
 
-def _as_then(record: list[Any]) -> list[Any]:
+def _to_version0(record: list[Any]) -> list[Any]:
     if record[0] != "queue":
         return record
     table, name, settings, counters, *_ = record
     return [table, name, settings[:SETTINGS], counters[:COUNTERS]]
 
 
-def _as_now(record: list[Any]) -> list[Any]:
+def _from_version0(record: list[Any]) -> list[Any]:
     if record[0] != "queue":
         return record
     table, name, settings, counters = record
@@ -203,10 +199,7 @@ def _changed_into(cls: type[Queue], queue: Queue) -> Queue:
 
 
 def _keep_endless(store: QueueStore) -> None:
-    """Marks messages that were enqueued before their queue had a `message_ttl` as never expiring.
-
-    Otherwise, the current rules would apply the `message_ttl` to them.
-    """
+    """Exempts messages that were enqueued before their queue had a `message_ttl` from that TTL."""
     ending = {queue.name for queue in store.queues.values() if queue.settings.message_ttl_ms}
     if not ending:
         return

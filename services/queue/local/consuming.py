@@ -20,7 +20,7 @@ from mufakat_server.common.runtime import Background
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import refused
-from mufakat_server.services.queue.local.waiting import Ticket, WaitingRoom
+from mufakat_server.services.queue.local.waiting import Waiter, WaitingRoom
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import Dequeue, GiveBack, Nack, Pop
 from mufakat_server.services.queue.replicated.delivery_results import nothing_for
@@ -41,10 +41,7 @@ def store_of(node: RaftNode) -> QueueStore:
 
 
 def named_in(call: Call, consumer: str | None) -> dict[str, Any]:
-    """Returns the `Dequeue` fields that identify the consumer, by its name or else by its address.
-
-    The result is empty until all nodes of the Raft group support these fields.
-    """
+    """Returns the `Dequeue` fields with the consumer's name or address, or no fields until all nodes support them."""
     name = consumer or call.asked_from
     if name is None or machine_of(call.node()).version < Dequeue.FIELDS_SINCE["consumer"]:
         return {}
@@ -54,28 +51,22 @@ def named_in(call: Call, consumer: str | None) -> dict[str, Any]:
 async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str, Any]:
     """Runs `command` until it delivers a message or `wait_s` is over, and returns the last result.
 
-    If no message arrives and the command has `waits`, the result is `{"waiting": True}`.
-
-    Raises:
-        RaftError: see `RaftNode.propose`.
-        ApiError: this node has too many waiting consumers, or too many expired messages must be dropped first.
+    If no message arrives and the command has `waits`, the result is `{"waiting": True}`. Raises the errors of
+    `take` and `RaftNode.read_index`, and ApiError 429 if this node has too many waiting consumers.
     """
     if not wait_s:
-        return await look(call, command)
+        return await take_if_ready(call, command)
     node = call.node()
     give_up = asyncio.get_running_loop().time() + wait_s
-    with call.context.parts[WaitingRoom].place(command.queue) as ticket:
-        result = await look(call, command)
-        while "waiting" in result and await wait_ready(call, node, command.queue, ticket, give_up):
+    with call.context.parts[WaitingRoom].place(command.queue) as waiter:
+        result = await take_if_ready(call, command)
+        while "waiting" in result and await wait_ready(call, node, command.queue, waiter, give_up):
             result = await take(call, command)
         return result
 
 
-async def look(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
-    """Like `take`, but first checks with a linearizable read, so that an empty queue needs no log entry.
-
-    Raises the errors of `take` and of `RaftNode.read_index`.
-    """
+async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
+    """Like `take`, but starts with a linearizable read, so that an empty queue needs no log entry."""
     if not _may_find(call, command.queue):
         await call.linearizable()
         if not _may_find(call, command.queue):
@@ -92,9 +83,7 @@ def _may_find(call: Call, queue: str) -> bool:
 async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     """Proposes `command` until it delivers a message or no message is ready, and returns the result.
 
-    Raises:
-        RaftError: see `RaftNode.propose`.
-        ApiError: 429, too many expired messages must be dropped first.
+    Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
     """
     for _ in range(ASKED_MAX):
         # With `waits`, an empty result is not stored under the idempotency key, so the command can be repeated.
@@ -104,7 +93,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
         store = store_of(call.node())
         if not queries.may_have_ready(store, command.queue, store.time_ms):
             return await _find_nothing(call, command)
-    raise refused("overloaded", "The queue is dropping messages that are past their time; try again in a moment.")
+    raise refused("overloaded", "The queue is dropping expired messages; try again in a moment.")
 
 
 async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
@@ -116,15 +105,15 @@ async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
 
-async def wait_ready(call: Call, node: RaftNode, queue: str, ticket: Ticket, give_up: float) -> bool:
+async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, give_up: float) -> bool:
     """Waits until a message may be ready. Returns False if the time is over or the client has disconnected."""
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
-        if await ticket.wait_woken(min(left_s, RECHECK_S)):
+        if await waiter.wait_woken(min(left_s, RECHECK_S)):
             if not call.has_gone():
                 return True
             # This consumer will not use the wake-up. Mark it as awake, so that it wakes the next waiter when it
             # leaves.
-            ticket.wake()
+            waiter.wake()
             return False
         if call.has_gone():
             return False
@@ -133,10 +122,10 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, ticket: Ticket, giv
     return False
 
 
-async def ask(call: Call, command: Dequeue | Pop, asked: Dequeue | Pop | None = None) -> dict[str, Any]:
+async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None = None) -> dict[str, Any]:
     """Like `Call.replicate_at`, but requeues the delivered messages if the client disconnects (`Call.undo`)."""
     if isinstance(command, Pop) or call.given_key is not None:
-        return await call.replicate_at(call.node(), command, asked)
+        return await call.replicate_at(call.node(), command, original)
     unheard = call.context.parts[UndeliveredMessages]
     call.on_undelivered = unheard.give_back
     result = await call.replicate(command)

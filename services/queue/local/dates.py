@@ -27,7 +27,7 @@ Send = Enqueue | EnqueueBatch | AckThen
 
 #: A date up to this far in the past causes no warning. The cause may be clock skew or a slow client.
 SKEW_MS_MAX = 60_000
-#: The same limit for a retried request, whose first attempt may have been on time.
+#: The same limit for a retried request. Its first attempt may have been on time.
 REPEAT_MS_MAX = 86_400_000
 #: Interval at which the leader reads its wall clock, which can jump. Other nodes check for leadership as often.
 POLL_S = 0.5
@@ -42,13 +42,12 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
     node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
     # The remaining delay differs between retries, so the idempotency fingerprint uses the date itself.
-    asked = _with_delays(command, dates_ms)
-    # A past date is not stored. It would delay the message briefly, and the rest of its message group could
-    # overtake it.
+    original = _with_delays(command, dates_ms)
+    # Do not store a past date: the rest of the message group could overtake the briefly delayed message.
     stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
     if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)
-    result = await call.replicate_at(node, command, asked)
+    result = await call.replicate_at(node, command, original)
     if not result["ok"]:
         return result
     oldest = min(each.not_before for each in messages if each.not_before is not None)

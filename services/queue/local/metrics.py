@@ -53,7 +53,6 @@ class Deliveries:
 
 
 def count_put(call: Call, count: int) -> None:
-    """Counts messages that were enqueued through this node."""
     call.context.metrics.served.queue_push += count
 
 
@@ -66,19 +65,19 @@ def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
 
 
 def measure(
-    metrics: Metrics, store: QueueStore, room: WaitingRoom, named: Collection[str], now_ms: int
+    metrics: Metrics, store: QueueStore, wait_lists: WaitingRoom, named: Collection[str], now_ms: int
 ) -> Iterable[Found]:
     """Yields the gauges of the queues and of the consumers that wait at this node. `now_ms` is cluster time."""
     gauges = (
         metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_consumers,
     )  # fmt: skip
-    others = [*queries.totals(store), room.waiting]
+    others = [*queries.totals(store), wait_lists.waiting]
     named = [each for each in named or islice(store.queues, QUEUE_LABELS_MAX) if each != OTHER_QUEUES]
     for name in named:
-        numbers = (*queries.counts(store, name), room.waiting_for(name))
-        for place, number in enumerate(numbers):
-            others[place] -= number
-            yield gauges[place], (name,), number
+        numbers = (*queries.counts(store, name), wait_lists.waiting_for(name))
+        for index, number in enumerate(numbers):
+            others[index] -= number
+            yield gauges[index], (name,), number
         yield metrics.mufakat_queue_oldest_seconds, (name,), queries.oldest_ready_s(store, name, now_ms)
     for gauge, number in zip(gauges, others, strict=True):
         yield gauge, (OTHER_QUEUES,), number

@@ -41,7 +41,7 @@ from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of messages that a subscription gets at once, so that other consumers also get their turn.
-TOLD_MAX = 32
+PUSH_BATCH_MAX = 32
 #: Maximum number of unacknowledged messages for all subscriptions of one connection.
 HELD_MAX = 10_000
 #: Grace period in which a disconnected consumer can extend its deliveries through another connection.
@@ -57,27 +57,27 @@ class AbandonedDeliveries(Cancellations[Delivery]):
     def __init__(self, node: RaftNode, background: Background) -> None:
         super().__init__(node, self._give_back, lambda delivery: unseen(delivery[:2]), background)
         #: The deliveries of broken connections that are still in their grace period.
-        self._awaited: dict[Held, None] = {}
+        self._in_grace_period: dict[Unacked, None] = {}
 
     def __len__(self) -> int:
         """Returns the number of deliveries that are in their grace period or are being requeued."""
-        return super().__len__() + sum(map(len, self._awaited))
+        return super().__len__() + sum(map(len, self._in_grace_period))
 
-    def await_return(self, held: "Held") -> None:
+    def start_grace_period(self, unacked: "Unacked") -> None:
         """Starts the grace period for the deliveries of a broken connection."""
-        if held.left_behind():
-            self._awaited[held] = None
-            asyncio.get_running_loop().call_later(RETURN_SECONDS, self._look_again, held, len(held))
+        if unacked.unchanged():
+            self._in_grace_period[unacked] = None
+            asyncio.get_running_loop().call_later(RETURN_SECONDS, self._end_grace_period, unacked, len(unacked))
 
-    def _look_again(self, held: "Held", count: int) -> None:
-        del self._awaited[held]
-        left_behind = held.left_behind()
-        if len(left_behind) < count:
+    def _end_grace_period(self, unacked: "Unacked", count: int) -> None:
+        del self._in_grace_period[unacked]
+        unchanged = unacked.unchanged()
+        if len(unchanged) < count:
             # The client is alive, and may need more time to extend all its deliveries.
-            self.await_return(held)
+            self.start_grace_period(unacked)
         elif self._node.closed is None:
             # A node that is shutting down requeues nothing.
-            for delivery in left_behind:
+            for delivery in unchanged:
                 self.add(delivery[:2], delivery)
 
     def _give_back(self, deliveries: tuple[Delivery, ...]) -> GiveBack:
@@ -92,93 +92,86 @@ class AbandonedDeliveries(Cancellations[Delivery]):
         )
 
 
-class Held:
+class Unacked:
     """The unacknowledged deliveries of all subscriptions of one connection, as far as this node knows."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         #: Maps a message id to its receipt and the end of its visibility timeout.
-        self._held: dict[int, tuple[str, int]] = {}
+        self._unacked: dict[int, tuple[str, int]] = {}
         self._has_ended = asyncio.Event()
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._unacked)
 
     def add(self, messages: list[dict[str, Any]]) -> None:
-        """Records messages that were delivered to the client."""
         ids = [int(each["msg_id"]) for each in messages]
-        self._held.update(zip(ids, ((each["receipt"], 0) for each in messages), strict=True))
-        self.look_at(ids)
+        self._unacked.update(zip(ids, ((each["receipt"], 0) for each in messages), strict=True))
+        self.refresh(ids)
 
-    def look_at(self, message_ids: Iterable[int]) -> None:
+    def refresh(self, message_ids: Iterable[int]) -> None:
         """Updates these deliveries from the store, after the client ended or extended them on this connection."""
         for message_id in message_ids:
-            if message_id in self._held:
+            if message_id in self._unacked:
                 due_ms = self._due_ms(message_id)
                 if due_ms:
-                    self._held[message_id] = self._held[message_id][0], due_ms
+                    self._unacked[message_id] = self._unacked[message_id][0], due_ms
                 else:
-                    del self._held[message_id]
+                    del self._unacked[message_id]
                     self._has_ended.set()
 
-    def left_behind(self) -> list[Delivery]:
-        """Returns the deliveries that have not changed since the client last used them on this connection.
+    def unchanged(self) -> list[Delivery]:
+        """Returns the deliveries that are unchanged since their last use on this connection. Forgets the others."""
+        self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each) == unacked[1]}
+        return [(each, *unacked) for each, unacked in self._unacked.items()]
 
-        Forgets the others: they have ended, or were extended through another connection.
-        """
-        self._held = {each: held for each, held in self._held.items() if self._due_ms(each) == held[1]}
-        return [(each, *held) for each, held in self._held.items()]
-
-    async def wait_room(self) -> int:
+    async def wait_for_space(self) -> int:
         """Waits until the connection is below `HELD_MAX`, and returns how many more messages it may receive."""
-        while len(self._held) >= HELD_MAX:
+        while len(self._unacked) >= HELD_MAX:
             self._has_ended.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(RECHECK_S):
                     await self._has_ended.wait()
                     continue
             # The client may have ended deliveries through another connection, which is not reported here.
-            self._held = {each: held for each, held in self._held.items() if self._due_ms(each)}
-        return HELD_MAX - len(self._held)
+            self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each)}
+        return HELD_MAX - len(self._unacked)
 
     def _due_ms(self, message_id: int) -> int:
         """Returns the end of the visibility timeout, or 0 if the delivery has ended."""
         message = store_of(self._node).messages.get(message_id)
-        if message is None or message.state != IN_FLIGHT or str(message.receipt) != self._held[message_id][0]:
+        if message is None or message.state != IN_FLIGHT or str(message.receipt) != self._unacked[message_id][0]:
             return 0
         return message.due_ms
 
 
-def heard_of(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend | Reject) -> None:
+def update_unacked(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend | Reject) -> None:
     """Updates the connection's deliveries after the caller has ended or extended some of them."""
-    held = call.kept_for_caller.get(Held)
-    if held is None:
+    unacked = call.kept_for_caller.get(Unacked)
+    if unacked is None:
         return
     if isinstance(command, AckBatch):
-        held.look_at(each for each, _ in command.messages)
+        unacked.refresh(each for each, _ in command.messages)
     else:
-        held.look_at((command.msg_id,))
+        unacked.refresh((command.msg_id,))
 
 
-def goes_on_here(call: Call, command: Extend) -> None:
-    """Attaches a delivery to this connection, so that the message is requeued if this connection breaks.
-
-    The caller received the message through a subscription, possibly on an earlier connection.
-    """
+def attach_delivery(call: Call, command: Extend) -> None:
+    """Attaches a delivery from any subscription to this connection. If the connection breaks, it is requeued."""
     if call.stays_connected and command.receipt is not None:
-        held = held_by(call)
-        if len(held) < HELD_MAX:
-            held.add([{"msg_id": command.msg_id, "receipt": command.receipt}])
+        unacked = unacked_of(call)
+        if len(unacked) < HELD_MAX:
+            unacked.add([{"msg_id": command.msg_id, "receipt": command.receipt}])
 
 
-def held_by(call: Call) -> Held:
+def unacked_of(call: Call) -> Unacked:
     """Returns the deliveries of the caller's connection. All subscriptions of a connection share this object."""
-    held: Held | None = call.kept_for_caller.get(Held)
-    if held is None:
-        held = Held(call.node())
-        call.when_gone(partial(call.context.parts[AbandonedDeliveries].await_return, held))
-        call.kept_for_caller[Held] = held
-    return held
+    unacked: Unacked | None = call.kept_for_caller.get(Unacked)
+    if unacked is None:
+        unacked = Unacked(call.node())
+        call.when_gone(partial(call.context.parts[AbandonedDeliveries].start_grace_period, unacked))
+        call.kept_for_caller[Unacked] = unacked
+    return unacked
 
 
 async def subscribe(
@@ -186,34 +179,32 @@ async def subscribe(
 ) -> AsyncGenerator[list[Message], None]:
     """Yields batches of messages until the caller disconnects or cancels the subscription.
 
-    Raises:
-        RaftError: see `RaftNode.propose`.
-        ApiError: the request is invalid (400), too many consumers wait (429), or the dequeue was rejected.
+    Raises RaftError (see `RaftNode.propose`), or ApiError if too many consumers wait or the dequeue is rejected.
     """
     if call.given_key is not None:
-        raise bad_request("A subscription takes no `idempotency_key`: each message comes with a receipt.")
+        raise bad_request("A subscription does not accept an `idempotency_key`; each message has a receipt.")
     node = call.node()
-    held = held_by(call)
+    unacked = unacked_of(call)
     while True:
         credit = await call.wait_credit()
-        count = min(credit, await held.wait_room(), TOLD_MAX)
-        with call.context.parts[WaitingRoom].place(queue) as ticket:
+        count = min(credit, await unacked.wait_for_space(), PUSH_BATCH_MAX)
+        with call.context.parts[WaitingRoom].place(queue) as waiter:
             messages: list[dict[str, Any]] = []
             while not messages:
                 # A local read is enough: this node gets an event for every message that becomes ready later.
                 is_ready = queries.has_ready(store_of(node), queue)
-                if not is_ready and not await wait_ready(call, node, queue, ticket, inf):
+                if not is_ready and not await wait_ready(call, node, queue, waiter, inf):
                     return
                 command = Dequeue(queue, count, visibility_ms, waits=True, **named_in(call, consumer))
-                messages = await _take(call, command, held)
+                messages = await _take(call, command, unacked)
         yield msgspec.convert(with_raw_payloads(messages), list[Message])
 
 
-async def _take(call: Call, command: Dequeue, held: Held) -> list[dict[str, Any]]:
+async def _take(call: Call, command: Dequeue, unacked: Unacked) -> list[dict[str, Any]]:
     result = await ask(call, command)
     check(result)
     messages: list[dict[str, Any]] = result.get("messages", [])
-    held.add(messages)
-    # `held` now tracks the messages, so they are not requeued when this call ends.
+    unacked.add(messages)
+    # `unacked` now tracks the messages, so they are not requeued when this call ends.
     call.undo = None
     return messages

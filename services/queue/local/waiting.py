@@ -22,13 +22,13 @@ from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 WAITING_MAX = 20_000
 
 
-class Ticket:
+class Waiter:
     """One consumer in a wait list."""
 
-    __slots__ = ("_future", "_line", "number")
+    __slots__ = ("_future", "_wait_list", "number")
 
-    def __init__(self, line: "ConsumerLine", number: int) -> None:
-        self._line = line
+    def __init__(self, wait_list: "ConsumerLine", number: int) -> None:
+        self._wait_list = wait_list
         #: Sequence number. A lower number is woken first.
         self.number = number
         self._future: asyncio.Future[None] | None = None
@@ -36,19 +36,19 @@ class Ticket:
     @property
     def awake(self) -> bool:
         """True if the consumer was woken and has not checked the queue yet."""
-        return self.number not in self._line.asleep
+        return self.number not in self._wait_list.asleep
 
     @awake.setter
     def awake(self, awake: bool) -> None:
         if awake:
-            self._line.asleep.discard(self.number)
+            self._wait_list.asleep.discard(self.number)
         elif self.awake:
-            self._line.asleep.add(self.number)
+            self._wait_list.asleep.add(self.number)
 
     def wake(self) -> None:
         self.awake = True
         if self._future is not None:
-            self._line.waking.wake(self._future)
+            self._wait_list.waking.wake(self._future)
 
     async def wait_woken(self, timeout_s: float) -> bool:
         """Waits for a wake-up and consumes it. Returns False on timeout."""
@@ -70,7 +70,7 @@ class ConsumerLine:
 
     def __init__(self, node: RaftNode, queue: str, waking: Turns) -> None:
         self.waking = waking
-        self.tickets: dict[int, Ticket] = {}
+        self.tickets: dict[int, Waiter] = {}
         #: Sequence numbers of the sleeping consumers.
         self.asleep: SortedSet[int] = SortedSet()
         self._last_number = 0
@@ -84,17 +84,16 @@ class ConsumerLine:
                 return
             self.tickets[number].wake()
 
-    def join(self) -> Ticket:
-        """Adds a waiter at the end of the list."""
+    def join(self) -> Waiter:
         number = self._last_number = self._last_number + 1
-        ticket = self.tickets[number] = Ticket(self, number)
+        waiter = self.tickets[number] = Waiter(self, number)
         self.asleep.add(number)
-        return ticket
+        return waiter
 
-    def leave(self, ticket: Ticket) -> None:
-        was_awake = ticket.awake
-        del self.tickets[ticket.number]
-        self.asleep.discard(ticket.number)
+    def leave(self, waiter: Waiter) -> None:
+        was_awake = waiter.awake
+        del self.tickets[waiter.number]
+        self.asleep.discard(waiter.number)
         if was_awake:
             self.wake(1)
 
@@ -109,44 +108,39 @@ class WaitingRoom:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)
-        #: Limits the wake-ups per event loop iteration. One entry can add 1,000 messages, and each woken consumer
-        #: proposes a dequeue.
+        #: Spreads wake-ups over event loop iterations: one entry can wake 1,000 consumers, and each proposes.
         self._waking = Turns(WOKEN_PER_TURN_MAX)
         self._lines: dict[str, ConsumerLine] = {}
         #: Number of consumers in all wait lists.
         self.waiting = 0
 
     @contextmanager
-    def place(self, queue: str) -> Iterator[Ticket]:
-        """Keeps a waiter in the wait list of `queue` during the `with` block.
-
-        Raises ApiError 429 if too many consumers wait at this node.
-        """
+    def place(self, queue: str) -> Iterator[Waiter]:
+        """Keeps a waiter in the wait list of `queue` during the block. Raises ApiError 429 if too many wait."""
         if self.waiting >= WAITING_MAX:
-            raise refused("quota", f"{WAITING_MAX} consumers wait at this node already; ask another node.")
-        line = self._lines.get(queue)
-        if line is None:
-            line = self._lines[queue] = ConsumerLine(self._node, queue, self._waking)
-        ticket = line.join()
+            raise refused("quota", f"{WAITING_MAX} consumers already wait at this node; try another node.")
+        wait_list = self._lines.get(queue)
+        if wait_list is None:
+            wait_list = self._lines[queue] = ConsumerLine(self._node, queue, self._waking)
+        waiter = wait_list.join()
         if self._node.closed is not None:
             # This consumer missed `_wake_all`. Wake it, so that it also retries and gets the error.
-            ticket.wake()
+            waiter.wake()
         self.waiting += 1
         try:
-            yield ticket
+            yield waiter
         finally:
             self.waiting -= 1
-            line.leave(ticket)
-            if not line.tickets:
-                line.close()
+            wait_list.leave(waiter)
+            if not wait_list.tickets:
+                wait_list.close()
                 del self._lines[queue]
 
     def waiting_for(self, queue: str) -> int:
-        """Returns the number of consumers that wait for `queue`."""
-        line = self._lines.get(queue)
-        return 0 if line is None else len(line.tickets)
+        wait_list = self._lines.get(queue)
+        return 0 if wait_list is None else len(wait_list.tickets)
 
     def _wake_all(self, _: object) -> None:
         """Wakes all consumers when the node closes or has no leader, so that they retry and get the error."""
-        for line in self._lines.values():
-            line.wake(len(line.tickets))
+        for wait_list in self._lines.values():
+            wait_list.wake(len(wait_list.tickets))

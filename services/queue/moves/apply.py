@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.moves.state import MOVES_MAX, Moving, Trouble
-from mufakat_server.services.queue.replicated.capacity import Room, quota
+from mufakat_server.services.queue.replicated.capacity import Capacity, quota
 from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
 from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message
 from mufakat_server.services.queue.replicated.state import Lane, Queue
@@ -24,18 +24,18 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 Answer = dict[str, Any]
 
 
-def move(store: QueueStore, room: Room, context: ApplyContext, command: Move) -> Answer:
+def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> Answer:
     """Starts a move, unless a move from the same queue is running. Creates the target queue if necessary."""
     moves = store.moves
     newest = next(iter(moves.of(command.queue)), None)
     if newest is not None and newest.state == "running":
         return {"ok": False, "reason": "under_way", "move_id": str(newest.id)}
-    if moves.are_too_many:
+    if moves.is_full:
         return quota(f"the group carries out at most {MOVES_MAX} moves at one time; wait for one, or cancel it")
     if command.to:
-        refusal = room.refusal({command.to: (0, 0)})
-        if refusal is not None:
-            return refusal
+        error = capacity.check({command.to: (0, 0)})
+        if error is not None:
+            return error
         store.queue(command.to)
     queue = store.queues.get(command.queue)
     count = 0 if queue is None else queue.ready
@@ -44,7 +44,7 @@ def move(store: QueueStore, room: Room, context: ApplyContext, command: Move) ->
     return {"ok": True, "move_id": str(begun.id), "count": count}
 
 
-def cancel_move(store: QueueStore, room: Room, context: ApplyContext, command: CancelMove) -> Answer:
+def cancel_move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: CancelMove) -> Answer:
     before = store.moves.get(command.move_id)
     if before is None:
         return {"ok": False, "reason": "not_found"}
@@ -54,16 +54,16 @@ def cancel_move(store: QueueStore, room: Room, context: ApplyContext, command: C
     return {"ok": True, "moved": before.moved}
 
 
-def move_on(store: QueueStore, room: Room, context: ApplyContext, command: MoveOn) -> Answer:
+def move_on(store: QueueStore, capacity: Capacity, context: ApplyContext, command: MoveOn) -> Answer:
     for row in command.steps:
         step = Step(*row)
         before = store.moves.get(step.move_id)
         if before is not None and before.state == "running" and before.moved == step.moved:
-            store.moves.put(_moved_on(store, context, before, step.count_max))
+            store.moves.put(_run_step(store, context, before, step.count_max))
     return {"ok": True}
 
 
-def _moved_on(store: QueueStore, context: ApplyContext, before: Moving, count_max: int) -> Moving:
+def _run_step(store: QueueStore, context: ApplyContext, before: Moving, count_max: int) -> Moving:
     """Runs one step and returns the updated move. Expired messages are dropped, as in a dequeue."""
     queue = store.queues.get(before.said.queue)
     after = before
@@ -78,7 +78,7 @@ def _moved_on(store: QueueStore, context: ApplyContext, before: Moving, count_ma
             store.drop(queue, message_id, message)
             queue.counters.expired += 1
             continue
-        to = _way_of(store, before.said.to, message)
+        to = _target_of(store, before.said.to, message)
         if not isinstance(to, Queue):
             return replace(after, state="failed", trouble=to)
         lane.pop()
@@ -92,8 +92,8 @@ def _moved_on(store: QueueStore, context: ApplyContext, before: Moving, count_ma
 def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane, int, Message] | None:
     """Returns the lane, id and record of the next message to deliver, without removing it."""
     if queue.ready == queue.held_up:
-        # The messages moved so far may have unblocked their message groups.
-        store.let_in_line(context)
+        # Moving a message may have unblocked its message group.
+        store.activate_groups(context)
     for lane in queue.lanes:
         for message_id in lane.heads(store.messages.__contains__):
             message = store.messages.get(message_id)
@@ -102,7 +102,7 @@ def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane,
     return None
 
 
-def _way_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
+def _target_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
     """Returns the target queue of a message, or the reason why the message cannot be moved."""
     details = message.details or NO_DETAILS
     name = to or details.source
@@ -111,7 +111,7 @@ def _way_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
     queue = store.queues.get(name)
     if queue is None:
         return "queue_gone"
-    return "queue_full" if queue.lacks(1, len(message.payload) + details.counted_bytes) else queue
+    return "queue_full" if queue.exceeded_limit(1, len(message.payload) + details.counted_bytes) else queue
 
 
 def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
@@ -123,7 +123,7 @@ def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
     return Details(details.group, dedup_id, headers=details.headers, source=source)
 
 
-HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
+HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
     Move: move,
     MoveOn: move_on,
     CancelMove: cancel_move,

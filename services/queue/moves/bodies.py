@@ -16,10 +16,10 @@ PER_SECOND_MAX = 100_000
 class MoveBody(Struct, forbid_unknown_fields=True):
     queue: Name
     to: Annotated[
-        NewName | None, Meta(description="another queue; none: each goes back to where it was a dead letter")
+        NewName | None, Meta(description="target queue; by default, each dead letter returns to its source queue")
     ] = None
     per_second: Annotated[
-        Annotated[int, Meta(ge=1, le=PER_SECOND_MAX)] | None, Meta(description="none: as fast as it goes")
+        Annotated[int, Meta(ge=1, le=PER_SECOND_MAX)] | None, Meta(description="rate limit; default: no limit")
     ] = None
 
 
@@ -28,14 +28,13 @@ class MovesQuery(Struct, forbid_unknown_fields=True):
 
 
 class CancelMoveBody(Struct, forbid_unknown_fields=True):
-    move_id: Annotated[str, Meta(min_length=1, max_length=64, description="As `queue.move` answered it")]
+    move_id: Annotated[str, Meta(min_length=1, max_length=64, description="the id that `queue.move` returned")]
 
 
 def move_of(body: MoveBody, now_ms: int, queues: Container[str], name_bytes_max: int) -> Move:
-    """Builds a `Move`. Raises ApiError 400 for an invalid field."""
     check_name(body.queue, "queue", name_bytes_max, is_new=False)
     if body.to is not None:
         check_queue(body.to, queues, name_bytes_max, "to")
     if body.to == body.queue:
-        raise bad_request("The field `to` must name another queue than `queue`.")
+        raise bad_request("The field `to` must differ from `queue`.")
     return Move(body.queue, body.to or "", body.per_second or 0, now_ms)

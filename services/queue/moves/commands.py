@@ -34,7 +34,7 @@ class MoveOn(Struct, frozen=True):
 
     OP: ClassVar[str] = "move_on"
     SINCE: ClassVar[int] = 7
-    #: Each step is decoded as a plain sequence of the `Step` fields.
+    #: Each item has the fields of a `Step`.
     steps: tuple[Step, ...]
 
 

@@ -50,13 +50,13 @@ async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled 
 
 
 def _shown(known: Moving) -> Move:
-    said = known.said
+    spec = known.said
     return Move(
         move_id=str(known.id),
-        queue=said.queue,
-        to=said.to or None,
-        per_second=said.per_second or None,
-        began=moment_of(said.began_ms, "UTC"),
+        queue=spec.queue,
+        to=spec.to or None,
+        per_second=spec.per_second or None,
+        began=moment_of(spec.began_ms, "UTC"),
         count=known.count,
         moved=known.moved,
         state=known.state,

@@ -20,7 +20,7 @@ COUNT_MAX = 250
 #: Target interval between the steps of a rate-limited move. A step moves at least one message.
 STEP_S = 0.1
 #: Interval at which the leader checks for new moves and other nodes check for leadership.
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
 async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
@@ -35,7 +35,7 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
                 await propose(node, MoveOn(steps))
                 continue
         # If `steps` is not empty, the proposal has failed. Pause before the retry.
-        await asyncio.sleep(LOOK_S if steps else min(pace.next_s - clock(), LOOK_S))
+        await asyncio.sleep(POLL_S if steps else min(pace.next_s - clock(), POLL_S))
 
 
 class Pace:
@@ -46,7 +46,6 @@ class Pace:
 
     @property
     def next_s(self) -> float:
-        """The time of the earliest next step."""
         return min(self._next_s.values(), default=float("inf"))
 
     def steps(self, running: Sequence[Moving], now_s: float) -> tuple[Step, ...]:

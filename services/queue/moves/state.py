@@ -18,8 +18,7 @@ MOVES_PER_QUEUE_MAX = 10
 MOVES_MAX = 10_000
 
 MoveState = Literal["running", "completed", "cancelled", "failed"]
-#: Reasons for a failed move: the next message has no source queue to return to, or the target queue was deleted or
-#: is full.
+#: Why a move failed: the next message has no source queue to return to, or the target queue is deleted or full.
 Trouble = Literal["no_source", "queue_gone", "queue_full"]
 
 
@@ -28,8 +27,7 @@ class Moving(Struct, frozen=True):
 
     said: Move
     id: int
-    #: Number of ready messages at the start. The move stops at this count; otherwise a message that keeps failing
-    #: would circulate forever.
+    #: Number of ready messages at the start. The move stops there, or a failing message could circulate forever.
     count: int
     moved: int = 0
     state: MoveState = "running"
@@ -62,8 +60,7 @@ class Moves:
         return map(self._by_id.__getitem__, self._running)
 
     @property
-    def are_too_many(self) -> bool:
-        """True if no further move may start."""
+    def is_full(self) -> bool:
         return len(self._running) >= MOVES_MAX
 
     def new_id(self) -> int:
@@ -85,20 +82,14 @@ class Moves:
             self._forget(next(iter(self._ended)))
 
     def _forget(self, move_id: int) -> None:
-        """Removes a finished move."""
         self._ended.remove(move_id)
         queue = self._by_id.pop(move_id).said.queue
         self._ids[queue].remove(move_id)
         if not self._ids[queue]:
             del self._ids[queue]
 
-    # Snapshots
-
     def records(self) -> Iterator[list[Any]]:
-        """Returns a point-in-time copy as snapshot records, or no records if there never was a move.
-
-        The records are `["moves", last id]`, and then `["move", fields...]` for each move.
-        """
+        """Copies the moves now. Yields `["moves", last id]` and a `["move", ...]` per move, if there ever was one."""
         return self._records(self._last_id, list(self._by_id.values())) if self._last_id else iter(())
 
     @staticmethod

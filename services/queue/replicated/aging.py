@@ -10,7 +10,7 @@ immediately to any number of existing messages.
   limit of the queue or of the Raft group is exceeded.
 
 `Queue.due_ms` is the time of the next cleanup of a queue. It is exact after every entry, because the store records
-the changed queues in `QueueStore.moved`.
+the changed queues in `QueueStore.changed_queues`.
 """
 
 from collections.abc import Iterator
@@ -30,16 +30,16 @@ def advance(store: QueueStore, count_max: int) -> int:
     while dropped < count_max and (name := store.queue_calendar.pop_due(store.time_ms)) is not None:
         queue = store.queues[name]
         store.set_due(queue, 0)
-        store.moved[queue] = None
+        store.changed_queues[queue] = None
         dropped += _drop_dead(store, queue, count_max - dropped) + _drop_old(store, queue, count_max - dropped)
         dropped += _forget_ids(store, queue, count_max - dropped)
     return dropped
 
 
 def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
-    """Drops the oldest dead letters of the queue with the most dead bytes, while the total exceeds `bytes_max`.
+    """Drops up to `count_max` dead letters while their total size exceeds `bytes_max`, and returns their number.
 
-    Drops at most `count_max` messages and returns their number.
+    They are the oldest dead letters of the queue with the most dead bytes.
     """
     dropped = 0
     if store.dead_bytes > bytes_max and count_max > 0:
@@ -51,10 +51,7 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
 
 
 def forget_idle(store: QueueStore, count_max: int | None) -> None:
-    """Deletes up to `count_max` unconfigured queues that were empty for `IDLE_MS`. Dead-letter queues are kept.
-
-    Call this when the cluster time reaches `store.forget_at_ms`.
-    """
+    """Deletes up to `count_max` unconfigured queues that were empty for `IDLE_MS`, except dead-letter queues."""
     plain = QueueSettings()
     before_ms = store.time_ms - IDLE_MS
     named = {queue.settings.dead_letter_queue for queue in store.queues.values()}
@@ -68,18 +65,18 @@ def forget_idle(store: QueueStore, count_max: int | None) -> None:
     ]
     for queue in idle[:count_max]:
         store.forget(queue)
-    store.leaves_idle = count_max is not None and len(idle) > count_max
-    if not store.leaves_idle:
+    store.has_more_idle = count_max is not None and len(idle) > count_max
+    if not store.has_more_idle:
         store.forget_at_ms = (store.time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
 
 
-def reckon(store: QueueStore) -> None:
+def update_due_times(store: QueueStore) -> None:
     """Recomputes `due_ms` for each queue that has changed."""
-    for queue in store.moved:
+    for queue in store.changed_queues:
         due_ms = min(_times_due(store, queue), default=0)
         if due_ms != queue.due_ms:
             store.set_due(queue, due_ms)
-    store.moved.clear()
+    store.changed_queues.clear()
 
 
 def _times_due(store: QueueStore, queue: Queue) -> Iterator[int]:

@@ -1,6 +1,6 @@
 """Enqueues messages that have a message group, a `dedup_id` or headers, or that are part of an `AckThen`.
 
-There are two phases: `refusal` checks the limits and changes nothing, and `put_in` then cannot fail. A change
+There are two phases: `check` checks the limits and changes nothing, and `enqueue` then cannot fail. A change
 between the two phases, such as an ack, is therefore atomic with the enqueue.
 """
 
@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.capacity import Room
+from mufakat_server.services.queue.replicated.capacity import Capacity
 from mufakat_server.services.queue.replicated.commands import More, NewFields
 from mufakat_server.services.queue.replicated.dedup import Recent, dedup_id_bytes
 from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
@@ -27,7 +27,7 @@ FIFO = ".fifo"
 FIFO_SINCE = 8
 
 
-class Arrivals:
+class NewMessages:
     """A batch of messages to enqueue. `more` has the optional fields of each message."""
 
     def __init__(self, context: ApplyContext, messages: Sequence[NewFields], more: Sequence[More]) -> None:
@@ -36,22 +36,19 @@ class Arrivals:
         self._details = [_details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
         #: Accounted size of the details of each message.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
-        #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `refusal`.
+        #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `check`.
         self._firsts: list[int | None] = [None] * len(messages)
         self._has_dedup_ids = any([dedup_id for _, dedup_id, _, _ in more])
 
-    def refusal(self, store: QueueStore, room: Room, done_id: int = 0) -> Answer | None:
-        """Returns an error result if the messages do not all fit, else None.
-
-        `done_id` is a message that is acknowledged in the same step.
-        """
+    def check(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> Answer | None:
+        """Returns an error result if the messages do not fit. `done_id` is acknowledged in the same step."""
         wanted: dict[str, tuple[int, int]] = {}
         id_bytes = 0
         rows = zip(self._messages, self._more, self._details_bytes, strict=True)
-        for place, (new, (_, dedup_id, until_done, _), details_bytes) in enumerate(rows):
+        for index, (new, (_, dedup_id, until_done, _), details_bytes) in enumerate(rows):
             name = new[0]
             if dedup_id:
-                first = self._firsts[place] = _first_with(store, name, dedup_id, done_id)
+                first = self._firsts[index] = _first_with(store, name, dedup_id, done_id)
                 if first is not None:
                     continue
                 if not until_done:
@@ -66,68 +63,65 @@ class Arrivals:
             # queue.
             count, size = wanted.get(done.queue, (0, 0))
             wanted[done.queue] = (count - 1, size - (done.counted_bytes - MESSAGE_OVERHEAD_BYTES))
-        return room.refusal(wanted) or room.refusal_of_ids(id_bytes)
+        return capacity.check(wanted) or capacity.check_dedup_ids(id_bytes)
 
-    def put_in(self, store: QueueStore, context: ApplyContext) -> Answer:
+    def enqueue(self, store: QueueStore, context: ApplyContext) -> Answer:
         """Enqueues the messages and returns their ids in order. A duplicate gets the id of the earlier message."""
         context.spend(len(self._messages))
         if not self._has_dedup_ids:
             return {"ok": True, "msg_ids": self._add(store, context, range(len(self._messages)))}
-        firsts = self._take_ids(store, context)
-        ids = iter(self._add(store, context, [place for place, first in enumerate(firsts) if first is None]))
-        told = [next(ids) if first is None else str(first) for first in firsts]
+        firsts = self._reserve_ids(store, context)
+        ids = iter(self._add(store, context, [index for index, first in enumerate(firsts) if first is None]))
+        msg_ids = [next(ids) if first is None else str(first) for first in firsts]
         duplicates = [str(first) for first in firsts if first is not None]
-        return {"ok": True, "msg_ids": told, **({"duplicates": duplicates} if duplicates else {})}
+        return {"ok": True, "msg_ids": msg_ids, **({"duplicates": duplicates} if duplicates else {})}
 
-    def _add(self, store: QueueStore, context: ApplyContext, places: Sequence[int]) -> list[str]:
+    def _add(self, store: QueueStore, context: ApplyContext, indexes: Sequence[int]) -> list[str]:
         """Adds the messages at these indexes and returns their ids. Consecutive messages of one queue are added
         together."""
         ids: list[str] = []
-        for name, run in groupby(places, lambda place: self._messages[place][0]):
+        for name, run in groupby(indexes, lambda index: self._messages[index][0]):
             each = list(run)
             if len(each) == 1:
                 ids.append(self._add_one(store, context, *each))
                 continue
             ids += map(str, store.add(
                 context, store.queue(name),
-                [self._messages[place] for place in each],
-                [self._details[place] for place in each],
-                sum([self._details_bytes[place] for place in each]),
+                [self._messages[index] for index in each],
+                [self._details[index] for index in each],
+                sum([self._details_bytes[index] for index in each]),
             ))  # fmt: skip
         return ids
 
-    def _add_one(self, store: QueueStore, context: ApplyContext, place: int) -> str:
-        name, payload, priority, delay_ms, ttl_ms = self._messages[place]
-        queue, details = store.queue(name), self._details[place]
+    def _add_one(self, store: QueueStore, context: ApplyContext, index: int) -> str:
+        name, payload, priority, delay_ms, ttl_ms = self._messages[index]
+        queue, details = store.queue(name), self._details[index]
         message = new_message(queue.name, context.time_ms, payload, priority, delay_ms, ttl_ms, details)
         return str(store.add_one(context, queue, message))
 
-    def _take_ids(self, store: QueueStore, context: ApplyContext) -> list[int | None]:
-        """Reserves the `dedup_id`s before the messages are added.
-
-        Returns, for each message, the id of the earlier message that it duplicates, or None.
-        """
+    def _reserve_ids(self, store: QueueStore, context: ApplyContext) -> list[int | None]:
+        """Reserves the `dedup_id`s. Returns, per message, the id of the earlier message that it duplicates, or
+        None."""
         firsts = self._firsts
         taken: set[tuple[str, str]] = set()
         message_id = store.next_id
-        for place, (new, more) in enumerate(zip(self._messages, self._more, strict=True)):
+        for index, (new, more) in enumerate(zip(self._messages, self._more, strict=True)):
             name, (group, dedup_id, until_done, _) = new[0], more
             if dedup_id:
                 if (name, dedup_id) in taken:
                     # An earlier message of this batch may have reserved the id.
-                    firsts[place] = _first_with(store, name, dedup_id)
+                    firsts[index] = _first_with(store, name, dedup_id)
                 taken.add((name, dedup_id))
-            if firsts[place] is not None:
+            if firsts[index] is not None:
                 continue
             queue = store.queue(name)
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new[3]:
-                # Record the message group now to keep the batch order: `free` may unblock another one for a later
-                # message.
-                store.groups_moved[queue, group] = None
+                # Record the message group after `free`, so that a message group that `free` unblocked is first.
+                store.changed_groups[queue, group] = None
             if dedup_id and until_done:
-                queue.ids.take_until_done(dedup_id, message_id)
+                queue.ids.reserve_until_done(dedup_id, message_id)
             elif dedup_id:
                 store.take_for_window(queue, dedup_id, Recent(message_id, context.time_ms))
             message_id += 1

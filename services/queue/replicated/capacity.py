@@ -19,7 +19,7 @@ from mufakat_server.services.queue.replicated.state import Labels, Queue, labels
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 
-class Room:
+class Capacity:
     """Checks changes to the store against the limits of the Raft group and of each queue."""
 
     def __init__(self, store: QueueStore, limit: Mapping[str, int]) -> None:
@@ -32,34 +32,32 @@ class Room:
         """The size limit for all dead letters. They never take more than half of `bytes_max`."""
         return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
 
-    def refusal(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
-        """Checks the space for new messages.
-
-        `wanted` maps each queue name to the added number of messages and payload bytes. Both can be negative.
+    def check(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
+        """Checks the space for `wanted`, the change per queue as `(messages, payload bytes)`. Both can be negative.
         """
         store = self._store
-        refusal = self.refusal_of_queues(wanted)
-        if refusal is not None:
-            return refusal
+        error = self.check_queues(wanted)
+        if error is not None:
+            return error
         sizes = wanted.values()
-        refusal = self._all_full(sum(count for count, _ in sizes), sum(size for _, size in sizes))
+        error = self._check_total(sum(count for count, _ in sizes), sum(size for _, size in sizes))
         for name, (count, size) in wanted.items():
             queue = store.queues.get(name)
-            if refusal is None and count >= 0 and queue is not None and (lacks := queue.lacks(count, size)):
-                refusal = self._full(queue, lacks)
-        return refusal
+            if error is None and count >= 0 and queue is not None and (limit := queue.exceeded_limit(count, size)):
+                error = self._full_error(queue, limit)
+        return error
 
-    def refusal_of_one(self, name: str, size: int) -> dict[str, Any] | None:
+    def check_one(self, name: str, size: int) -> dict[str, Any] | None:
         """Checks the space for one message with `size` bytes of payload."""
         queue = self._store.queues.get(name)
         if queue is None:
-            return self.refusal({name: (1, size)})
-        refusal = self._all_full(1, size)
-        if refusal is None and (lacks := queue.lacks(1, size)):
-            refusal = self._full(queue, lacks)
-        return refusal
+            return self.check({name: (1, size)})
+        error = self._check_total(1, size)
+        if error is None and (limit := queue.exceeded_limit(1, size)):
+            error = self._full_error(queue, limit)
+        return error
 
-    def refusal_of_ids(self, size: int) -> dict[str, Any] | None:
+    def check_dedup_ids(self, size: int) -> dict[str, Any] | None:
         """Checks the space for `size` bytes of `dedup_id`s that are reserved for a window."""
         if not size or self._store.dedup_bytes + size <= DEDUP_BYTES_MAX:
             return None
@@ -68,7 +66,7 @@ class Room:
             "`dedup_window` of their queues with /queue/config, or take ids until the messages are done"
         )
 
-    def refusal_of_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
+    def check_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
         """Checks the space for the changed labels of a queue."""
         size = labels_bytes(after)
         grown = size - labels_bytes(before)
@@ -84,7 +82,7 @@ class Room:
             )
         return None
 
-    def _all_full(self, count: int, size: int) -> dict[str, Any] | None:
+    def _check_total(self, count: int, size: int) -> dict[str, Any] | None:
         """Checks `bytes_max` of the Raft group for `count` more messages with `size` bytes of payload."""
         if self._store.bytes + count * MESSAGE_OVERHEAD_BYTES + size <= self._limit["bytes_max"]:
             return None
@@ -93,9 +91,9 @@ class Room:
             "are dead letters now; consume or purge some, or raise `bytes_max` with /admin/limits"
         )
 
-    def _full(self, queue: Queue, lacks: str) -> dict[str, Any]:
-        """Returns the error result for the queue setting that `Queue.lacks` reported."""
-        if lacks == "max_messages":
+    def _full_error(self, queue: Queue, limit: str) -> dict[str, Any]:
+        """Returns the error result for the queue setting that `Queue.exceeded_limit` reported."""
+        if limit == "max_messages":
             return quota(
                 f"this queue holds at most {queue.settings.max_messages} messages beside its dead letters; consume "
                 "or purge some, or raise `max_messages` with /queue/config"
@@ -106,7 +104,7 @@ class Room:
             "with /queue/config"
         )
 
-    def refusal_of_queues(self, names: Iterable[str]) -> dict[str, Any] | None:
+    def check_queues(self, names: Iterable[str]) -> dict[str, Any] | None:
         """Checks that the missing queues among `names` can be created."""
         queues = self._store.queues
         new = [name for name in names if name not in queues]
@@ -117,7 +115,7 @@ class Room:
             "/queue/delete, or raise `queues_max` with /admin/limits"
         )
 
-    def for_deliveries(self, queue: Queue) -> int:
+    def free_in_flight(self, queue: Queue) -> int:
         """Returns how many more messages of the queue may be in flight."""
         return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
 

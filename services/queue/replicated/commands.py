@@ -184,7 +184,7 @@ class Reject(Struct, frozen=True):
 
 
 class Cancel(Struct, frozen=True):
-    """Cancels messages. A message in flight is removed when its delivery ends, for whatever reason."""
+    """Cancels messages. A message in flight is removed when its delivery ends."""
 
     OP: ClassVar[str] = "cancel"
     SINCE: ClassVar[int] = 7
@@ -224,10 +224,7 @@ class Configure(Struct, frozen=True):
 
 
 class ChangeDelay(Struct, frozen=True):
-    """Changes the initial delay of delayed messages from `old_ms` to `new_ms`, counted from their enqueue time.
-
-    One entry checks at most `DUE_ALONE_MAX` messages.
-    """
+    """Changes initial delays of `old_ms` to `new_ms`, counted from the enqueue. Checks `DUE_ALONE_MAX` per entry."""
 
     OP: ClassVar[str] = "change_delay"
     SINCE: ClassVar[int] = 8

@@ -4,7 +4,7 @@ A message changes only in `add` (or `add_one`), `move` and `drop`. These keep th
 counts and the deadline calendar consistent. Nothing here reads a clock: time is an argument.
 
 A ready message waits in a lane, the delivery order for its priority. A message group has at most one message there,
-its active message. The next message is activated at the end of the entry (`let_in_line`), so that the lanes do not
+its active message. The next message is activated at the end of the entry (`activate_groups`), so that the lanes do not
 change while a command iterates over them.
 """
 
@@ -36,8 +36,7 @@ from mufakat_server.services.queue.replicated.state import Queue, QueueSettings,
 from mufakat_server.services.queue.schedules.state import Schedules
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its message
-#: group.
+#: From this log version on, a redriven or moved message keeps its `dedup_id` and is last in its message group.
 REQUEUE_SINCE = 8
 
 
@@ -47,9 +46,7 @@ class QueueContents:
     def __init__(self) -> None:
         #: By name, in order of creation.
         self.queues: dict[str, Queue] = {}
-        #: The messages of all queues.
         self.messages = MessageTable()
-        #: The consumers that have messages in flight.
         self.consumers = Consumers()
         self.schedules = Schedules()
         self.moves = Moves()
@@ -70,21 +67,20 @@ class QueueContents:
         self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
         #: Number of queues in `queue_calendar`.
         self.queues_due = 0
-        #: Queues whose `due_ms` must be recomputed before the entry ends (a dict as an ordered set).
-        self.moved: dict[Queue, None] = {}
+        #: Changed queues. Their `due_ms` is recomputed before the entry ends (a dict as an ordered set).
+        self.changed_queues: dict[Queue, None] = {}
         #: The next full hour of cluster time, at which `aging.forget_idle` runs.
         self.forget_at_ms = 0
         #: True if the last entry did not delete all idle queues. The next entry continues.
-        self.leaves_idle = False
-        #: Number of expired messages that may still be dropped: in this entry from log version `BOUNDED_SINCE` on,
-        #: and in this command before that version.
-        self.old_left = 0
+        self.has_more_idle = False
+        #: Number of expired messages that this entry may still drop (before `BOUNDED_SINCE`: this command).
+        self.expiry_budget = 0
         #: Message groups that may need a new active message (a dict as an ordered set).
-        self.groups_moved: dict[tuple[Queue, str], None] = {}
+        self.changed_groups: dict[tuple[Queue, str], None] = {}
         #: Sum of `DedupIds.bytes` over all queues.
         self.dedup_bytes = 0
         #: Discarded containers. Freeing them takes time, so each entry frees only a few.
-        self.leavings: list[Any] = []
+        self.garbage: list[Any] = []
         #: Sum of `labels_bytes` over all queues.
         self.label_bytes = 0
 
@@ -102,7 +98,7 @@ class QueueContents:
         self.bytes += size
         queue.counters.enqueued += 1
         if queue.settings.message_ttl_ms:
-            self.moved[queue] = None
+            self.changed_queues[queue] = None
         if message.due_ms or message.expires_ms:
             self._set_deadlines(message_id, message)
             if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
@@ -110,7 +106,7 @@ class QueueContents:
                 # the same.
                 self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
-            self.tell_ready(context, queue, 1)
+            self.announce_ready(context, queue, 1)
         if message.details is not None:
             self._add_details(queue, message_id, message)
         return message_id
@@ -157,21 +153,20 @@ class QueueContents:
         if details:
             for message in messages:
                 if message.state == READY and message.group:
-                    self.groups_moved[queue, message.group] = None
+                    self.changed_groups[queue, message.group] = None
         queue.bytes += size
         self.bytes += size
         queue.counters.enqueued += len(ids)
         if queue.settings.message_ttl_ms:
-            self.moved[queue] = None
+            self.changed_queues[queue] = None
         for message_id, message in zip(ids, messages, strict=True):
             if message.due_ms or message.expires_ms:
                 self._set_deadlines(message_id, message)
         if ready:
-            self.tell_ready(context, queue, ready)
+            self.announce_ready(context, queue, ready)
         return ids
 
     def _set_deadlines(self, message_id: int, message: Message) -> None:
-        """Records the deadline and the date of a message that was just added."""
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.set(message_id, deadline_ms)
@@ -201,21 +196,18 @@ class QueueContents:
             self.consumers.add_message(new.consumer)
         if old.state == DEAD:
             self.dead_bytes -= old.counted_bytes
-            self.moved[queue] = None
+            self.changed_queues[queue] = None
         elif new.state == DEAD:
             self.dead_bytes += new.counted_bytes
-            self.moved[queue] = None
+            self.changed_queues[queue] = None
         elif queue.settings.message_ttl_ms:
-            self.moved[queue] = None
+            self.changed_queues[queue] = None
         deadline_ms = new.deadline_ms
         if deadline_ms:
             self.calendar.set(message_id, deadline_ms)
 
     def drop(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Removes a message. Returns True if it was in a lane.
-
-        In that case, the caller must have popped its id, or must call `Lane.note_removed`.
-        """
+        """Removes a message. Returns True if its id was in a lane, from which the caller must remove the id."""
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -235,9 +227,9 @@ class QueueContents:
             queue.empty_since_ms = self.time_ms
         if message.state == DEAD:
             self.dead_bytes -= size
-            self.moved[queue] = None
+            self.changed_queues[queue] = None
         elif queue.settings.message_ttl_ms:
-            self.moved[queue] = None
+            self.changed_queues[queue] = None
         return was_in_order
 
     def remove(self, queue: Queue, message_id: int, message: Message) -> None:
@@ -255,19 +247,16 @@ class QueueContents:
     def take_for_window(self, queue: Queue, dedup_id: str, recent: Recent) -> None:
         """Reserves a `dedup_id` for the `dedup_window` of the queue."""
         self.dedup_bytes += queue.ids.take_for_window(dedup_id, recent)
-        self.moved[queue] = None
+        self.changed_queues[queue] = None
 
     def forget_recent_ids(self, queue: Queue) -> None:
         """Releases all `dedup_id`s that the queue has reserved for a window."""
         if queue.dedup is not None:
             self.dedup_bytes -= queue.dedup.bytes
-            self.leavings += queue.dedup.forget_recent()
+            self.garbage += queue.dedup.forget_recent()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
-        """Takes a `dedup_id` from its newest holder, which must be expired or cancelled.
-
-        That message is removed. If it is in flight, it only loses the `dedup_id`.
-        """
+        """Frees a `dedup_id` from its expired or cancelled holder. The holder is removed unless it is in flight."""
         message_id = next(iter(queue.ids.holders_of(dedup_id)), None)
         message = None if message_id is None else self.messages.get(message_id)
         if message_id is None or message is None:
@@ -276,12 +265,12 @@ class QueueContents:
             self.remove(queue, message_id, message)
             queue.counters.expired += 1
             return
-        assert message.details is not None, "it has an id"
+        assert message.details is not None, "the message has a dedup_id"
         queue.ids.release(dedup_id, message_id)
         without = msgspec.structs.replace(message.details, dedup_id="")
         self.move(queue, message_id, message, msgspec.structs.replace(message, details=without))
 
-    def renewed(self, context: ApplyContext, queue: Queue, message_id: int, dead: Message) -> Details | None:
+    def redriven_details(self, context: ApplyContext, queue: Queue, message_id: int, dead: Message) -> Details | None:
         """Returns the details of a dead letter after a redrive, and reserves its `dedup_id` again."""
         if dead.details is None:
             return None
@@ -289,8 +278,8 @@ class QueueContents:
         if dedup_id and context.version < REQUEUE_SINCE and queue.ids.holders_of(dedup_id):
             dedup_id = ""
         kept = Details(group, dedup_id, headers=dead.details.headers, source=dead.details.source)
-        if kept.taken_id:
-            queue.ids.take_until_done(dedup_id, message_id)
+        if kept.reserved_id:
+            queue.ids.reserve_until_done(dedup_id, message_id)
         return self._requeued(context, kept)
 
     def _requeued(self, context: ApplyContext, details: Details) -> Details | None:
@@ -303,41 +292,41 @@ class QueueContents:
 
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
         """Updates the `dedup_id` and the message group after a message was added."""
-        assert message.details is not None, "it has some"
-        if message.state != DEAD and (dedup_id := message.details.taken_id):
-            queue.ids.take_until_done(dedup_id, message_id)
+        assert message.details is not None, "the message has details"
+        if message.state != DEAD and (dedup_id := message.details.reserved_id):
+            queue.ids.reserve_until_done(dedup_id, message_id)
         if message.state == READY:
             # A delayed message is skipped. It would put its message group ahead of earlier ones in the same batch.
             self._note_group(queue, message)
 
     def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
         """Updates the `dedup_id` and the message group after a message changed its state."""
-        assert new.details is not None, "it has some"
-        if new.state == DEAD and (dedup_id := new.details.taken_id):
+        assert new.details is not None, "the message has details"
+        if new.state == DEAD and (dedup_id := new.details.reserved_id):
             queue.ids.release(dedup_id, message_id)
         self._note_group(queue, new)
 
     def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
         """Updates the `dedup_id` and the message group after a message was removed."""
-        assert message.details is not None, "it has some"
-        if message.state != DEAD and (dedup_id := message.details.taken_id):
+        assert message.details is not None, "the message has details"
+        if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.release(dedup_id, message_id)
         self._note_group(queue, message)
 
     def _note_group(self, queue: Queue, message: Message) -> None:
         if message.details is not None and message.details.group:
-            self.groups_moved[queue, message.details.group] = None
+            self.changed_groups[queue, message.details.group] = None
 
-    def let_in_line(self, context: ApplyContext) -> None:
+    def activate_groups(self, context: ApplyContext) -> None:
         """Activates the next message of each changed message group. Call this at the end of the entry.
 
         Expired messages are dropped here. Otherwise, each expired message of a large message group would need its
         own entry.
         """
-        old_max = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, self.old_left)
+        old_max = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, self.expiry_budget)
         #: Number of activated messages by queue.
         ready: dict[Queue, int] = {}
-        for queue, group in self.groups_moved:
+        for queue, group in self.changed_groups:
             groups = queue.groups
             waiting = None if groups is None else groups.ready_of(group)
             if groups is None or waiting is None or not groups.is_free(group, waiting):
@@ -350,28 +339,28 @@ class QueueContents:
                     break
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not may_expire or not left or not self.is_expired(queue, message):
-                    groups.line_up(waiting, position)
-                    queue.let_in_line(message_id, message)
+                    groups.set_active(waiting, position)
+                    queue.activate(message_id, message)
                     ready[queue] = ready.get(queue, 0) + 1
                     break
                 self.drop(queue, message_id, message)
                 queue.counters.expired += 1
                 left -= 1
-        self.groups_moved.clear()
+        self.changed_groups.clear()
         for queue, count in ready.items():
-            self.tell_ready(context, queue, count)
+            self.announce_ready(context, queue, count)
             if queue.settings.message_ttl_ms:
-                self.moved[queue] = None
+                self.changed_queues[queue] = None
         if left < old_max:
-            self.old_left -= old_max - left
+            self.expiry_budget -= old_max - left
             context.spend(old_max - left)
 
     def _tell_of(self, context: ApplyContext, queue: Queue, message: Message) -> None:
         """Announces a ready message. A message in a message group is announced later, when it becomes active."""
         if not message.group:
-            self.tell_ready(context, queue, 1)
+            self.announce_ready(context, queue, 1)
 
-    def tell_ready(self, context: ApplyContext, queue: Queue, count: int) -> None:
+    def announce_ready(self, context: ApplyContext, queue: Queue, count: int) -> None:
         """Emits an event that wakes up to `count` consumers that wait at this node, unless the queue is paused."""
         if not queue.settings.paused:
             context.events.append((queue.topic, count))
@@ -397,18 +386,16 @@ class QueueContents:
         return queue
 
     def set(self, queue: Queue, settings: QueueSettings) -> None:
-        """Replaces the settings of a queue."""
         self.label_bytes += labels_bytes(settings.labels) - labels_bytes(queue.settings.labels)
         queue.settings = settings
-        self.moved[queue] = None
+        self.changed_queues[queue] = None
 
     def forget(self, queue: Queue) -> None:
-        """Deletes an empty queue."""
         assert not queue.bytes, queue.name
         del self.queues[queue.name]
         self.label_bytes -= labels_bytes(queue.settings.labels)
         self.forget_recent_ids(queue)
-        self.moved.pop(queue, None)
+        self.changed_queues.pop(queue, None)
         self.set_due(queue, 0)
 
     def set_due(self, queue: Queue, due_ms: int) -> None:

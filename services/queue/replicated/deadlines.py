@@ -89,10 +89,7 @@ class DeadlineCalendar(Generic[Id]):
         return first[1]
 
     def next_due_ms(self) -> int | None:
-        """Returns a lower bound for the next deadline, or None if there is no deadline.
-
-        The bound is exact in the current bucket. For a future bucket, it is the start of that bucket.
-        """
+        """Returns the next deadline (for a future bucket, the start of the bucket), or None without deadlines."""
         first = self._near.first()
         if first is not None:
             return first[0]

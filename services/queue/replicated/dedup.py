@@ -35,8 +35,7 @@ class DedupIds:
     __slots__ = ("_by_age", "_queued", "_recent", "bytes")
 
     def __init__(self) -> None:
-        #: Maps a `dedup_id` to the message that holds it until done. Several holders are stored as negated message
-        #: ids, so that the newest comes first.
+        #: The holders of each until-done reservation. Several message ids are stored negated, to sort newest first.
         self._queued: SpreadTable[int | SortedSet[int]] = SpreadTable()
         #: Maps a `dedup_id` to its window reservation.
         self._recent: SpreadTable[Recent] = SpreadTable()
@@ -59,7 +58,7 @@ class DedupIds:
             return (holders,)
         return [-each for each in islice(holders, DEDUP_HOLDERS_CHECKED_MAX)]
 
-    def take_until_done(self, dedup_id: str, message_id: int) -> None:
+    def reserve_until_done(self, dedup_id: str, message_id: int) -> None:
         """Adds a message to the holders of this id. Does nothing if the message is already a holder."""
         holders = self._queued.get(dedup_id)
         if holders is None:
@@ -71,7 +70,6 @@ class DedupIds:
             holders.add(-message_id)
 
     def release(self, dedup_id: str, message_id: int) -> None:
-        """Removes a message from the holders of this id."""
         holders = self._queued.remove(dedup_id)
         if not isinstance(holders, int):
             holders.remove(-message_id)
@@ -113,5 +111,4 @@ class DedupIds:
 
 
 def dedup_id_bytes(dedup_id: str) -> int:
-    """Returns the accounted size of a window reservation."""
     return DEDUP_ID_OVERHEAD_BYTES + text_bytes(dedup_id)

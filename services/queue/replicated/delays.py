@@ -11,7 +11,7 @@ from itertools import islice, takewhile
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.capacity import Room
+from mufakat_server.services.queue.replicated.capacity import Capacity
 from mufakat_server.services.queue.replicated.commands import ChangeDelay, NewFields, ReachDate
 from mufakat_server.services.queue.replicated.limits import DUE_ALONE_MAX
 from mufakat_server.services.queue.replicated.messages import DATED_MS, DELAYED
@@ -34,7 +34,7 @@ def with_dates(
     ])  # fmt: skip
 
 
-def reach_date(store: QueueStore, room: Room, context: ApplyContext, command: ReachDate) -> Answer:
+def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ReachDate) -> Answer:
     """Ends the delay of the messages whose date is reached, ordered by date and then by id."""
     due = [*islice(takewhile(lambda each: each[0] <= command.wall_ms, store.dates), DUE_ALONE_MAX)]
     for _, message_id in due:
@@ -46,7 +46,7 @@ def reach_date(store: QueueStore, room: Room, context: ApplyContext, command: Re
     return {"ok": True}
 
 
-def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: ChangeDelay) -> Answer:
+def change_delay(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ChangeDelay) -> Answer:
     """Runs one step of a `ChangeDelay`. The result reports the progress, as in `sweeps`."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
@@ -70,7 +70,7 @@ def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: 
     return {"ok": True, "changed": changed, "more": more, "before_id": before_id, "after_id": ids[-1] if ids else 0}
 
 
-HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
+HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
     ChangeDelay: change_delay,
     ReachDate: reach_date,
 }

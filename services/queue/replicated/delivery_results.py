@@ -10,24 +10,23 @@ Answer = dict[str, Any]
 
 def with_content(delivery: Answer, message: Message) -> Answer:
     """Returns the delivery with the payload, the headers and the `suspect` flag of the message."""
-    told = {**delivery, "payload": message.payload}
+    result = {**delivery, "payload": message.payload}
     if message.details is not None and message.details.headers:
-        told["headers"] = message.details.headers
+        result["headers"] = message.details.headers
     if message.details is not None and message.details.unanswered == SUSPECT_UNANSWERED:
-        told["suspect"] = True
-    return told
+        result["suspect"] = True
+    return result
 
 
-def without_content(told: Answer) -> Answer:
+def without_content(result: Answer) -> Answer:
     """Returns the delivery without the fields that `with_content` adds."""
-    kept = {**told, "payload": b""}
+    kept = {**result, "payload": b""}
     kept.pop("headers", None)
     kept.pop("suspect", None)
     return kept
 
 
 def nothing_for(command: commands.Dequeue | commands.Pop) -> Answer:
-    """Returns the result for a queue without a ready message."""
     if command.waits:
         return {"waiting": True}
     return {"messages": []} if isinstance(command, commands.Dequeue) else {"ok": False, "reason": "empty"}

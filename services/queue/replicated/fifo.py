@@ -13,7 +13,6 @@ from msgspec import Struct
 
 from mufakat_server.common.large_dict import NumberDict
 
-#: Maximum number of ids in one chunk.
 CHUNK_IDS = 1024
 
 
@@ -39,15 +38,15 @@ class FrozenFifo:
     def after(self, message_id: int) -> Iterator[int]:
         """Iterates over the ids after `message_id`. If that id was already popped, iterates over all ids."""
         chunks = self._chunks
-        # Ids are mostly ascending, so first search the chunks whose range includes the id.
+        # Ids are mostly ascending, so start with the chunks that span this id.
         likely = sorted(range(len(chunks)), key=lambda each: not _spans(chunks[each], message_id))
         for number in likely:
             try:
                 # Skip the popped part of the first chunk: a popped id may have been appended again.
-                place = chunks[number].index(message_id, 0 if number else self._head)
+                index = chunks[number].index(message_id, 0 if number else self._head)
             except ValueError:
                 continue
-            return iter(FrozenFifo(chunks[number:], place + 1, self._tail))
+            return iter(FrozenFifo(chunks[number:], index + 1, self._tail))
         return iter(self)
 
 
@@ -56,8 +55,6 @@ def _spans(chunk: list[int], message_id: int) -> bool:
 
 
 class Chunk(Struct, eq=False, gc=False):
-    """A consecutive part of a `Fifo`."""
-
     #: The greatest id that was appended before this chunk.
     after_id: int
     ids: list[int]
@@ -68,20 +65,18 @@ class Chunk(Struct, eq=False, gc=False):
 class Fifo:
     """Message ids in order of arrival, including stale ids."""
 
-    __slots__ = ("_chunks", "_greatest", "_head", "_strays")
+    __slots__ = ("_chunks", "_greatest", "_head", "_out_of_order")
 
     def __init__(self) -> None:
         #: Never empty. Only the last chunk may have no ids. The first chunk may be fully popped.
         self._chunks: list[Chunk] = [Chunk(0, [])]
         #: Index of the next id in the first chunk.
         self._head = 0
-        #: The greatest id that was ever appended.
         self._greatest = 0
         #: Maps each out-of-order id to its chunk. The chunk of any other id is found by binary search.
-        self._strays: NumberDict[Chunk] = NumberDict()
+        self._out_of_order: NumberDict[Chunk] = NumberDict()
 
     def __len__(self) -> int:
-        """Returns the number of ids, including stale ids."""
         return sum([len(chunk.ids) for chunk in self._chunks]) - self._head
 
     def append(self, message_id: int) -> None:
@@ -93,7 +88,7 @@ class Fifo:
         if message_id > self._greatest:
             self._greatest = message_id
         else:
-            self._strays[message_id] = chunk
+            self._out_of_order[message_id] = chunk
 
     def extend(self, ids: Sequence[int]) -> None:
         if not ids or ids[0] <= self._greatest or sorted(ids) != ids:
@@ -101,9 +96,9 @@ class Fifo:
                 self.append(message_id)
             return
         tail = self._chunks[-1].ids
-        room = CHUNK_IDS - len(tail)
-        tail += ids[:room]
-        for start in range(room, len(ids), CHUNK_IDS):
+        space = CHUNK_IDS - len(tail)
+        tail += ids[:space]
+        for start in range(space, len(ids), CHUNK_IDS):
             before = ids[start - 1] if start else self._greatest
             self._chunks.append(Chunk(before, ids[start : start + CHUNK_IDS]))
         self._greatest = ids[-1]
@@ -115,8 +110,8 @@ class Fifo:
             return None
         message_id = chunk.ids[self._head]
         self._head += 1
-        if self._strays.parts:
-            self._forget_stray(message_id)
+        if self._out_of_order.parts:
+            self._pop_out_of_order(message_id)
         return message_id
 
     def head(self, is_live: Callable[[int], bool]) -> int | None:
@@ -133,7 +128,7 @@ class Fifo:
 
     def note_removed(self, message_id: int, is_live: Callable[[int], bool]) -> None:
         """Records that an id has become stale. Compacts its chunk if more than half of the chunk is stale."""
-        chunk = self._forget_stray(message_id) or self._chunk_of(message_id)
+        chunk = self._pop_out_of_order(message_id) or self._chunk_of(message_id)
         chunk.stale += 1
         is_first = chunk is self._chunks[0]
         head = self._head if is_first else 0
@@ -163,11 +158,11 @@ class Fifo:
         """Returns the chunk of an id that was appended in ascending order."""
         return self._chunks[bisect_left(self._chunks, message_id, key=_after_id) - 1]
 
-    def _forget_stray(self, message_id: int) -> Chunk | None:
-        """Removes an out-of-order id from `_strays` and returns its chunk. Returns None for any other id."""
-        chunk = self._strays.get(message_id)
+    def _pop_out_of_order(self, message_id: int) -> Chunk | None:
+        """Removes an out-of-order id from `_out_of_order` and returns its chunk. Returns None for any other id."""
+        chunk = self._out_of_order.get(message_id)
         if chunk is not None:
-            del self._strays[message_id]
+            del self._out_of_order[message_id]
         return chunk
 
 

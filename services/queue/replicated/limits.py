@@ -12,7 +12,7 @@ from mufakat_server.services.replicated.limits import Limit
 #: Accounted bytes per message in addition to its payload: record, deadline and table entries. Measured: 174 for a
 #: ready message, 294 with a delay and a TTL.
 MESSAGE_OVERHEAD_BYTES = 300
-#: Accounted bytes of a message group and of a `dedup_id`, in addition to the text. Measured: 190 and 130 (window).
+#: Accounted bytes of a message group and of a `dedup_id`, without the text. Measured: 190, and 130 for a window id.
 GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
 #: Accounted bytes of headers and other optional details, in addition to their text. Measured: 100.
@@ -23,20 +23,20 @@ LABEL_OVERHEAD_BYTES = 200
 LIMITS = (
     Limit(
         "queues_max", 10_000, 1, 100_000,
-        "Queues; one that is empty, unconfigured and unused for a day is forgotten.",
+        "Number of queues. An empty, unconfigured queue is deleted after a day without use.",
     ),
     Limit(
         "bytes_max", 1 << 30, 1 << 20, 1 << 40,
-        "Bytes of all messages: payloads and headers, 300 for each message, 100 more with headers, 200 for its group "
-        "and 300 for its `dedup_id`.",
+        "Bytes of all messages: payloads and headers, 300 for each message, 100 more with headers, 200 for its "
+        "message group and 300 for its `dedup_id`.",
     ),
     Limit(
         "dead_bytes_max", 128 << 20, 0, 1 << 40,
-        "Bytes of all dead letters, half of `bytes_max` at most; beyond it the oldest go.",
+        "Bytes of all dead letters, at most half of `bytes_max`. Above this limit, the oldest are dropped.",
     ),
     Limit(
         "in_flight_per_queue_max", 100_000, 1, 10_000_000,
-        "Messages of one queue that are with consumers.",
+        "Messages in flight per queue.",
     ),
 )  # fmt: skip
 
@@ -54,7 +54,7 @@ BATCH_MAX = 1_000
 #: A response takes no further message once its payloads reach this size. The first message always fits.
 DELIVERY_BYTES_MAX = 4 << 20
 
-#: Highest priority; 0 is the lowest and the default.
+#: Highest priority. The lowest priority and the default is 0.
 PRIORITY_MAX = 9
 
 #: Visibility timeout if neither the consumer nor the queue sets one.
@@ -73,7 +73,6 @@ WAIT_MS_MAX = 3_600_000
 #: also use 20. This allows for consumer restarts, but a poison message does not block the queue forever.
 DELIVERIES_MAX_DEFAULT = 20
 
-#: Highest `max_deliveries` that can be configured.
 DELIVERIES_MAX_MAX = 1_000_000
 
 #: Maximum size of the headers of a message, as JSON.
@@ -127,19 +126,19 @@ SWEEP_PER_ENTRY_MAX = 2_000
 
 # Lower limits per entry from log version `BOUNDED_SINCE` on. They keep an entry below 20 ms.
 
-#: Deadlines in an entry without a command. Each takes up to 25 us, if the message goes to a dead-letter queue.
+#: Deadlines in an entry without a command: up to 25 us each, if the message is moved to a dead-letter queue.
 DUE_ALONE_MAX = 400
 #: Deadlines before a command. This limit is lower because a client is waiting.
 DUE_BEFORE_COMMAND_MAX = 100
 #: Expired messages that are skipped to reach a live message: 6 us each.
-OLD_PER_ENTRY_MAX = 1_000
+EXPIRED_PER_ENTRY_MAX = 1_000
 #: Messages of a redrive, purge or delete: 12 us each.
 SWEPT_PER_ENTRY_MAX = 1_000
 #: Idle queues that are deleted.
 FORGOTTEN_PER_ENTRY_MAX = 500
 
 #: Discarded containers, of about 1,000 items each, that one entry frees.
-LEAVINGS_PER_ENTRY = 8
+GARBAGE_PER_ENTRY = 8
 
 #: A dequeue of more messages than this gets its own log entry.
 SHARED_DELIVERIES_MAX = 100
@@ -147,11 +146,9 @@ SHARED_DELIVERIES_MAX = 100
 #: Messages, of any queue, that one entry of a purge or delete scans.
 LOOKED_AT_PER_ENTRY_MAX = 20_000
 
-#: Maximum number of messages in one page of a peek.
 PEEK_MAX = 100
 
 #: Maximum number of characters in the search text of a peek.
-SOUGHT_MAX = 1_000
+SEARCH_TEXT_MAX = 1_000
 
-#: Maximum number of queues in one page of `/queue/list`.
 LIST_MAX = 1_000

@@ -16,20 +16,20 @@ from typing import Any
 import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.moves import apply as moving
+from mufakat_server.services.queue.moves import apply as move_handlers
 from mufakat_server.services.queue.replicated import aging, commands, delays, snapshots, sweeps
-from mufakat_server.services.queue.replicated.arrivals import PLAIN, Arrivals
-from mufakat_server.services.queue.replicated.capacity import Room, too_many_in_flight
+from mufakat_server.services.queue.replicated.arrivals import PLAIN, NewMessages
+from mufakat_server.services.queue.replicated.capacity import Capacity, too_many_in_flight
 from mufakat_server.services.queue.replicated.delivery_results import nothing_for, with_content, without_content
 from mufakat_server.services.queue.replicated.limits import (
     DELIVERY_BYTES_MAX,
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
     DUE_PER_ENTRY_MAX,
+    EXPIRED_PER_ENTRY_MAX,
     FORGOTTEN_PER_ENTRY_MAX,
-    LEAVINGS_PER_ENTRY,
+    GARBAGE_PER_ENTRY,
     LIMITS,
-    OLD_PER_ENTRY_MAX,
     SHARED_DELIVERIES_MAX,
 )
 from mufakat_server.services.queue.replicated.messages import (
@@ -43,27 +43,22 @@ from mufakat_server.services.queue.replicated.messages import (
 )
 from mufakat_server.services.queue.replicated.state import Queue, merged
 from mufakat_server.services.queue.replicated.store import QueueStore
-from mufakat_server.services.queue.schedules import apply as firing
+from mufakat_server.services.queue.schedules import apply as schedule_handlers
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 
-#: Cheap commands, which may share a log entry with other commands.
 SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
 ))  # fmt: skip
 
-#: Handlers of the commands that other modules implement.
-HANDLERS = {**firing.HANDLERS, **moving.HANDLERS, **delays.HANDLERS}
+HANDLERS = {**schedule_handlers.HANDLERS, **move_handlers.HANDLERS, **delays.HANDLERS}
 
 
 class QueueMachine:
-    """Applies commands to all queues of the Raft group.
-
-    Results have the form of the HTTP responses, with two differences: `payload` and `item` are JSON text as bytes,
-    and deliveries are always a list under `messages`.
-    """
+    """Applies commands to all queues. Results have the form of the HTTP responses, except that `payload` and `item`
+    are JSON text as bytes, and deliveries are always a list under `messages`."""
 
     COMMANDS: tuple[type, ...] = (
         commands.Enqueue, commands.EnqueueBatch, commands.Dequeue, commands.Pop, commands.Ack, commands.AckBatch,
@@ -100,19 +95,19 @@ class QueueMachine:
         if not context.part:
             self.advance(context, command)
         if context.version < BOUNDED_SINCE:
-            self.store.old_left = DUE_PER_ENTRY_MAX
-        old_left = self.store.old_left
+            self.store.expiry_budget = DUE_PER_ENTRY_MAX
+        expiry_budget = self.store.expiry_budget
         answer = self._handlers[type(command)](context, command)
-        if self.store.old_left < old_left:
-            context.spend(old_left - self.store.old_left)
-        if self.store.groups_moved:
-            self.store.let_in_line(context)
-        if self.store.moved:
-            aging.reckon(self.store)
+        if self.store.expiry_budget < expiry_budget:
+            context.spend(expiry_budget - self.store.expiry_budget)
+        if self.store.changed_groups:
+            self.store.activate_groups(context)
+        if self.store.changed_queues:
+            aging.update_due_times(self.store)
         return answer
 
     def may_share(self, command: Any) -> bool:
-        """See `services.replicated.machine.ServiceMachine`."""
+        """Returns True if the command is cheap enough to share a log entry with other commands."""
         if type(command) is commands.Dequeue:
             return command.max <= SHARED_DELIVERIES_MAX
         return type(command) in SHORT
@@ -121,31 +116,30 @@ class QueueMachine:
         """Returns the result to store under an idempotency key. Payloads are left out; `repeat` adds them again."""
         if "messages" not in answer:
             return answer
-        return {"messages": [without_content(told) for told in answer["messages"]]}
+        return {"messages": [without_content(result) for result in answer["messages"]]}
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
         """Replays a stored result, without the deliveries that have since ended or been cancelled."""
         if "messages" not in kept:
             return kept
-        standing = []
+        current = []
         for delivery in kept["messages"]:
             message = self._current(int(delivery["msg_id"]), delivery["receipt"])
             if isinstance(message, Message) and not message.is_cancelled:
-                standing.append(with_content(delivery, message))
-        return {"messages": standing}
+                current.append(with_content(delivery, message))
+        return {"messages": current}
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
-        """Advances the cluster time to `context.time_ms` and processes the deadlines that are due.
+        """Processes the deadlines up to `context.time_ms`. If work remains, `next_due_ms` is in the past.
 
-        The work per entry is limited, so that a million simultaneous deadlines do not block the node. If work
-        remains, `next_due_ms` is in the past.
+        The work per entry is limited, so that a million simultaneous deadlines do not block the node.
         """
         store = self.store
         now_ms = store.time_ms = context.time_ms
         left = due_max = DUE_PER_ENTRY_MAX
         if context.version >= BOUNDED_SINCE:
             left = due_max = min(due_max, DUE_ALONE_MAX if command is None else DUE_BEFORE_COMMAND_MAX)
-            store.old_left = min(DUE_PER_ENTRY_MAX, OLD_PER_ENTRY_MAX)
+            store.expiry_budget = min(DUE_PER_ENTRY_MAX, EXPIRED_PER_ENTRY_MAX)
         if now_ms >= store.calendar.quiet_until_ms:
             while left and (message_id := store.calendar.pop_due(now_ms)) is not None:
                 store.on_due(context, message_id)
@@ -153,22 +147,22 @@ class QueueMachine:
         if store.queues_due:
             left -= aging.advance(store, left)
         if store.dead_bytes:
-            left -= aging.drop_dead_of_all(store, self._room.dead_bytes_max, left)
+            left -= aging.drop_dead_of_all(store, self._capacity.dead_bytes_max, left)
         if left < due_max:
             context.spend(due_max - left)
-        if store.groups_moved:
-            store.let_in_line(context)
-        if store.moved:
-            aging.reckon(store)
-        if store.leavings:
-            del store.leavings[-LEAVINGS_PER_ENTRY:]
+        if store.changed_groups:
+            store.activate_groups(context)
+        if store.changed_queues:
+            aging.update_due_times(store)
+        if store.garbage:
+            del store.garbage[-GARBAGE_PER_ENTRY:]
         if now_ms >= store.forget_at_ms:
             aging.forget_idle(store, FORGOTTEN_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else None)
 
     def next_due_ms(self) -> int | None:
         """Returns the cluster time at which `advance` next has work. The result can be up to one second early."""
         store = self.store
-        if store.dead_bytes and store.dead_bytes > self._room.dead_bytes_max:
+        if store.dead_bytes and store.dead_bytes > self._capacity.dead_bytes_max:
             return store.time_ms
         messages_ms = store.calendar.next_due_ms()
         queues_ms = store.queue_calendar.next_due_ms() if store.queues_due else None
@@ -177,7 +171,6 @@ class QueueMachine:
         return min(messages_ms, queues_ms)
 
     def used(self) -> dict[str, int]:
-        """Returns the current usage of each limit."""
         store = self.store
         return {"queues_max": len(store.queues), "bytes_max": store.bytes, "dead_bytes_max": store.dead_bytes}
 
@@ -186,26 +179,22 @@ class QueueMachine:
         return snapshots.records_of(self.store)
 
     def restore(self, records: Iterable[list[Any]]) -> None:
-        """Replaces the whole state with the records of a snapshot."""
         store = QueueStore()
         snapshots.read_into(store, records)
         self.take_over(store)
 
     def take_over(self, store: QueueStore) -> None:
         """Adopts a store from a snapshot or from another state machine."""
-        store.moved = dict.fromkeys(store.queues.values())
-        aging.reckon(store)
+        store.changed_queues = dict.fromkeys(store.queues.values())
+        aging.update_due_times(store)
         self._use(store)
 
     def _use(self, store: QueueStore) -> None:
         self.store = store
-        self._room = Room(store, self._limit)
+        self._capacity = Capacity(store, self._limit)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Skips the next `count` message ids and receipts, and all below `floor`.
-
-        After a restore from a backup, clients may already hold those numbers.
-        """
+        """Skips `count` message ids and receipts, and all below `floor`. After a restore, clients may hold them."""
         store = self.store
         store.next_id, store.next_receipt = max(store.next_id + count, floor), max(store.next_receipt + count, floor)
 
@@ -214,9 +203,9 @@ class QueueMachine:
     def _enqueue(self, context: ApplyContext, command: commands.Enqueue) -> Answer:
         if command.group or command.dedup_id or command.headers or command.date_ms:
             return self._enqueue_with_more(context, command)
-        refusal = self._room.refusal_of_one(command.queue, len(command.payload))
-        if refusal is not None:
-            return refusal
+        error = self._capacity.check_one(command.queue, len(command.payload))
+        if error is not None:
+            return error
         queue = self.store.queue(command.queue)
         message = new_message(
             queue.name, context.time_ms, command.payload, command.priority, command.delay_ms, command.ttl_ms
@@ -227,17 +216,17 @@ class QueueMachine:
         new = (command.queue, command.payload, command.priority, command.delay_ms, command.ttl_ms)
         messages = delays.with_dates(context, (new,), (command.date_ms,)) if command.date_ms else (new,)
         more = (command.group, command.dedup_id, command.until_done, command.headers)
-        answer = self._put_in(context, messages, (more,))
+        answer = self._enqueue_all(context, messages, (more,))
         if not answer["ok"]:
             return answer
-        told = {"ok": True, "msg_id": answer["msg_ids"][0]}
-        return {**told, "duplicate": True} if "duplicates" in answer else told
+        result = {"ok": True, "msg_id": answer["msg_ids"][0]}
+        return {**result, "duplicate": True} if "duplicates" in answer else result
 
-    def _put_in(
+    def _enqueue_all(
         self, context: ApplyContext, messages: tuple[commands.NewFields, ...], more: tuple[commands.More, ...]
     ) -> Answer:
-        new = Arrivals(context, messages, more)
-        return new.refusal(self.store, self._room) or new.put_in(self.store, context)
+        new = NewMessages(context, messages, more)
+        return new.check(self.store, self._capacity) or new.enqueue(self.store, context)
 
     def _enqueue_batch(self, context: ApplyContext, command: commands.EnqueueBatch) -> Answer:
         if not command.begins and any(name not in self.store.queues for name, *_ in command.messages):
@@ -246,16 +235,16 @@ class QueueMachine:
         if command.dates_ms:
             messages = delays.with_dates(context, messages, command.dates_ms)
         if command.more:
-            return self._put_in(context, messages, command.more)
+            return self._enqueue_all(context, messages, command.more)
         # Consecutive messages of one queue are added together.
         runs = [(name, list(run)) for name, run in groupby(messages, itemgetter(0))]
         wanted: dict[str, tuple[int, int]] = {}
         for name, run in runs:
             count, size = wanted.get(name, (0, 0))
             wanted[name] = (count + len(run), size + sum([len(new[1]) for new in run]))
-        refusal = self._room.refusal(wanted)
-        if refusal is not None:
-            return refusal
+        error = self._capacity.check(wanted)
+        if error is not None:
+            return error
         ids = [str(each) for name, run in runs for each in self.store.add(context, self.store.queue(name), run)]
         context.spend(len(ids))
         return {"ok": True, "msg_ids": ids}
@@ -266,8 +255,8 @@ class QueueMachine:
         queue = self.store.queues.get(command.queue)
         if queue is None or queue.ready == queue.held_up or queue.settings.paused:
             return nothing_for(command)
-        room = self._room.for_deliveries(queue)
-        if room <= 0:
+        free_slots = self._capacity.free_in_flight(queue)
+        if free_slots <= 0:
             return too_many_in_flight(queue)
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         consumer = self.store.consumers.named(command.consumer, command.node) if command.consumer else None
@@ -275,7 +264,7 @@ class QueueMachine:
         #: With `several`: the message groups that already have a message in this batch.
         groups: deque[str] = deque()
         size = 0
-        for _ in range(min(command.max, room)):
+        for _ in range(min(command.max, free_slots)):
             taken = self.store.take(queue) or self._next_in(groups, queue)
             if taken is None:
                 break
@@ -283,7 +272,7 @@ class QueueMachine:
             if command.several and message.group:
                 groups.append(message.group)
             messages.append(self._deliver(queue, message_id, message, due_ms, consumer, command.wall_ms))
-            size += message.told_bytes
+            size += message.content_bytes
             if size >= DELIVERY_BYTES_MAX:
                 break
         context.spend(len(messages))
@@ -314,14 +303,14 @@ class QueueMachine:
         queue.counters.delivered += 1
         if delivered.deliveries > 1:
             queue.counters.redelivered += 1
-        told = {
+        result = {
             "msg_id": str(message_id),
             "payload": b"",
             "receipt": str(receipt),
             "delivery": delivered.deliveries,
             "queue": queue.name,
         }
-        return with_content(told, message)
+        return with_content(result, message)
 
     def _pop(self, context: ApplyContext, command: commands.Pop) -> Answer:
         queue = self.store.queues.get(command.queue)
@@ -368,12 +357,12 @@ class QueueMachine:
         messages = command.messages
         if command.dates_ms:
             messages = delays.with_dates(context, messages, command.dates_ms)
-        new = Arrivals(context, messages, command.more or (PLAIN,) * len(messages))
-        refusal = new.refusal(self.store, self._room, done_id=command.msg_id)
-        if refusal is not None:
-            return refusal
+        new = NewMessages(context, messages, command.more or (PLAIN,) * len(messages))
+        error = new.check(self.store, self._capacity, done_id=command.msg_id)
+        if error is not None:
+            return error
         self._acknowledge(command.msg_id, command.receipt)
-        return new.put_in(self.store, context)
+        return new.enqueue(self.store, context)
 
     def _ack_batch(self, context: ApplyContext, command: commands.AckBatch) -> Answer:
         results = []
@@ -414,9 +403,9 @@ class QueueMachine:
 
     def _give_back(self, context: ApplyContext, command: commands.GiveBack) -> Answer:
         context.spend(len(command.deliveries))
-        for place, (message_id, receipt) in enumerate(command.deliveries):
+        for index, (message_id, receipt) in enumerate(command.deliveries):
             message = self.store.messages.get(message_id)
-            if command.due_ms and (message is None or message.due_ms != command.due_ms[place]):
+            if command.due_ms and (message is None or message.due_ms != command.due_ms[index]):
                 continue
             self._nack(context, commands.Nack(message_id, receipt, unseen=not command.seen), is_abandoned=True)
         return {"ok": True}
@@ -476,9 +465,9 @@ class QueueMachine:
         names = {command.queue, command.dead_letter_queue or command.queue}
         labels_before = () if known is None else known.settings.labels
         labels = merged(labels_before, command.labels or ())
-        refusal = self._room.refusal_of_queues(names) or self._room.refusal_of_labels(labels_before, labels)
-        if refusal is not None:
-            return refusal
+        error = self._capacity.check_queues(names) or self._capacity.check_labels(labels_before, labels)
+        if error is not None:
+            return error
         queue = self.store.queue(command.queue)
         if command.dead_letter_queue:
             self.store.queue(command.dead_letter_queue)
@@ -490,7 +479,7 @@ class QueueMachine:
         }
         self.store.set(queue, msgspec.structs.replace(queue.settings, **{**changes, "labels": labels}))
         if was_paused and queue.ready > queue.held_up:
-            self.store.tell_ready(context, queue, queue.ready - queue.held_up)
+            self.store.announce_ready(context, queue, queue.ready - queue.held_up)
         return {"ok": True}
 
     def _redrive(self, context: ApplyContext, command: commands.Redrive) -> Answer:
@@ -503,4 +492,4 @@ class QueueMachine:
         return sweeps.delete(self.store, context, command)
 
     def _delegate(self, context: ApplyContext, command: Any) -> Answer:
-        return HANDLERS[type(command)](self.store, self._room, context, command)
+        return HANDLERS[type(command)](self.store, self._capacity, context, command)

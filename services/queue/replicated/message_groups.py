@@ -31,7 +31,7 @@ class MessageGroup(Struct, gc=False):
     """The positions of the messages of one message group. `gc=False` is safe, because numbers form no cycles."""
 
     #: Position of the active message, or 0.
-    in_line: int
+    active: int
     #: Positions of the waiting messages, sorted.
     waiting: tuple[int, ...] | SortedSet[int]
 
@@ -66,12 +66,11 @@ class MessageGroups:
         return self._waiting
 
     def id_at(self, position: int) -> int:
-        """Returns the id of the message that waits at this position."""
         return (self._ids.get(position) or position) if self._ids.parts else position
 
     def enter(self, group: str, message_id: int, message: Message) -> None:
         """Registers a message in its new state."""
-        assert message.details is not None, "it has a group"
+        assert message.details is not None, "the message has a message group"
         if message.state == READY:
             if message.details.position:
                 self._ids[message.details.position] = message_id
@@ -82,7 +81,6 @@ class MessageGroups:
             self._wait(group, message_id)
 
     def enter_ready(self, group: str, position: int) -> None:
-        """Registers a ready message as waiting."""
         self._unsorted.add(position)
         if len(self._unsorted) > UNSORTED_MAX:
             self._sort()
@@ -104,7 +102,7 @@ class MessageGroups:
 
     def leave(self, group: str, message_id: int, message: Message) -> bool:
         """Unregisters a message from its old state. Returns True if the message was ready but not active."""
-        assert message.details is not None, "it has a group"
+        assert message.details is not None, "the message has a message group"
         if _is_under_way(message):
             count = self._under_way.remove(group) - 1
             if count:
@@ -118,14 +116,14 @@ class MessageGroups:
             del self._ids[position]
         ready = self._ready.get(group)
         assert ready is not None, group
-        is_in_line = ready.in_line == position
-        if is_in_line:
-            ready.in_line = 0
+        is_active = ready.active == position
+        if is_active:
+            ready.active = 0
         else:
             self._stop_waiting(ready, position, is_ready=is_ready)
-        if not ready.in_line and not ready.waiting:
+        if not ready.active and not ready.waiting:
             self._ready.remove(group)
-        return is_ready and not is_in_line
+        return is_ready and not is_active
 
     def ready_of(self, group: str) -> MessageGroup | None:
         """Returns the waiting and active messages of a message group, or None if it has none."""
@@ -133,12 +131,12 @@ class MessageGroups:
 
     def is_free(self, group: str, ready: MessageGroup) -> bool:
         """Returns True if the message group has no active message and no message in progress."""
-        return group not in self._under_way and not ready.in_line
+        return group not in self._under_way and not ready.active
 
-    def line_up(self, ready: MessageGroup, position: int) -> None:
+    def set_active(self, ready: MessageGroup, position: int) -> None:
         """Makes a waiting message the active message of its message group."""
         self._stop_waiting(ready, position)
-        ready.in_line = position
+        ready.active = position
 
     def _wait(self, group: str, position: int) -> None:
         ready = self._ready.get(group)
@@ -154,8 +152,8 @@ class MessageGroups:
         elif not positions or position > positions[-1]:
             ready.waiting = (*positions, position)
         else:
-            place = bisect_left(positions, position)
-            ready.waiting = (*positions[:place], position, *positions[place:])
+            index = bisect_left(positions, position)
+            ready.waiting = (*positions[:index], position, *positions[index:])
 
     def _stop_waiting(self, ready: MessageGroup, position: int, *, is_ready: bool = True) -> None:
         if position in self._unsorted:
@@ -168,8 +166,8 @@ class MessageGroups:
         elif positions[0] == position:
             ready.waiting = positions[1:]
         else:
-            place = bisect_left(positions, position)
-            ready.waiting = positions[:place] + positions[place + 1 :]
+            index = bisect_left(positions, position)
+            ready.waiting = positions[:index] + positions[index + 1 :]
 
     def _sort(self) -> None:
         self._waiting.add_all(sorted(self._unsorted))
@@ -177,8 +175,5 @@ class MessageGroups:
 
 
 def _is_under_way(message: Message) -> bool:
-    """Returns True if the message is in flight or waits for a retry, and so blocks its message group.
-
-    A message in its initial delay does not count, because it must not block earlier messages.
-    """
+    """Returns True if the message is in flight or waits for a retry. An initial delay blocks no earlier message."""
     return message.state == IN_FLIGHT or (message.state == DELAYED and message.receipt > 0)

@@ -33,8 +33,7 @@ SEGMENT_IDS = 1 << SEGMENT_BITS
 #: The `expires_ms` of a message that never expires, even if its queue has a `message_ttl`. No cluster time is so
 #: late.
 ENDLESS_MS = 1 << 52
-#: The `expires_ms` of a message that was cancelled in flight. The message counts as expired, but can still be
-#: acknowledged. No cluster time is so early.
+#: The `expires_ms` of a message that was cancelled in flight. It counts as expired, but can still be acknowledged.
 CANCELLED_MS = -1
 #: A date (Unix time in ms) is stored in `due_ms` with this offset. Cluster time never reaches such a value, so only
 #: the leader's wall clock ends the delay (`delays.reach_date`).
@@ -66,8 +65,6 @@ class Consumer(msgspec.Struct, gc=False, eq=False):
 
 
 class Consumers:
-    """The consumers that have messages in flight."""
-
     def __init__(self) -> None:
         self._known: dict[tuple[str, str], Consumer] = {}
 
@@ -130,7 +127,7 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     unanswered: int = 0
 
     @property
-    def taken_id(self) -> str:
+    def reserved_id(self) -> str:
         """The `dedup_id` that the message reserves in its queue. A dead letter from another queue reserves no id."""
         return "" if self.source else self.dedup_id
 
@@ -202,13 +199,12 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         return size if self.details is None else size + self.details.counted_bytes
 
     @property
-    def told_bytes(self) -> int:
+    def content_bytes(self) -> int:
         """The size of the payload and the headers."""
         return len(self.payload) if self.details is None else len(self.payload) + len(self.details.headers)
 
     @property
     def group(self) -> str:
-        """The message group, or an empty string."""
         return "" if self.details is None else self.details.group
 
     def moved(
@@ -229,13 +225,11 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         return msgspec.structs.replace(self, details=msgspec.structs.replace(details, first_ms=wall_ms))
 
     def with_unanswered(self, count: int) -> "Message":
-        """Returns a copy with `Details.unanswered` set to `count`."""
         if self.details is None or self.details in _ONLY_UNANSWERED:
             return msgspec.structs.replace(self, details=_ONLY_UNANSWERED[count])
         return msgspec.structs.replace(self, details=msgspec.structs.replace(self.details, unanswered=count))
 
     def failed(self, failure: Failure) -> "Message":
-        """Returns a copy with `Details.failure` set."""
         return msgspec.structs.replace(
             self, details=msgspec.structs.replace(self.details or NO_DETAILS, failure=failure)
         )
@@ -296,7 +290,6 @@ class MessageTable:
             done = end
 
     def remove(self, message_id: int) -> None:
-        """Removes a message. Raises KeyError if it does not exist."""
         number = message_id >> SEGMENT_BITS
         segment = self._segments[number]
         if number not in self._owned:

@@ -17,12 +17,12 @@ import msgspec
 
 from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX
 from mufakat_server.services.queue.replicated.messages import DATED_MS, ENDLESS_MS, IN_FLIGHT, Details, Message, State
-from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings, rising
+from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings, iter_sorted
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Maximum number of ids that one peek scans, including stale ids of removed messages.
 LOOKED_AT_MAX = 10_000
-#: The reason that a peek shows for a delivery whose visibility timeout expired.
+#: The reason that a peek shows after a visibility timeout.
 TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API.
 STATES = tuple(state.name.lower() for state in State)
@@ -30,7 +30,7 @@ STATES = tuple(state.name.lower() for state in State)
 #: The priority in the cursor of a ready message that waits for its message group.
 HELD_UP = -1
 
-_PLACE = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
+_CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
 
 
 def describe(store: QueueStore, name: str, now_ms: int) -> dict[str, Any]:
@@ -96,7 +96,7 @@ def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
     if queue.groups is not None and (waiting := queue.groups.waiting.first()) is not None:
         heads.append(queue.groups.id_at(waiting))
     oldest = store.messages.get(min(heads))
-    assert oldest is not None, "what is at the head is there"
+    assert oldest is not None, "a head is never stale"
     return oldest.enqueued_ms
 
 
@@ -138,33 +138,30 @@ def _settings(settings: QueueSettings) -> dict[str, Any]:
     }
 
 
-# Messages
-
-
-class Place(NamedTuple):
+class Cursor(NamedTuple):
     """The position of a message in a peek listing. For a message that is not ready, only the id matters."""
 
     msg_id: int
     priority: int = 0
     #: True if the message was requeued. Requeued messages come before those that were never delivered.
-    came_back: bool = False
+    requeued: bool = False
     #: The position in the message group, if the message waits for its message group.
     position: int = 0
 
-    def written(self, state: str) -> str:
+    def as_text(self, state: str) -> str:
         """Returns the cursor as text: `17`, or `5.1.17` for priority 5, requeued, id 17. `place_of` parses it."""
         if state != "ready" or self.priority == HELD_UP:
             return str(self.position or self.msg_id)
-        return f"{self.priority}.{int(self.came_back)}.{self.msg_id}"
+        return f"{self.priority}.{int(self.requeued)}.{self.msg_id}"
 
 
-def place_of(text: str, state: str) -> Place | None:
+def place_of(text: str, state: str) -> Cursor | None:
     """Parses a cursor. Returns None if the text is not a valid cursor for this state."""
-    found = _PLACE.fullmatch(text)
+    found = _CURSOR.fullmatch(text)
     if found is None or (found[1] is not None and state != "ready"):
         return None
     priority = HELD_UP if found[1] is None else int(found[1])
-    return Place(int(found[3]), priority, found[2] == "1")
+    return Cursor(int(found[3]), priority, found[2] == "1")
 
 
 def peek(
@@ -173,12 +170,12 @@ def peek(
     state: str,
     limit: int,
     now_ms: int,
-    after: Place | None = None,
+    after: Cursor | None = None,
     contains: str = "",
     *,
     wall_ms: int,
 ) -> dict[str, Any]:
-    """Returns one page of the messages in `state` whose payload contains the text `contains`.
+    """Returns one page of the messages in `state` that have the text `contains` in their payload.
 
     `next` is the cursor for the next page, or None on the last page. A search can return an empty page with a
     `next`.
@@ -187,29 +184,29 @@ def peek(
     needles = _needles(contains)
     messages: list[dict[str, Any]] = []
     last, size = after, 0
-    for looked_at, place in enumerate(() if queue is None else _places(queue, state, after)):
-        if len(messages) >= limit or looked_at >= LOOKED_AT_MAX or size >= DELIVERY_BYTES_MAX:
-            assert last is not None, "the first is always looked at"
-            return {"messages": messages, "next": last.written(state)}
-        last = place
-        message = store.messages.get(place.msg_id)
-        if message is not None and not _is_over(store, message, now_ms):
-            size += message.told_bytes
+    for scanned, cursor in enumerate(() if queue is None else _cursors(queue, state, after)):
+        if len(messages) >= limit or scanned >= LOOKED_AT_MAX or size >= DELIVERY_BYTES_MAX:
+            assert last is not None, "at least one message was scanned"
+            return {"messages": messages, "next": last.as_text(state)}
+        last = cursor
+        message = store.messages.get(cursor.msg_id)
+        if message is not None and not _is_expired(store, message, now_ms):
+            size += message.content_bytes
             if any(map(message.payload.__contains__, needles)):
-                messages.append(_peeked(store, place.msg_id, message, now_ms, wall_ms))
+                messages.append(_peeked(store, cursor.msg_id, message, now_ms, wall_ms))
     return {"messages": messages, "next": None}
 
 
 def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> dict[str, Any] | None:
     """Returns a page with the one message that has this id, in any queue and state, or None."""
     message = store.messages.get(message_id)
-    if message is None or _is_over(store, message, now_ms):
+    if message is None or _is_expired(store, message, now_ms):
         return None
     shown = [_peeked(store, message_id, message, now_ms, wall_ms)]
     return {"queue": message.queue, "state": STATES[message.state], "messages": shown, "next": None}
 
 
-def _is_over(store: QueueStore, message: Message, now_ms: int) -> bool:
+def _is_expired(store: QueueStore, message: Message, now_ms: int) -> bool:
     """Returns True if the message has expired and only waits for its removal."""
     expires_ms = store.queues[message.queue].expires_ms(message)
     return message.state != IN_FLIGHT and 0 < expires_ms <= now_ms
@@ -223,7 +220,7 @@ def _needles(text: str) -> set[bytes]:
     return {each.encode() for each in (text, in_string, escaped, in_capitals)}
 
 
-def _places(queue: Queue, state: str, after: Place | None) -> Iterator[Place]:
+def _cursors(queue: Queue, state: str, after: Cursor | None) -> Iterator[Cursor]:
     """Yields a cursor for each message in `state` that follows `after`. Do not change the queue during the
     iteration."""
     if state == "ready":
@@ -231,34 +228,34 @@ def _places(queue: Queue, state: str, after: Place | None) -> Iterator[Place]:
         return
     after_id = after.msg_id if after else 0
     if state == "in_flight":
-        yield from map(Place, _above(after_id, queue.in_flight))
+        yield from map(Cursor, _above(after_id, queue.in_flight))
     else:
-        yield from map(Place, (queue.dead if state == "dead" else queue.delayed).after(after_id))
+        yield from map(Cursor, (queue.dead if state == "dead" else queue.delayed).after(after_id))
 
 
-def _ready(queue: Queue, after: Place | None) -> Iterator[Place]:
+def _ready(queue: Queue, after: Cursor | None) -> Iterator[Cursor]:
     for lane in queue.lanes:
         returned, fresh = iter(lane.returned), iter(lane.fresh.copy())
         if after is not None and lane.priority >= after.priority:
             if lane.priority > after.priority:
                 continue
-            returned = lane.returned.after(after.msg_id) if after.came_back else iter(())
-            fresh = fresh if after.came_back else lane.fresh.copy().after(after.msg_id)
+            returned = lane.returned.after(after.msg_id) if after.requeued else iter(())
+            fresh = fresh if after.requeued else lane.fresh.copy().after(after.msg_id)
         for message_id in returned:
-            yield Place(message_id, lane.priority, True)
+            yield Cursor(message_id, lane.priority, True)
         for message_id in fresh:
-            yield Place(message_id, lane.priority)
+            yield Cursor(message_id, lane.priority)
     if queue.groups is not None:
         after_id = after.msg_id if after is not None and after.priority == HELD_UP else 0
         for position in queue.groups.waiting.after(after_id):
-            yield Place(queue.groups.id_at(position), HELD_UP, position=position)
+            yield Cursor(queue.groups.id_at(position), HELD_UP, position=position)
 
 
 def _above(after_id: int, ids: Iterable[int]) -> Iterator[int]:
     """Yields the ids above `after_id` in order. A heap avoids sorting ids that the caller never reads."""
     above = [message_id for message_id in ids if message_id > after_id]
     heapify(above)
-    return rising(above)
+    return iter_sorted(above)
 
 
 def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, wall_ms: int) -> dict[str, Any]:
@@ -280,7 +277,6 @@ def _peeked(store: QueueStore, message_id: int, message: Message, now_ms: int, w
 
 
 def _with_details(details: Details, now_ms: int) -> dict[str, Any]:
-    """Returns the optional fields of a peeked message."""
     named = {
         "group": details.group, "dedup_id": details.dedup_id, "headers": details.headers, "source": details.source,
     }  # fmt: skip

@@ -21,12 +21,11 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 #: Indexes in the snapshot row of a message. Index 0 is the id. The last two fields are optional.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)
 
-#: Number of message groups that are collected per queue before they are flushed. Resizing a dict with a million
-#: entries would block for too long.
+#: Message groups to collect per queue before a flush. Resizing a dict with a million entries blocks for too long.
 GROUPS_MAX = 200_000
 
 
-class Reinstating:
+class Restorer:
     """Restores the messages into a store that already has its queues."""
 
     def __init__(self, store: QueueStore) -> None:
@@ -36,17 +35,14 @@ class Reinstating:
         #: By queue and priority: the delivery order of the messages that were never delivered.
         self._orders: dict[tuple[str, int], Fifo] = {}
 
-    def put_back(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
-        """Restores messages, which must be in id order.
-
-        `stamped_ms` has, by queue, the `message_ttl` that log version 0 copied into each message.
-        """
+    def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
+        """Restores messages in id order. `stamped_ms` has the queue TTLs that an old release copied into messages."""
         for name, run in groupby(rows, itemgetter(QUEUE)):
             queue = self._store.queues[name]
-            for row in self._put_back_fresh(queue, run):
-                self._put_back_used(queue, row, stamped_ms.get(name, 0))
+            for row in self._restore_fresh(queue, run):
+                self._restore_used(queue, row, stamped_ms.get(name, 0))
 
-    def _put_back_fresh(self, queue: Queue, rows: Iterable[list[Any]]) -> list[list[Any]]:
+    def _restore_fresh(self, queue: Queue, rows: Iterable[list[Any]]) -> list[list[Any]]:
         """Fast path: restores the simple messages that were never delivered. Returns the rows of all other
         messages."""
         others = []
@@ -84,7 +80,7 @@ class Reinstating:
             self._enter_groups(queue)
         return others
 
-    def _put_back_used(self, queue: Queue, row: list[Any], stamped_ms: int) -> None:
+    def _restore_used(self, queue: Queue, row: list[Any], stamped_ms: int) -> None:
         """Slow path: restores any message."""
         store = self._store
         message_id, _, *fields = row
@@ -102,7 +98,7 @@ class Reinstating:
         queue.bytes += size
         self._store.bytes += size
 
-    def put_in_order(self, name: str, priority: int, ids: list[int]) -> None:
+    def restore_order(self, name: str, priority: int, ids: list[int]) -> None:
         """Appends ids to the delivery order of the messages that were never delivered."""
         order = self._orders.get((name, priority))
         if order is None:
@@ -114,8 +110,8 @@ class Reinstating:
         for name in self._groups:
             self._enter_groups(self._store.queues[name])
         for (name, _), order in self._orders.items():
-            self._line_up(self._store.queues[name], order.copy())
-        self._line_up_returned()
+            self._activate_all(self._store.queues[name], order.copy())
+        self._activate_requeued()
 
     def _enter_groups(self, queue: Queue) -> None:
         """Flushes the collected message groups into their queue."""
@@ -123,10 +119,10 @@ class Reinstating:
         while groups:
             group, (details, ids) = groups.popitem()
             self._count(queue, details.counted_bytes * len(ids))
-            assert queue.groups is not None, "its messages are held up"
+            assert queue.groups is not None, "`hold_up` created the table"
             queue.groups.enter_all(group, ids)
 
-    def _line_up(self, queue: Queue, ids: Iterable[int]) -> None:
+    def _activate_all(self, queue: Queue, ids: Iterable[int]) -> None:
         """Makes each of these messages the active message of its message group. Only active messages are in a lane.
         """
         if queue.groups is None:
@@ -135,14 +131,14 @@ class Reinstating:
             message = self._store.messages.get(message_id)
             details = None if message is None else message.details
             if details is not None and (ready := queue.groups.ready_of(details.group)) is not None:
-                queue.groups.line_up(ready, details.position or message_id)
+                queue.groups.set_active(ready, details.position or message_id)
                 queue.held_up -= 1
 
-    def _line_up_returned(self) -> None:
+    def _activate_requeued(self) -> None:
         """Activates a requeued message in each message group that has no active message and no message in progress.
         """
         store = self._store
-        for queue, group in store.groups_moved:
+        for queue, group in store.changed_groups:
             ready = None if queue.groups is None else queue.groups.ready_of(group)
             if queue.groups is None or ready is None or not queue.groups.is_free(group, ready):
                 continue
@@ -150,10 +146,10 @@ class Reinstating:
                 message_id = queue.groups.id_at(position)
                 message = store.messages.get(message_id)
                 if message is not None and message.receipt:
-                    queue.groups.line_up(ready, position)
-                    queue.let_in_line(message_id, message)
+                    queue.groups.set_active(ready, position)
+                    queue.activate(message_id, message)
                     break
-        store.groups_moved.clear()
+        store.changed_groups.clear()
 
 
 def _details_of(group: str, dedup_id: str, failure: list[Any] | None = None, *later: Any) -> Details:

@@ -1,7 +1,4 @@
-"""A table with string keys that never blocks for a large resize.
-
-It starts as one dict, because each queue has several such tables, and becomes a `TextDict` when it grows.
-"""
+"""A table with string keys that starts as one small dict, and becomes a `TextDict` to avoid large resizes."""
 
 from typing import Generic, TypeVar
 
@@ -14,8 +11,6 @@ Value = TypeVar("Value")
 
 
 class SpreadTable(Generic[Value]):
-    """An unordered map with string keys."""
-
     __slots__ = ("_values",)
 
     def __init__(self) -> None:
@@ -39,7 +34,6 @@ class SpreadTable(Generic[Value]):
                 self._values[each] = found
 
     def remove(self, key: str) -> Value:
-        """Removes a key and returns its value. Raises KeyError if the key does not exist."""
         value = self._values[key]
         del self._values[key]
         return value

@@ -6,7 +6,7 @@ records lazily while the state machine keeps running.
 
 | record | content |
 |---|---|
-| `["group", next_id, next_receipt, time_ms, leaves_idle]` | first record; the last field is written only if true |
+| `["group", next_id, next_receipt, time_ms, has_more_idle]` | first record; the last field is written only if true |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue, in order of creation |
 | `["dedup", queue, [[id, fields of Recent...]...]]` | each `dedup_id` that is reserved for a window, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
@@ -29,7 +29,7 @@ from mufakat_server.services.queue.replicated.dedup import Recent
 from mufakat_server.services.queue.replicated.fifo import FrozenFifo
 from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS
 from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message, MessageTable
-from mufakat_server.services.queue.replicated.restoring import Reinstating
+from mufakat_server.services.queue.replicated.restoring import Restorer
 from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
 
@@ -55,7 +55,7 @@ _NO_DETAILS = msgspec.structs.astuple(NO_DETAILS)
 def records_of(store: QueueStore) -> Iterator[list[Any]]:
     """Copies the state of `store` now, and returns an iterator over the records of that copy."""
     heads: list[list[Any]] = [["group", store.next_id, store.next_receipt, store.time_ms]]
-    if store.leaves_idle:
+    if store.has_more_idle:
         heads[0].append(True)
     orders: list[tuple[str, int, FrozenFifo]] = []
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
@@ -91,7 +91,7 @@ def _records(
         if details is not None:
             fields.append(_written(details))
         batch.append(fields)
-        batch_bytes += message.told_bytes
+        batch_bytes += message.content_bytes
         if len(batch) >= MESSAGES_PER_RECORD or batch_bytes >= BYTES_PER_RECORD:
             yield ["messages", batch]
             batch = []
@@ -131,8 +131,8 @@ def _without_end(fields: list[Any], always: int, plain: Sequence[Any]) -> list[A
 
 def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
     """Fills an empty `store` from snapshot records. Raises ValueError for an unknown record."""
-    reinstating = Reinstating(store)
-    #: The `message_ttl` of each queue in a snapshot of log version 0, which copied that TTL into each message.
+    restorer = Restorer(store)
+    #: The `message_ttl` of each queue in the snapshot of an old release, which copied that TTL into each message.
     stamped: dict[str, int] = {}
     for record in records:
         match record:
@@ -142,7 +142,7 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.queue_calendar.begin(time_ms)
                 store.forget_at_ms = (time_ms // FORGET_EVERY_MS + 1) * FORGET_EVERY_MS
                 if added:
-                    store.leaves_idle, store.forget_at_ms = True, time_ms
+                    store.has_more_idle, store.forget_at_ms = True, time_ms
             case ["queue", name, settings, counters, *added]:
                 queue = store.queues[name] = Queue(name, counters=QueueCounters(*counters))
                 store.set(queue, _settings_of(settings))
@@ -152,16 +152,16 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                     queue.empty_since_ms = store.time_ms
                     stamped[name] = queue.settings.message_ttl_ms
             case ["messages", batch]:
-                reinstating.put_back(batch, stamped)
+                restorer.restore_messages(batch, stamped)
             case ["dedup", name, taken]:
                 for dedup_id, *fields in taken:
                     store.take_for_window(store.queues[name], dedup_id, Recent(*fields))
             case ["order", name, priority, ids]:
-                reinstating.put_in_order(name, priority, ids)
+                restorer.restore_order(name, priority, ids)
             case ["schedules" | "schedule", *_]:
                 store.schedules.reinstate(record)
             case ["moves" | "move", *_]:
                 store.moves.reinstate(record)
             case _:
                 raise ValueError(f"unknown record in a queue snapshot: {record[:1]!r}")
-    reinstating.finish()
+    restorer.finish()

@@ -48,7 +48,6 @@ def merged(labels: Labels, changes: tuple[tuple[str, str | None], ...]) -> Label
 
 
 def labels_bytes(labels: Labels) -> int:
-    """Returns the accounted size of the labels."""
     return sum(LABEL_OVERHEAD_BYTES + text_bytes(name) + text_bytes(text) for name, text in labels)
 
 
@@ -65,7 +64,6 @@ class QueueSettings(msgspec.Struct, frozen=True):
     max_bytes: int = BYTES_DEFAULT
     #: TTL of the messages without their own TTL, including existing messages. 0 means no TTL.
     message_ttl_ms: int = 0
-    #: A paused queue delivers nothing.
     paused: bool = False
     #: Limits for the number and size of dead letters. The oldest are dropped first.
     max_dead: int = DEAD_MAX_DEFAULT
@@ -109,7 +107,7 @@ class QueueCounters(msgspec.Struct):
     redelivered: int = 0
     #: Includes pops.
     acknowledged: int = 0
-    #: Messages and dead letters whose TTL ended.
+    #: Includes expired dead letters.
     expired: int = 0
     dead_lettered: int = 0
     #: Dead letters that were dropped because a limit was exceeded.
@@ -160,15 +158,15 @@ class Lane:
         yield from self.fresh.copy()
 
 
-def rising(heap: list[int]) -> Iterator[int]:
+def iter_sorted(heap: list[int]) -> Iterator[int]:
     """Yields the items of a heap in ascending order without changing it. The first items are cheap for any heap
     size."""
-    #: The next candidates, as `(item, index)`: the items whose parent was already yielded.
+    #: The next candidates, as `(item, index)`: the children of the items that were already yielded.
     front = [(heap[0], 0)] if heap else []
     while front:
-        item, place = heappop(front)
+        item, index = heappop(front)
         yield item
-        for child in range(2 * place + 1, min(2 * place + 3, len(heap))):
+        for child in range(2 * index + 1, min(2 * index + 3, len(heap))):
             heappush(front, (heap[child], child))
 
 
@@ -188,7 +186,6 @@ class Queue:
         self.counters = counters or QueueCounters()
         #: One lane per priority that was used, highest priority first.
         self.lanes: list[Lane] = []
-        #: Number of ready messages.
         self.ready = 0
         #: Number of ready messages that wait for an earlier message of their message group.
         self.held_up = 0
@@ -216,7 +213,7 @@ class Queue:
         """The size of all messages in the unit of `max_bytes`, as the statistics report it."""
         return self.bytes
 
-    def lacks(self, count: int, size: int) -> str | None:
+    def exceeded_limit(self, count: int, size: int) -> str | None:
         """Returns the name of the limit that `count` more messages with `size` payload bytes would exceed, or None.
         """
         settings = self.settings
@@ -247,13 +244,11 @@ class Queue:
         self.lanes.insert(position, lane)
         return lane
 
-    def enter(self, message_id: int, message: Message, *, in_line: bool = False) -> None:
-        """Registers a message in its new state.
-
-        A ready message joins its lane. A message in a message group is held up instead, unless `in_line` is true.
-        """
+    def enter(self, message_id: int, message: Message, *, active: bool = False) -> None:
+        """Registers a message in its new state. A ready message joins its lane unless its message group holds it
+        up."""
         state = message.state
-        if message.details is not None and not in_line and self._enter_group(message_id, message) and state == READY:
+        if message.details is not None and not active and self._enter_group(message_id, message) and state == READY:
             self.ready += 1
             self.held_up += 1
         elif state == READY:
@@ -280,7 +275,6 @@ class Queue:
         return True
 
     def _known_groups(self) -> MessageGroups:
-        """Returns the table of message groups, and creates it on first use."""
         if self.groups is None:
             self.groups = MessageGroups()
         return self.groups
@@ -297,11 +291,11 @@ class Queue:
             self.dedup = DedupIds()
         return self.dedup
 
-    def let_in_line(self, message_id: int, message: Message) -> None:
+    def activate(self, message_id: int, message: Message) -> None:
         """Moves a held-up message into its lane, because it is now the active message of its message group."""
         self.ready -= 1
         self.held_up -= 1
-        self.enter(message_id, message, in_line=True)
+        self.enter(message_id, message, active=True)
 
     def enter_new(self, ids: Sequence[int], messages: Sequence[Message]) -> int:
         """Like `enter`, for a batch of new messages. Returns how many are ready and have no message group."""
@@ -326,10 +320,7 @@ class Queue:
         return ready
 
     def leave(self, message_id: int, message: Message) -> bool:
-        """Unregisters a message from its old state. Returns True if the message was in a lane.
-
-        The caller removes the id from the lane, with `Lane.pop` or `Lane.note_removed`.
-        """
+        """Unregisters a message. Returns True if its id is in a lane, from which the caller must remove the id."""
         state, details = message.state, message.details
         is_held_up = (
             self.groups is not None

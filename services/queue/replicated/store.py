@@ -26,8 +26,6 @@ UNANSWERED_SINCE = 8
 
 
 class QueueStore(QueueContents):
-    """The queues with their messages."""
-
     def cancel(self, queue: Queue, message_id: int, message: Message) -> None:
         """Removes a cancelled message, which must not be a dead letter."""
         self.remove(queue, message_id, message)
@@ -64,8 +62,8 @@ class QueueStore(QueueContents):
                 # head.
                 self.drop(queue, message_id, message)
                 queue.counters.expired += 1
-                self.old_left -= 1
-                if self.old_left <= 0:
+                self.expiry_budget -= 1
+                if self.expiry_budget <= 0:
                     return None
         return None
 
@@ -106,8 +104,7 @@ class QueueStore(QueueContents):
         if not unseen and context.version >= UNANSWERED_SINCE:
             before, count = 0 if back.details is None else back.details.unanswered, 0
             if is_late or is_abandoned:
-                # Mark the final delivery as suspect, so that a crash caused by another message does not dead-letter
-                # this one.
+                # The final delivery is suspect, so that a crash caused by another message does not dead-letter it.
                 is_last = deliveries + 1 == settings.max_deliveries
                 count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
             if count != before:
@@ -135,10 +132,10 @@ class QueueStore(QueueContents):
         if reason or context.version >= FAILURES_SINCE:
             dead = dead.failed(_failure(context, message, reason, is_late))
         queue.counters.dead_lettered += 1
-        if not self._bury_elsewhere(context, queue, message_id, message, dead):
+        if not self._forward_dead_letter(context, queue, message_id, message, dead):
             self.move(queue, message_id, message, dead)
 
-    def _bury_elsewhere(
+    def _forward_dead_letter(
         self, context: ApplyContext, queue: Queue, message_id: int, message: Message, dead: Message
     ) -> bool:
         """Moves a message to the `dead_letter_queue`. Returns False if that queue is not set, missing or full."""
@@ -148,7 +145,7 @@ class QueueStore(QueueContents):
         before = dead.details or NO_DETAILS
         dedup_id = before.dedup_id if context.version >= REQUEUE_SINCE else ""
         details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
-        if to.lacks(1, len(dead.payload) + details.counted_bytes):
+        if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes):
             return False
         # The message keeps its enqueue time. Add its age, so that it gets the full TTL in the new queue.
         ttl_ms = to.settings.message_ttl_ms
@@ -181,7 +178,6 @@ class QueueStore(QueueContents):
 
 
 def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:
-    """Returns the `Failure` for the current delivery of a message."""
     consumer = message.consumer
     if consumer is None:
         return Failure(context.time_ms, reason=reason, is_late=is_late)

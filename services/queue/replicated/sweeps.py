@@ -25,7 +25,7 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 Answer = dict[str, Any]
 
 #: Number of scanned messages that count as one unit of work for `context.spend`.
-LOOKED_AT_PER_WORK = 8
+SCANNED_PER_WORK = 8
 
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 
@@ -51,19 +51,18 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
             state=READY,
             receipt=0,
             deliveries=0,
-            details=store.renewed(context, queue, message_id, dead),
+            details=store.redriven_details(context, queue, message_id, dead),
         )
         store.move(queue, message_id, dead, fresh)
         alone += not fresh.group
     context.spend(len(moved))
     if alone:
-        store.tell_ready(context, queue, alone)
+        store.announce_ready(context, queue, alone)
     more = not command.ids and _has_dead(queue, before_id)
     return {"ok": True, "moved": len(moved), "more": more, "before_id": before_id}
 
 
 def purge(store: QueueStore, context: ApplyContext, command: Purge) -> Answer:
-    """Runs one step of a purge."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
@@ -100,7 +99,7 @@ def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
     store.set(queue, QueueSettings())
     queue.counters = QueueCounters(enqueued=len(queue))
     if was_paused and queue.ready > queue.held_up:
-        store.tell_ready(context, queue, queue.ready - queue.held_up)
+        store.announce_ready(context, queue, queue.ready - queue.held_up)
 
 
 def _drop(
@@ -116,11 +115,11 @@ def _drop(
     left = _count(queue, states)
     more = False
     found: list[tuple[int, Message]] = []
-    looked_at = 0
-    for looked_at, (message_id, message) in enumerate(store.messages.following(after_id)):
+    scanned = 0
+    for scanned, (message_id, message) in enumerate(store.messages.following(after_id)):
         if message_id >= before_id or len(found) == left:
             break
-        if looked_at >= LOOKED_AT_PER_ENTRY_MAX or dropped + len(found) >= most:
+        if scanned >= LOOKED_AT_PER_ENTRY_MAX or dropped + len(found) >= most:
             more = True
             break
         after_id = message_id
@@ -128,7 +127,7 @@ def _drop(
             found.append((message_id, message))
     for message_id, message in found:
         store.remove(queue, message_id, message)
-    context.spend(dropped + len(found) + looked_at // LOOKED_AT_PER_WORK)
+    context.spend(dropped + len(found) + scanned // SCANNED_PER_WORK)
     return {
         "ok": True,
         "purged": dropped + len(found),
@@ -139,12 +138,10 @@ def _drop(
 
 
 def _most(context: ApplyContext) -> int:
-    """Returns the maximum number of messages that this entry may move or drop."""
     return SWEEP_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else min(SWEEP_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX)
 
 
 def _has_dead(queue: Queue, before_id: int) -> bool:
-    """Returns True if the queue has a dead letter with an id below `before_id`."""
     oldest = queue.dead.first()
     return oldest is not None and oldest < before_id
 

@@ -38,7 +38,7 @@ class Schedule(Struct, kw_only=True):
     #: The last due time and its outcome. `refused` means that the queue is full and the leader will retry.
     last_due: Moment | None
     last_outcome: Outcome | None
-    #: Number of enqueued messages, and of due times whose first attempt found the queue full.
+    #: Number of enqueued messages, and of due times that found the queue full at the first attempt.
     fired_total: int
     refused_total: int
 

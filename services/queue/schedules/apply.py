@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.capacity import Room, quota
+from mufakat_server.services.queue.replicated.capacity import Capacity, quota
 from mufakat_server.services.queue.replicated.messages import new_message
 from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
@@ -19,30 +19,30 @@ from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, S
 Answer = dict[str, Any]
 
 
-def schedule(store: QueueStore, room: Room, context: ApplyContext, command: Schedule) -> Answer:
+def schedule(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Schedule) -> Answer:
     """Creates or replaces a schedule. If its timing is unchanged, the schedule keeps its progress."""
     schedules = store.schedules
     before = schedules.get(command.name)
     if before is not None and _times(before.said) == _times(command):
-        said = replace(command, since_ms=before.said.since_ms, next_ms=before.said.next_ms)
-        if said == before.said:
+        spec = replace(command, since_ms=before.said.since_ms, next_ms=before.said.next_ms)
+        if spec == before.said:
             return {"ok": True, "next_ms": before.next_ms}
-        after = replace(before, said=said, revision=0)
+        after = replace(before, said=spec, revision=0)
     else:
         after = Scheduled(command, 0, command.since_ms, command.next_ms)
-    refusal = _refusal(store, before, after)
-    if refusal is not None:
-        return refusal
+    error = _check_limits(store, before, after)
+    if error is not None:
+        return error
     schedules.put(replace(after, revision=schedules.new_revision()))
     return {"ok": True, "next_ms": after.next_ms}
 
 
-def _times(said: Schedule) -> tuple[str, str, int]:
+def _times(spec: Schedule) -> tuple[str, str, int]:
     """Returns the fields that determine the due times."""
-    return said.cron, said.zone, said.every_ms
+    return spec.cron, spec.zone, spec.every_ms
 
 
-def _refusal(store: QueueStore, before: Scheduled | None, after: Scheduled) -> Answer | None:
+def _check_limits(store: QueueStore, before: Scheduled | None, after: Scheduled) -> Answer | None:
     schedules = store.schedules
     if before is None and len(schedules) >= SCHEDULES_MAX:
         return quota(f"the group holds at most {SCHEDULES_MAX} schedules; end one with /queue/unschedule")
@@ -55,11 +55,11 @@ def _refusal(store: QueueStore, before: Scheduled | None, after: Scheduled) -> A
     return None
 
 
-def unschedule(store: QueueStore, room: Room, context: ApplyContext, command: Unschedule) -> Answer:
+def unschedule(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Unschedule) -> Answer:
     return {"ok": True, "deleted": store.schedules.remove(command.name)}
 
 
-def fire(store: QueueStore, room: Room, context: ApplyContext, command: Fire) -> Answer:
+def fire(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Fire) -> Answer:
     """Enqueues a message for each due time and records the progress. If the queue is full, the time is retried
     later."""
     schedules = store.schedules
@@ -67,34 +67,34 @@ def fire(store: QueueStore, room: Room, context: ApplyContext, command: Fire) ->
         firing = Firing(*row)
         before = schedules.get(firing.name)
         if before is not None and before.revision == firing.revision:
-            schedules.put(_fired(store, room, context, before, firing, command.again_ms))
+            schedules.put(_fired(store, capacity, context, before, firing, command.again_ms))
     context.spend(len(command.firings))
     return {"ok": True}
 
 
 def _fired(
-    store: QueueStore, room: Room, context: ApplyContext, before: Scheduled, firing: Firing, again_ms: int
+    store: QueueStore, capacity: Capacity, context: ApplyContext, before: Scheduled, firing: Firing, again_ms: int
 ) -> Scheduled:
-    said, revision, fired, refused = before.said, store.schedules.new_revision(), before.fired, before.refused
+    spec, revision, fired, refused = before.said, store.schedules.new_revision(), before.fired, before.refused
     settled_ms, last_ms, outcome = before.settled_ms, before.last_ms, before.outcome
     context.spend(len(firing.due))
     for due_ms in firing.due:
-        if room.refusal_of_one(said.queue, len(said.payload)) is not None:
+        if capacity.check_one(spec.queue, len(spec.payload)) is not None:
             refused += not (outcome == "refused" and last_ms == due_ms)
-            return Scheduled(said, revision, settled_ms, again_ms, due_ms, "refused", fired, refused)
-        queue = store.queue(said.queue)
+            return Scheduled(spec, revision, settled_ms, again_ms, due_ms, "refused", fired, refused)
+        queue = store.queue(spec.queue)
         message = new_message(
-            queue.name, context.time_ms, said.payload, said.priority, said.delay_ms, said.ttl_ms
+            queue.name, context.time_ms, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms
         )
         store.add_one(context, queue, message)
         settled_ms = last_ms = due_ms
         outcome, fired = "fired", fired + 1
     if firing.missed_ms > last_ms:
         last_ms, outcome = firing.missed_ms, "missed"
-    return Scheduled(said, revision, firing.settled_ms, firing.next_ms, last_ms, outcome, fired, refused)
+    return Scheduled(spec, revision, firing.settled_ms, firing.next_ms, last_ms, outcome, fired, refused)
 
 
-HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
+HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
     Schedule: schedule,
     Unschedule: unschedule,
     Fire: fire,

@@ -12,7 +12,6 @@ from mufakat_server.services.queue.replicated.limits import DELAY_MS_MAX
 from mufakat_server.services.queue.schedules.commands import Missed, Schedule
 from mufakat_server.services.queue.schedules.due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
 
-#: Maximum number of schedules in one page.
 PAGE_MAX = 100
 EVERY_S_MIN = 1
 
@@ -25,22 +24,19 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
 
     ONE_OF: ClassVar = (("cron", "every"),)
 
-    name: Annotated[NewName, Meta(description="The name of the schedule, among those of all queues")]
+    name: Annotated[NewName, Meta(description="The name of the schedule, unique across all queues")]
     queue: NewName
     payload: Raw
     cron: Annotated[
         Cron | None,
-        Meta(description="When it is due, as in a crontab: minute, hour, day of the month, month, day of the week"),
+        Meta(description="A crontab expression: minute, hour, day of the month, month, day of the week"),
     ] = None
     every: Annotated[Every | None, Meta(description="Seconds from one due time to the next")] = None
     zone: Annotated[str, Meta(max_length=256, description="The time zone of `cron`, such as `Europe/Berlin`")] = "UTC"
-    missed: Annotated[
-        Missed,
-        Meta(description="Which due times have a message that passed while no node led"),
-    ] = "last"
+    missed: Annotated[Missed, Meta(description="The due times missed without a leader that still fire")] = "last"
     delay: Delay = 0
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
-    ttl: Annotated[Ttl | None, Meta(description="longer than `delay`")] = None
+    ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
 
 
 class UnscheduleBody(Struct, forbid_unknown_fields=True):
@@ -61,24 +57,24 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
     if bool(body.cron) == bool(body.every):
         raise bad_request("The body must hold `cron` or `every`, and only one of them.")
     if body.ttl and body.ttl <= body.delay:
-        raise bad_request("The field `ttl` must be longer than `delay`: nobody would ever get the message.")
-    said = Schedule(
+        raise bad_request("The field `ttl` must be longer than `delay`, or the message would expire undelivered.")
+    spec = Schedule(
         body.name, body.queue, plain_payload(body.payload, "payload", value_bytes_max), body.priority,
         milliseconds(body.delay), milliseconds(body.ttl), " ".join((body.cron or "").split()), body.zone,
         milliseconds(body.every), body.missed, now_ms, 0,
     )  # fmt: skip
-    return replace(said, next_ms=_first_of(said))
+    return replace(spec, next_ms=_first_of(spec))
 
 
-def _first_of(said: Schedule) -> int:
+def _first_of(spec: Schedule) -> int:
     try:
         # Validate the zone even for an interval, because responses show the due times in that zone.
-        moment_of(said.since_ms, said.zone)
-        first_ms = due_times_of(said).after(said.since_ms)
+        moment_of(spec.since_ms, spec.zone)
+        first_ms = due_times_of(spec).after(spec.since_ms)
     except BadCron as error:
-        raise bad_request(f"The field `cron` is no cron expression: {error}.") from None
+        raise bad_request(f"The field `cron` is not a valid cron expression: {error}.") from None
     except BadZone as error:
-        raise bad_request(f"The field `zone` must be such as `Europe/Berlin`: {error}.") from None
+        raise bad_request(f"The field `zone` must be a time zone such as `Europe/Berlin`: {error}.") from None
     if first_ms is None:
-        raise bad_request("The field `cron` names a time that never comes.")
+        raise bad_request("The field `cron` never matches a date.")
     return first_ms

@@ -64,7 +64,7 @@ class Fire(Struct, frozen=True):
 
     OP: ClassVar[str] = "fire"
     SINCE: ClassVar[int] = 7
-    #: Each firing is decoded as a plain sequence of the `Firing` fields.
+    #: Each item has the fields of a `Firing`.
     firings: tuple[Firing, ...]
     #: The time of the retry if a queue is full.
     again_ms: int

@@ -19,7 +19,6 @@ from cronsim import CronSim, CronSimError
 from mufakat_server.common.clock import Moment
 from mufakat_server.services.queue.schedules.commands import Schedule
 
-#: Maximum length of an expression.
 CRON_MAX = 256
 #: As in cron, there is no field for seconds.
 CRON_FIELDS = 5
@@ -42,8 +41,6 @@ class BadZone(BadTimes):
 
 
 class DueTimes(Protocol):
-    """The due times of one schedule."""
-
     def after(self, time_ms: int) -> int | None:
         """Returns the first due time after `time_ms`, or None if there is none."""
 
@@ -101,10 +98,7 @@ class Cron:
 
 
 class Every:
-    """Due times at an interval of `every_ms`, aligned to `since_ms`.
-
-    There are also due times before `since_ms`, because that value may come from a clock that was ahead.
-    """
+    """Due times every `every_ms`, aligned to `since_ms`. Earlier times count too, in case a clock was ahead."""
 
     def __init__(self, every_ms: int, since_ms: int) -> None:
         self._every_ms, self._since_ms = every_ms, since_ms
@@ -116,9 +110,8 @@ class Every:
         return count(time_ms - (time_ms - self._since_ms) % self._every_ms, -self._every_ms)
 
 
-def due_times_of(said: Schedule) -> DueTimes:
-    """Returns the due times of a schedule. Raises BadCron or BadZone."""
-    return Cron(said.cron, said.zone) if said.cron else Every(said.every_ms, said.since_ms)
+def due_times_of(spec: Schedule) -> DueTimes:
+    return Cron(spec.cron, spec.zone) if spec.cron else Every(spec.every_ms, spec.since_ms)
 
 
 class SharedTimes:
@@ -127,9 +120,8 @@ class SharedTimes:
     def __init__(self) -> None:
         self._cron = lru_cache(EXPRESSIONS_KEPT)(Cron)
 
-    def of(self, said: Schedule) -> DueTimes:
-        """Returns the due times of a schedule. Raises BadCron or BadZone."""
-        return self._cron(said.cron, said.zone) if said.cron else Every(said.every_ms, said.since_ms)
+    def of(self, spec: Schedule) -> DueTimes:
+        return self._cron(spec.cron, spec.zone) if spec.cron else Every(spec.every_ms, spec.since_ms)
 
 
 def moment_of(time_ms: int, zone: str) -> Moment:

@@ -14,7 +14,7 @@ from mufakat_server.services.queue.schedules import bodies
 from mufakat_server.services.queue.schedules.answers import Schedule, Scheduled, Schedules, Unscheduled
 from mufakat_server.services.queue.schedules.commands import Unschedule
 from mufakat_server.services.queue.schedules.due_times import BadZone, moment_of
-from mufakat_server.services.queue.schedules.state import Scheduled as Known
+from mufakat_server.services.queue.schedules.state import Scheduled as ScheduleState
 
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
 
@@ -65,21 +65,21 @@ async def schedules(call: Call, body: bodies.SchedulesQuery) -> Schedules:
     return Schedules(schedules=shown, next=None)
 
 
-def _shown(known: Known) -> Schedule:
-    said = known.said
+def _shown(known: ScheduleState) -> Schedule:
+    spec = known.said
     return Schedule(
-        name=said.name,
-        queue=said.queue,
-        payload=Raw(said.payload),
-        priority=said.priority,
-        delay=said.delay_ms / 1000,
-        ttl=said.ttl_ms / 1000 or None,
-        cron=said.cron or None,
-        zone=said.zone,
-        every=said.every_ms / 1000 or None,
-        missed=said.missed,
-        next_due=_moment(known.next_ms, said.zone),
-        last_due=_moment(known.last_ms, said.zone),
+        name=spec.name,
+        queue=spec.queue,
+        payload=Raw(spec.payload),
+        priority=spec.priority,
+        delay=spec.delay_ms / 1000,
+        ttl=spec.ttl_ms / 1000 or None,
+        cron=spec.cron or None,
+        zone=spec.zone,
+        every=spec.every_ms / 1000 or None,
+        missed=spec.missed,
+        next_due=_moment(known.next_ms, spec.zone),
+        last_due=_moment(known.last_ms, spec.zone),
         last_outcome=known.outcome,
         fired_total=known.fired,
         refused_total=known.refused,

@@ -36,18 +36,18 @@ CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
 #: If the wall clock shifts by more than this against the lease clock, the wall clock was set.
 CLOCK_SET_MS = 1_000
 #: Interval at which the leader reads its clocks and other nodes check for leadership.
-LOOK_S = 0.5
+POLL_S = 0.5
 #: Maximum number of schedules and of messages per entry. Each limit corresponds to a few milliseconds.
 FIRED_MAX, MESSAGES_MAX = 250, 500
 #: Maximum number of concurrent proposals.
-UNDER_WAY_MAX = 4
+PROPOSALS_MAX = 4
 #: Number of schedules in one batch of a review, and the pause after each batch.
 REVIEWED_MAX, REVIEW_PAUSE_S = 250, 0.01
 
 log = SparseLog(get_logger("services.queue.node.firing"))
 
 
-async def keep_schedules(context: NodeContext, node: RaftNode) -> None:
+async def run_schedules(context: NodeContext, node: RaftNode) -> None:
     """Fires and reviews schedules while this node is the leader. Runs until the node stops."""
     await asyncio.gather(fire_schedules(context, node), review_schedules(context, node))
 
@@ -62,10 +62,7 @@ class Keeping:
         self._since_ms = self._seen_ms = self._ahead_ms = 0
 
     def since(self, now_ms: int, clock_ms: int) -> int:
-        """Returns the start of the uninterrupted period. The leader must call this regularly.
-
-        `now_ms` is the wall clock. `clock_ms` is the lease clock, which cannot be set.
-        """
+        """Returns the start of the period. Call this regularly with the wall clock and the unsettable lease clock."""
         ahead_ms = now_ms - clock_ms
         if now_ms - self._seen_ms > MISSED_AFTER_MS or abs(ahead_ms - self._ahead_ms) > CLOCK_SET_MS:
             self._since_ms = now_ms
@@ -74,39 +71,39 @@ class Keeping:
 
 
 async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Fires schedules when they are due. Sleeps at most `LOOK_S`, because the wall clock can jump."""
-    keeping, times = Keeping(), SharedTimes()
+    """Fires schedules when they are due. Sleeps at most `POLL_S`, because the wall clock can jump."""
+    period, times = Keeping(), SharedTimes()
     while True:
         now_ms, next_ms = context.environment.wall_ms(), None
         if node.leads:
-            since_ms = keeping.since(now_ms, context.environment.clock_ms())
+            since_ms = period.since(now_ms, context.environment.clock_ms())
             if await _fire_due(node, now_ms, since_ms, times):
                 continue
             next_ms = store_of(node).schedules.next_ms()
         else:
-            keeping = Keeping()
-        until_s = LOOK_S if next_ms is None else (next_ms - now_ms) / 1000
+            period = Keeping()
+        until_s = POLL_S if next_ms is None else (next_ms - now_ms) / 1000
         # If `until_s` is not positive, the proposal has failed. Pause before the retry.
-        await asyncio.sleep(min(until_s, LOOK_S) if until_s > 0 else LOOK_S)
+        await asyncio.sleep(min(until_s, POLL_S) if until_s > 0 else POLL_S)
 
 
 async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTimes) -> bool:
-    """Proposes firings for the schedules that are due. Returns True if at least one proposal succeeded.
+    """Proposes firings for the due schedules, and returns True if at least one proposal succeeded.
 
-    Up to `UNDER_WAY_MAX` entries are proposed concurrently, because each entry waits for the disks.
+    Several entries are proposed concurrently, because each entry waits for the disks.
     """
-    due = [*islice(store_of(node).schedules.due(now_ms), UNDER_WAY_MAX * FIRED_MAX)]
-    under_way: list[asyncio.Task[bool]] = []
-    while due and len(under_way) < UNDER_WAY_MAX:
+    due = [*islice(store_of(node).schedules.due(now_ms), PROPOSALS_MAX * FIRED_MAX)]
+    proposals: list[asyncio.Task[bool]] = []
+    while due and len(proposals) < PROPOSALS_MAX:
         firings = tuple([each async for each in in_slices(what_has_come(due, now_ms, since_ms, times))])
         del due[: len(firings)]
-        under_way.append(asyncio.create_task(_is_done(node, Fire(firings, now_ms + AGAIN_MS))))
+        proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + AGAIN_MS))))
         # Let other tasks run between two entries.
         await asyncio.sleep(0)
-    return any(await asyncio.gather(*under_way))
+    return any(await asyncio.gather(*proposals))
 
 
-async def _is_done(node: RaftNode, command: Fire) -> bool:
+async def _try_propose(node: RaftNode, command: Fire) -> bool:
     with suppress(RaftError):
         await propose(node, command)
         return True
@@ -128,26 +125,26 @@ def what_has_come(
 
 def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTimes, most: int) -> Firing:
     """Returns a firing with at most `most` messages. If more are due, the schedule is due again immediately."""
-    said, settled_ms = schedule.said, max(schedule.settled_ms, now_ms)
+    spec, settled_ms = schedule.said, max(schedule.settled_ms, now_ms)
     try:
-        due_times = times.of(said)
+        due_times = times.of(spec)
     except BadTimes as error:
         # The node that accepted the schedule had a newer release or a newer time zone database.
-        log.warning("schedule waits: this node cannot say when it is due", schedule=said.name, error=str(error))
-        return Firing(said.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + AGAIN_MS)
+        log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
+        return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + AGAIN_MS)
     # Count from the time at which an idle leader would have checked the schedule, so that a backlog is not missed.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
     missed = _missed(schedule, due_times, missed_ms)
     due = [*islice(_following(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
     if missed:
-        log.warning("schedule missed its time", schedule=said.name, due_ms=missed[0], made_up=said.missed)
-        due = {"none": due, "last": due or missed[:1], "all": [*reversed(missed), *due]}[said.missed]
+        log.warning("schedule missed its time", schedule=spec.name, due_ms=missed[0], made_up=spec.missed)
+        due = {"none": due, "last": due or missed[:1], "all": [*reversed(missed), *due]}[spec.missed]
     if len(due) >= most:
         due = due[:most]
         settled_ms = due[-1]
     passed_ms = missed[0] if missed and not due else 0
     return Firing(
-        said.name, schedule.revision, tuple(due), passed_ms, settled_ms, due_times.after(settled_ms) or 0
+        spec.name, schedule.revision, tuple(due), passed_ms, settled_ms, due_times.after(settled_ms) or 0
     )
 
 
@@ -169,10 +166,7 @@ def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
 
 
 async def review_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Recomputes the next due time of all schedules when this node becomes the leader or its wall clock is set.
-
-    The stored times may come from a different clock or from different time zone rules.
-    """
+    """Recomputes all due times after an election or a clock change. The old clock or zone rules may have differed."""
     known_ms: int | None = None
     while True:
         ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()
@@ -181,7 +175,7 @@ async def review_schedules(context: NodeContext, node: RaftNode) -> None:
         elif known_ms is None or abs(ahead_ms - known_ms) > CLOCK_SET_MS:
             known_ms = ahead_ms
             await _review_all(context, node)
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
 
 
 async def _review_all(context: NodeContext, node: RaftNode) -> None:
@@ -190,7 +184,7 @@ async def _review_all(context: NodeContext, node: RaftNode) -> None:
         now_ms = context.environment.wall_ms()
         reviewed = in_slices(put_right(schedule, now_ms, times) for schedule in some)
         wrong = tuple([each async for each in reviewed if each is not None])
-        if not wrong or await _is_done(node, Fire(wrong, now_ms + AGAIN_MS)):
+        if not wrong or await _try_propose(node, Fire(wrong, now_ms + AGAIN_MS)):
             last = some[-1].said.name
         await asyncio.sleep(REVIEW_PAUSE_S)
 

@@ -20,13 +20,13 @@ SCHEDULES_BYTES_MAX = 128 << 20
 #: Measured bytes per schedule, in addition to its strings and its payload.
 SCHEDULE_OVERHEAD_BYTES = 850
 
-#: The outcome of the last due time.
 Outcome = Literal["fired", "missed", "refused"]
 
 
 class Scheduled(Struct, frozen=True):
     """The state of one schedule. Snapshots store the fields in this order, so add new fields at the end."""
 
+    #: The definition of the schedule.
     said: Schedule
     #: Identifies this version of the schedule. A revision is never reused.
     revision: int
@@ -57,7 +57,7 @@ class Schedules:
         #: In order of creation.
         self._by_name: dict[str, Scheduled] = {}
         self._names: SortedSet[str] = SortedSet()
-        #: `(next_ms, name)` of each schedule whose `next_ms` is not 0.
+        #: `(next_ms, name)` of the schedules, except those with a `next_ms` of 0.
         self._next: SortedSet[tuple[int, str]] = SortedSet()
         self._last_revision = 0
         #: The size that counts towards `SCHEDULES_BYTES_MAX`.
@@ -74,7 +74,6 @@ class Schedules:
         return self._last_revision
 
     def put(self, schedule: Scheduled) -> None:
-        """Adds a schedule, or replaces the schedule with the same name."""
         name = schedule.said.name
         before = self._by_name.get(name)
         if before is None:
@@ -118,13 +117,8 @@ class Schedules:
         iteration."""
         return (self._by_name[name] for name in self._names.begins_with(prefix, after))
 
-    # Snapshots
-
     def records(self) -> Iterator[list[Any]]:
-        """Returns a point-in-time copy as snapshot records, or no records if there never was a schedule.
-
-        The records are `["schedules", last revision]`, and then `["schedule", fields...]` for each schedule.
-        """
+        """Copies the state now. Yields `["schedules", last revision]` and a `["schedule", ...]` per schedule."""
         if not self._last_revision:
             return iter(())
         return self._records(self._last_revision, list(self._by_name.values()))
