@@ -20,15 +20,15 @@ def examine(directory: Path) -> list[Finding]:
     for each in verifications:
         if isinstance(each.problem, UnknownFormat):
             advice = "Start the release of mufakat that wrote it, or a newer one."
-            findings.append(Finding(f"{each.directory} is of another release: {each.problem}.", advice))
+            findings.append(Finding(f"{each.directory} was written by another release: {each.problem}.", advice))
         elif each.problem is not None:
             advice = (
-                "While more than half of the nodes run, `mufakat repair NODE` lets the others send it theirs. If the "
+                "While more than half of the nodes run, `mufakat repair NODE` copies the data from them. If the "
                 "other disks are lost: `mufakat recover`, or `mufakat restore` with a backup."
             )
             findings.append(Finding(f"{each.directory} is damaged: {each.problem}.", advice))
     if disk.free < min(DISK_FREE_SHARE * disk.total, DISK_FREE_BYTES):
-        old = f" What was put aside may go, if nobody misses it: {quoted(found.beside)}." if found.beside else ""
+        old = f" Old folders that you may no longer need: {quoted(found.beside)}." if found.beside else ""
         what = f"The disk is nearly full: {in_bytes(disk.free)} are left."
         findings.append(Finding(what, f"Free some space.{old}"))
     return findings

@@ -14,16 +14,16 @@ def find_here() -> Here | None:
 
     Only nodes that report this cluster's id are included, so that no other server receives the token.
     """
-    surroundings = Surroundings.of_this_shell()
-    cluster = surroundings.home.cluster()
+    context = Surroundings.of_this_shell()
+    cluster = context.home.cluster()
     if cluster is None or cluster.state == DOWN or cluster.record is None:
         return None
-    backend = surroundings.backend(cluster)
+    backend = context.backend(cluster)
     calls = Calls(backend)
-    told = calls.told_by_all(backend.topology.nodes)
-    addresses = [calls.address(node) for node in backend.topology.nodes if isinstance(told[node.id], NodeReport)]
+    reports = calls.fetch_statuses(backend.topology.nodes)
+    addresses = [calls.address(node) for node in backend.topology.nodes if isinstance(reports[node.id], NodeReport)]
     if not addresses:
-        home = surroundings.home.root
+        home = context.home.root
         raise NoCluster(f"The cluster in {home} is up, but none of its nodes answers. `mufakat status` says why.")
     access = calls.access
     scheme = "https://" if access.is_encrypted else ""

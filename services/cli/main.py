@@ -104,16 +104,16 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
     type=click.Choice(list(TOPOLOGIES)),
     default=None,
     envvar="MUFAKAT_TOPOLOGY",
-    help=f"Which nodes there are; else as before, at first {next(iter(TOPOLOGIES))}.",
+    help=f"The set of nodes. Default: as in the last run, initially {next(iter(TOPOLOGIES))}.",
 )
 @click.option(
     "--mode",
     type=click.Choice(["docker", "local"]),
     default=None,
     envvar="MUFAKAT_MODE",
-    help="Containers or plain processes; else as before, at first docker where an engine answers.",
+    help="Run nodes as containers or as processes. Default: as in the last run, initially docker if it is available.",
 )
-@click.option("--port-offset", type=int, default=None, help="Added to every port; else as before, at first 0.")
+@click.option("--port-offset", type=int, default=None, help="Added to every port. Default: as in the last run, or 0.")
 def up_command(topology: str | None, mode: str | None, port_offset: int | None) -> None:
     """Start a cluster and wait until it is ready."""
     backend = up(Surroundings.of_this_shell(), Request(topology, mode, port_offset))
@@ -121,7 +121,7 @@ def up_command(topology: str | None, mode: str | None, port_offset: int | None) 
 
 
 @main.command("down")
-@click.option("--wipe", is_flag=True, help="Delete what the nodes stored, too.")
+@click.option("--wipe", is_flag=True, help="Also delete the nodes' data.")
 def down_command(wipe: bool) -> None:
     """Stop the whole cluster. Its data is kept for the next `up`."""
     down(Surroundings.of_this_shell(), wipe=wipe)
@@ -160,13 +160,13 @@ def kill_leader_command(group: str) -> None:
 @watches
 def status_command(as_json: bool, watch: bool) -> None:
     """Show the address, state and role of every node, and why a node is not ready."""
-    surroundings = Surroundings.of_this_shell()
+    context = Surroundings.of_this_shell()
 
     def look() -> str:
-        cluster = surroundings.home.cluster()
+        cluster = context.home.cluster()
         if as_json and (cluster is None or cluster.state == DOWN):
             click.echo(status_json(None, None))
-        backend = surroundings.require_backend()
+        backend = context.require_backend()
         found = cluster_view_of(backend)
         return status_json(backend, found) if as_json else status_text(backend, found)
 
@@ -175,15 +175,15 @@ def status_command(as_json: bool, watch: bool) -> None:
 
 @main.command("logs")
 @click.argument("node", nargs=-1)
-@click.option("--follow", "-f", is_flag=True, help="Go on until interrupted.")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new lines until interrupted.")
 @click.option(
     "--lines",
     type=click.IntRange(min=0),
     default=LOG_LINES_DEFAULT,
     show_default=True,
-    help="How many lines of each node to begin with.",
+    help="Number of existing lines to show per node.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print a JSON object a line, with the node in each.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line, including the node id.")
 def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool) -> None:
     """Show the logs of the given nodes, or of all nodes, merged by time."""
     backend = Surroundings.of_this_shell().require_backend()

@@ -9,11 +9,11 @@ from mufakat_server.services.launcher.members import Whom, add_member, list_memb
 from mufakat_server.services.launcher.printing import echo
 
 
-def _whom(command: Callable[..., None]) -> Callable[..., None]:
+def _target_options(command: Callable[..., None]) -> Callable[..., None]:
     """Adds the options `--node` and `--group` to a command."""
-    command = click.option("--group", default=None, help="lock, queue or cache; else all there.")(command)
+    command = click.option("--group", default=None, help="lock, queue or cache. Default: all groups.")(command)
     return click.option(
-        "--node", "address", default="", metavar="HOST:PORT", help="Whom to ask; else the cluster that is up here."
+        "--node", "address", default="", metavar="HOST:PORT", help="The node to contact. Default: the local cluster."
     )(command)
 
 
@@ -21,13 +21,12 @@ def _whom(command: Callable[..., None]) -> Callable[..., None]:
 def member_group() -> None:
     """List, add and remove the servers of the cluster.
 
-    If authentication is on, the cluster's admin token is sent. With --node, the token comes from
-    MUFAKAT_AUTH_TOKENS.
+    If authentication is on, the cluster's admin token is sent. With --node, it is read from MUFAKAT_AUTH_TOKENS.
     """
 
 
 @member_group.command("list")
-@_whom
+@_target_options
 def list_command(address: str, group: str | None) -> None:
     """Show the members of each group, their addresses and whether they vote."""
     echo(list_members(Surroundings.of_this_shell(), Whom(address, group)))
@@ -36,7 +35,7 @@ def list_command(address: str, group: str | None) -> None:
 @member_group.command("add")
 @click.argument("member", metavar="ID")
 @click.argument("where", metavar="[HOST:PORT]", default="")
-@_whom
+@_target_options
 def add_command(member: str, where: str, address: str, group: str | None) -> None:
     """Add the server ID with the client address HOST:PORT. Without HOST:PORT, start the server on this host first.
 
@@ -48,7 +47,7 @@ def add_command(member: str, where: str, address: str, group: str | None) -> Non
 
 @member_group.command("remove")
 @click.argument("member", metavar="ID")
-@_whom
+@_target_options
 def remove_command(member: str, address: str, group: str | None) -> None:
     """Remove the server ID. A leader transfers its leadership first."""
     remove_member(Surroundings.of_this_shell(), Whom(address, group), member)

@@ -30,7 +30,7 @@ ENV_FILE = click.option(
     "--env-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Take the settings in FILE, too, with lines such as MUFAKAT_NODE_ID=node1; they win over the environment.",
+    help="Read settings from FILE, with lines such as MUFAKAT_NODE_ID=node1. They override the environment.",
 )
 
 
@@ -50,7 +50,7 @@ def config_group() -> None:
 @config_group.command("show")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show_command(as_json: bool) -> None:
-    """Show each setting, its value and where the value comes from. Secrets are not shown."""
+    """Show each setting with its value and source. Secrets are not shown."""
     echo(show_settings(Surroundings.of_this_shell(), as_json=as_json))
 
 
@@ -68,12 +68,12 @@ def set_command(assignment: tuple[str, ...]) -> None:
 @click.command("certs")
 @click.argument("nodes", metavar="[NODE[=HOST,...]]...", nargs=-1)
 @click.option(
-    "--folder", type=click.Path(path_type=Path), help="Where they go; else `certs` in the cluster's folder."
+    "--folder", type=click.Path(path_type=Path), help="Output folder. Default: `certs` in the cluster's folder."
 )
 @click.option(
-    "--days", type=click.IntRange(1, DAYS_MAX), default=DAYS_DEFAULT, show_default=True, help="How long they last."
+    "--days", type=click.IntRange(1, DAYS_MAX), default=DAYS_DEFAULT, show_default=True, help="Validity in days."
 )
-@click.option("--use", "is_used", is_flag=True, help="Nodes of the cluster here take them at their next start.")
+@click.option("--use", "is_used", is_flag=True, help="Use them in the local cluster from its next start.")
 def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_used: bool) -> None:
     """Create a private certificate authority (CA) and a TLS certificate for each node.
 
@@ -87,17 +87,17 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
             "Certificates are made by the package `cryptography`, which is not installed: pip install cryptography"
         ) from error
     named = dict(map(_node, nodes)) or {node.id: () for each in TOPOLOGIES.values() for node in each.nodes}
-    surroundings = Surroundings.of_this_shell()
-    target = (folder or surroundings.home.root / "certs").absolute()
+    context = Surroundings.of_this_shell()
+    target = (folder or context.home.root / "certs").absolute()
     make_certificates(target, named, days)
     echo(f"Made in {target}, for {days} days: certificates for {', '.join(named)}.")
     settings = [f"{name}={target / file}" for name, file in SETTINGS.items()]
     if is_used:
-        set_settings(surroundings, settings)
+        set_settings(context, settings)
     else:
         echo("\n".join(["", "Nodes use them with these settings:", "", *settings]))
-    echo(f"\nClients reach the nodes at https://, and trust them by\n\nexport MUFAKAT_TLS_CA={target / 'ca.pem'}\n")
-    echo(f"Whoever has {target / 'ca.key'} can pass for any node: keep it to yourself.")
+    echo(f"\nClients reach the nodes at https://, and trust them with\n\nexport MUFAKAT_TLS_CA={target / 'ca.pem'}\n")
+    echo(f"Keep {target / 'ca.key'} secret: anyone who has it can impersonate any node.")
 
 
 def _node(text: str) -> tuple[str, tuple[str, ...]]:

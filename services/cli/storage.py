@@ -24,16 +24,16 @@ from mufakat_server.services.launcher.topology import TOPOLOGIES
 
 
 @click.command("backup")
-@click.option("--group", default="", help="lock, queue or cache; with --data-dir only where it holds several.")
+@click.option("--group", default="", help="lock, queue or cache. Optional if --data-dir has only one group.")
 @click.option(
-    "--node", "address", default="", metavar="HOST:PORT", help="Whom to ask; else a node of the cluster up here."
+    "--node", "address", default="", metavar="HOST:PORT", help="The node to contact. Default: the local cluster."
 )
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    help="Ask nobody: read this data directory, or this folder of a group, whose node does not run.",
+    help="Read this data directory or group folder of a stopped node instead.",
 )
-@click.option("--id", "node", default="", help="With --data-dir: whose it is, where it does not say so itself.")
+@click.option("--id", "node", default="", help="With --data-dir: the node id, if the directory lacks it.")
 @ENV_FILE
 @click.argument("file", type=click.Path(path_type=Path))
 def backup_command(
@@ -51,7 +51,7 @@ def backup_command(
     if data_dir is not None:
         if address or env_file:
             flag = "--node" if address else "--env-file"
-            raise UsageError(f"{flag} asks a node that runs, --data-dir reads a disk whose node does not: give one.")
+            raise UsageError(f"{flag} is for a running node and --data-dir is for a stopped node: give only one.")
         echo(describe_backup(back_up_disk(data_dir, group, file, node=node)))
         echo(CAVEAT)
         return
@@ -70,7 +70,7 @@ def backup_command(
     type=click.Choice(list(TOPOLOGIES)),
     default=None,
     envvar="MUFAKAT_TOPOLOGY",
-    help="Of the local cluster to restore into; else the one in which it ran last.",
+    help="The topology of the local cluster. Default: as in the last run.",
 )
 @click.option(
     "--data-dir",
@@ -78,7 +78,7 @@ def backup_command(
     help="Restore into this node's data directory instead; needs --cluster.",
 )
 @click.option("--cluster", default="", help="The nodes of the group: node1=host:port,...")
-@click.option("--life", default="", help="With --data-dir, on all nodes but the first: what that restore named.")
+@click.option("--life", default="", help="With --data-dir: the group identity that the first restore printed.")
 @click.option("--abandon", is_flag=True, help="Give up a restore that was interrupted, and remove what it wrote.")
 def restore_command(
     file: Path | None, topology: str | None, data_dir: Path | None, cluster: str, life: str, *, abandon: bool
@@ -92,7 +92,7 @@ def restore_command(
 
     if abandon:
         if file or data_dir or cluster or life:
-            raise UsageError("--abandon stands alone: it gives up the restore that was interrupted.")
+            raise UsageError("--abandon takes no other arguments: it undoes the interrupted restore.")
         abandon_restore(Home.from_environ(os.environ))
         return
     if file is None:
@@ -118,9 +118,9 @@ def repair_command(node: str) -> None:
 
 @click.command("recover")
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
-@click.option("--group", default="", help="lock, queue or cache; else all that DIR holds.")
-@click.option("--id", "node", default="", help="Whose disk it is, where that cannot be told from DIR.")
-@click.option("--yes", is_flag=True, help="Go on without being asked.")
+@click.option("--group", default="", help="lock, queue or cache. Default: all groups in DIR.")
+@click.option("--id", "node", default="", help="The node id, if DIR does not record it.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> None:
     """Create a single-node group from DIR after a majority of the group's disks is permanently lost.
 
@@ -134,7 +134,7 @@ def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> Non
 
 def _agrees() -> bool:
     if not sys.stdin.isatty():
-        raise UsageError("Nothing was changed, because nobody can be asked here. `--yes` goes on without asking.")
+        raise UsageError("Nothing was changed: there is no terminal for the confirmation. `--yes` skips it.")
     return click.confirm("Go on?", default=False)
 
 
@@ -146,9 +146,9 @@ def wal_group() -> None:
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 
-def _note_beside(found: Found) -> None:
+def _note_skipped(found: Found) -> None:
     if found.beside:
-        echo(f"note: not looked at, because no node opens it: {quoted(found.beside)}")
+        echo(f"note: skipped, because no node uses it: {quoted(found.beside)}")
 
 
 @wal_group.command("dump")
@@ -161,7 +161,7 @@ def dump_command(directory: Path) -> None:
             echo(f"{each}:")
             for line in dump(each):
                 echo(line)
-    _note_beside(found)
+    _note_skipped(found)
 
 
 @wal_group.command("verify")
@@ -176,7 +176,7 @@ def verify_command(directory: Path) -> None:
         verifications = [verify(each) for each in found.groups]
     for verification in verifications:
         echo(str(verification))
-    _note_beside(found)
+    _note_skipped(found)
     sys.exit(0 if all(verification.ok for verification in verifications) else 1)
 
 

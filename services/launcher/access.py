@@ -27,14 +27,14 @@ CALL_TIMEOUT_SECONDS = 30.0
 ANSWER_BYTES_MAX = 4 << 20
 
 #: Pseudo status codes: the server did not respond; the server's certificate is not trusted.
-SILENT, UNTRUSTED = 0, -1
+NO_RESPONSE, UNTRUSTED = 0, -1
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
     """The credentials and TLS options for the nodes of one cluster."""
 
-    #: The admin token, or None if authentication is off.
+    #: The admin token, if authentication is on.
     token: str | None = None
     #: True if the client ports use TLS.
     is_encrypted: bool = False
@@ -52,7 +52,7 @@ class Access:
         plain = http.client.HTTPConnection(host, port, timeout=timeout_seconds)
         if not self.is_encrypted:
             return plain
-        context = _trusting(self.ca, host not in LOOPBACK_HOSTS)
+        context = _tls_context(self.ca, host not in LOOPBACK_HOSTS)
         encrypted = http.client.HTTPSConnection(host, port, timeout=timeout_seconds, context=context)
         if self.is_tls_optional:
             try:
@@ -79,7 +79,7 @@ def call(
 ) -> tuple[int, dict[str, Any]]:
     """Sends one request: a POST if there is a body, otherwise a GET.
 
-    Returns the status (or `SILENT` or `UNTRUSTED`) and the JSON object of the response (`{}` if there is none).
+    Returns the status (or `NO_RESPONSE` or `UNTRUSTED`) and the JSON object of the response (`{}` if there is none).
     """
     connection = access.connection(*address, timeout_seconds)
     method, content = ("GET", None) if body is None else ("POST", json.dumps(body))
@@ -91,7 +91,7 @@ def call(
         return UNTRUSTED, {}
     except (OSError, http.client.HTTPException, ValueError):
         # An invalid host name raises ValueError.
-        return SILENT, {}
+        return NO_RESPONSE, {}
     finally:
         connection.close()
     try:
@@ -119,7 +119,7 @@ def address_of(text: str) -> tuple[str, int]:
         return parse_address(text)
     except ValueError:
         raise UsageError(
-            f"`{text}` is no address; write it as HOST:PORT, such as 127.0.0.1:8000 or [::1]:8000."
+            f"`{text}` is not a valid address; write it as HOST:PORT, such as 127.0.0.1:8000 or [::1]:8000."
         ) from None
 
 
@@ -148,7 +148,7 @@ def access_to(text: str, environ: Mapping[str, str]) -> tuple[tuple[str, int], A
 
 
 @functools.cache
-def _trusting(ca: str, is_name_checked: bool) -> ssl.SSLContext:
+def _tls_context(ca: str, is_name_checked: bool) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cafile=ca or None)
     except OSError as error:

@@ -24,7 +24,7 @@ FOLLOW_SECONDS = 0.25
 class NodeProcess:
     """The state of a node's process."""
 
-    #: Process id on this host. None if no process runs or the process has only just started.
+    #: Process id on this host. Missing if no process runs or the process has only just started.
     pid: int | None
     #: One of "running", "stopped" (on request), "dead" (killed or crashed), "elsewhere" (not started by this
     #: launcher) and "unknown" (the data directory cannot be read).
@@ -105,7 +105,7 @@ class Backend(ABC):
         """Stops an added node that is no longer a member. Its data is kept."""
 
     @abstractmethod
-    def address_among_nodes(self, node: Node) -> str:
+    def member_address(self, node: Node) -> str:
         """Returns the node's client address (host:port) as it appears in the Raft configuration."""
 
     @abstractmethod
@@ -121,7 +121,7 @@ class Backend(ABC):
         """Returns the last lines of the node's log."""
 
     @abstractmethod
-    def followed(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         """Yields the last lines of the node's log, then the new lines on each iteration. The caller closes it."""
 
     def show_logs(self, nodes: Sequence[Node], *, follow: bool, lines: int, view: LogView) -> None:
@@ -129,7 +129,7 @@ class Backend(ABC):
         if not follow:
             view.show(by_time({node.id: self.log_tail(node, lines) for node in nodes}))
             return
-        logs = {node.id: self.followed(node, lines) for node in nodes}
+        logs = {node.id: self.follow_log(node, lines) for node in nodes}
         try:
             while logs:
                 new = {node_id: next(log, None) for node_id, log in logs.items()}
@@ -148,12 +148,12 @@ def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
         some = "Port" if len(taken) == 1 else "Ports"
         named = ", ".join(f"{port} ({node.id})" for port, node in taken.items())
         raise Conflict(
-            f"{some} {named} on {host}: taken by {_who_listens(host, [*taken])}. End it, or move the whole cluster "
-            "to other ports with `--port-offset 1000`."
+            f"{some} {named} on {host}: taken by {_describe_listener(host, [*taken])}. End it, or move the whole "
+            "cluster to other ports with `--port-offset 1000`."
         )
 
 
-def _who_listens(host: str, ports: Sequence[int]) -> str:
+def _describe_listener(host: str, ports: Sequence[int]) -> str:
     """Describes the first node that responds on one of the ports, or returns "another program"."""
     for port in ports:
         known = ask_health(host, port)

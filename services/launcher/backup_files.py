@@ -36,37 +36,37 @@ def check_target(file: Path) -> None:
             raise UsageError(f"There is no folder {file.parent}. Make it first, or name another FILE.") from None
         return
     except NotADirectoryError:
-        raise UsageError(f"{file.parent} is no folder. Name another FILE.") from None
+        raise UsageError(f"{file.parent} is not a folder. Name another FILE.") from None
     except OSError as error:
-        raise ClusterError(f"No backup was written: {_said(error, file)}.") from error
+        raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
     if not stat.S_ISREG(mode):
-        kind = next((name for is_kind, name in _KINDS if is_kind(mode)), "no regular file")
-        raise UsageError(f"{file} is {kind}, and a backup replaces nothing but a regular file. Name another FILE.")
+        kind = next((name for is_kind, name in _KINDS if is_kind(mode)), "not a regular file")
+        raise UsageError(f"{file} is {kind}, and a backup can only replace a regular file. Name another FILE.")
 
 
 def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
     """Writes `pieces` to `file` and verifies the backup. Consumes `pieces` only once the output is open."""
     check_target(file)
-    draft = file.with_name(f"{file.name}.{os.getpid()}.partial")
+    temporary = file.with_name(f"{file.name}.{os.getpid()}.partial")
     try:
-        _write_draft(draft, pieces)
+        _write_temporary(temporary, pieces)
         try:
-            backup = verify_backup(draft)
+            backup = verify_backup(temporary)
         except StorageError as error:
-            raise ClusterError(f"The backup did not come whole: {error}. Nothing was written; try again.") from error
+            raise ClusterError(f"The backup is incomplete: {error}. Nothing was written; try again.") from error
         check_target(file)
-        os.replace(draft, file)
+        os.replace(temporary, file)
         RealFiles().sync_directory(file.absolute().parent)
     except OSError as error:
-        raise ClusterError(f"No backup was written: {_said(error, file)}.") from error
+        raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
     finally:
-        draft.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     return replace(backup, path=file)
 
 
-def _write_draft(draft: Path, pieces: Iterable[bytes]) -> None:
-    draft.unlink(missing_ok=True)
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as output:
+def _write_temporary(temporary: Path, pieces: Iterable[bytes]) -> None:
+    temporary.unlink(missing_ok=True)
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as output:
         for piece in pieces:
             output.write(piece)
         output.flush()
@@ -84,6 +84,6 @@ def describe_backup(backup: Backup) -> str:
     )
 
 
-def _said(error: OSError, file: Path) -> str:
+def _describe_error(error: OSError, file: Path) -> str:
     """Formats an OS error with the path of the file, or with the path of its folder for a permission error."""
     return f"{file.parent if isinstance(error, PermissionError) else file}: {reason(error)}"

@@ -25,7 +25,7 @@ from mufakat_server.services.launcher.data_folders import checked_id, one_group_
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, reason
 from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import ProgressLine
-from mufakat_server.services.launcher.waiting import look_while_electing
+from mufakat_server.services.launcher.waiting import find_during_election
 from mufakat_server.services.version import VERSION
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ PIECE_BYTES = 1 << 20
 #: Maximum number of bytes that are read from an error response.
 ANSWER_BYTES_MAX = 4_096
 
-#: The node id in the backup of a data directory whose node is unknown.
+#: The default node id in the backup of a data directory.
 OFFLINE_NODE = "offline"
 #: Printed after the backup of a data directory.
 CAVEAT = (
@@ -46,7 +46,7 @@ CAVEAT = (
 )
 
 
-def take_backup(surroundings: Surroundings, group: str, file: Path, *, address: str = "") -> Backup:
+def take_backup(context: Surroundings, group: str, file: Path, *, address: str = "") -> Backup:
     """Downloads a backup of `group`, verifies it and writes it to `file` atomically.
 
     Args:
@@ -54,13 +54,13 @@ def take_backup(surroundings: Surroundings, group: str, file: Path, *, address: 
     """
     check_target(file)
     if address:
-        asked, access = access_to(address, surroundings.environ)
+        source, access = access_to(address, context.environ)
     else:
-        asked, access = _ready_member(surroundings.require_backend(), group)
+        source, access = _ready_member(context.require_backend(), group)
     path = f"/admin/backup?{urlencode({'group': group})}"
     progress = ProgressLine()
     try:
-        return write_backup(file, _counted(_download(asked, path, access), progress))
+        return write_backup(file, _counted(_download(source, path, access), progress))
     finally:
         progress.clear()
 
@@ -78,14 +78,14 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
     """Returns the address and credentials of a ready member. Waits if an election may be in progress."""
     calls = Calls(backend)
 
-    def ready_ones(now: ClusterView) -> list[ClusterMember]:
-        members = ((seat, seat.answer) for seat in now.members(group))
-        return [seat for seat, told in members if told and (here := told.groups.get(group)) and here.ready]
+    def ready_members(view: ClusterView) -> list[ClusterMember]:
+        members = view.members(group)
+        return [each for each in members if each.answer and (state := each.answer.groups.get(group)) and state.ready]
 
-    ready, now = look_while_electing(ready_ones, backend, group)
+    ready, view = find_during_election(ready_members, backend, group)
     if not ready:
-        told = [f"{seat.node.id} {seat.told}" for seat in now.members(group) if isinstance(seat.told, str)]
-        why = f" ({'; '.join(told)})" if told else ""
+        errors = [f"{each.node.id} {each.told}" for each in view.members(group) if isinstance(each.told, str)]
+        why = f" ({'; '.join(errors)})" if errors else ""
         raise ClusterError(f"No node of the group {group!r} is ready{why}. `mufakat status` shows why.")
     return calls.address(ready[0].node), calls.access
 
@@ -102,10 +102,10 @@ def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[b
         while piece := response.read(PIECE_BYTES):
             yield piece
     except http.client.HTTPException as error:
-        raise ClusterError(f"The backup broke off: {error!r}. Nothing was written; try again.") from error
+        raise ClusterError(f"The download was interrupted: {error!r}. Nothing was written; try again.") from error
     except (OSError, ValueError) as error:
         # An invalid host name raises ValueError.
-        raise ClusterError(f"No backup was written: {named} cannot be asked: {reason(error)}.") from error
+        raise ClusterError(f"No backup was written: {named} cannot be reached: {reason(error)}.") from error
     finally:
         connection.close()
 
@@ -142,7 +142,7 @@ def back_up_disk(root: Path, group: str, file: Path, *, node: str = "") -> Backu
 
 def _check_apart(file: Path, root: Path) -> None:
     if file.absolute().parent.resolve().is_relative_to(root.resolve()):
-        raise UsageError(f"{file} lies in {root}, which is only read. Name a FILE elsewhere.")
+        raise UsageError(f"{file} is inside {root}, which must not be changed. Name a FILE elsewhere.")
 
 
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:

@@ -9,14 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from mufakat_server.common.parsers import join_address
-from mufakat_server.services.launcher.access import SILENT, UNTRUSTED, Access, access, call
+from mufakat_server.services.launcher.access import NO_RESPONSE, UNTRUSTED, Access, access, call
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_status, of_cluster
 from mufakat_server.services.launcher.topology import Node
 
 #: After these statuses, the request is retried on the next node.
-ELSEWHERE = frozenset({SILENT, UNTRUSTED, 429, 502, 503, 504})
+RETRY_STATUSES = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
 
 
 class Calls:
@@ -30,31 +30,31 @@ class Calls:
         """Returns the node's client address as seen from this host."""
         return node.host or self._backend.host, node.client_port
 
-    def told(self, node: Node) -> NodeReport | str:
+    def fetch_status(self, node: Node) -> NodeReport | str:
         """Returns the node's status or an error text. Raises Conflict if a different node responds."""
         if self.access.token:
             # Do not send the token until the server has reported our cluster id.
-            known = ask_health(*self.address(node))
-            if isinstance(known, str):
-                return known
-            self._check(node, *known)
-        answer = ask_status(*self.address(node), self.access)
-        if isinstance(answer, str):
-            return answer
-        self._check(node, answer.id, answer.cluster)
-        if not self._backend.is_own(node, answer.data_dir):
+            health = ask_health(*self.address(node))
+            if isinstance(health, str):
+                return health
+            self._check(node, *health)
+        report = ask_status(*self.address(node), self.access)
+        if isinstance(report, str):
+            return report
+        self._check(node, report.id, report.cluster)
+        if not self._backend.is_own(node, report.data_dir):
             raise Conflict(
-                f"{join_address(*self.address(node))} is a copy of {node.id} that runs on {answer.data_dir}, and not "
+                f"{join_address(*self.address(node))} is a copy of {node.id} that runs on {report.data_dir}, and not "
                 "the node of this home. End it, or move one of the two with `--port-offset`."
             )
-        return answer
+        return report
 
-    def told_by_all(self, nodes: Sequence[Node]) -> dict[str, NodeReport | str]:
+    def fetch_statuses(self, nodes: Sequence[Node]) -> dict[str, NodeReport | str]:
         """Queries the nodes concurrently. Returns the status or an error text for each node id."""
 
         def ask(node: Node) -> NodeReport | str:
             try:
-                return self.told(node)
+                return self.fetch_status(node)
             except Conflict as error:
                 return str(error)
 
@@ -63,10 +63,10 @@ class Calls:
 
     def ask(self, node: Node, path: str, body: Any = None) -> dict[str, Any]:
         """Verifies the node's identity, sends the request and returns the response body."""
-        told = self.told(node)
-        if isinstance(told, str):
-            raise ClusterError(f"{node.id} {told}. `mufakat status` shows which nodes run.")
-        return first_answer([self.address(node)], path, body, access=self.access)
+        report = self.fetch_status(node)
+        if isinstance(report, str):
+            raise ClusterError(f"{node.id} {report}. `mufakat status` shows which nodes run.")
+        return first_response([self.address(node)], path, body, access=self.access)
 
     def _check(self, node: Node, id: str, cluster: str | None) -> None:
         ours = self._backend.cluster.id
@@ -79,16 +79,16 @@ class Calls:
             )
 
 
-def first_answer(addresses: Sequence[tuple[str, int]], path: str, body: Any, *, access: Access) -> dict[str, Any]:
+def first_response(addresses: Sequence[tuple[str, int]], path: str, body: Any, *, access: Access) -> dict[str, Any]:
     """Tries the addresses in order and returns the first successful response. Raises ClusterError on failure."""
-    status, answer = SILENT, dict[str, Any]()
+    status, answer = NO_RESPONSE, dict[str, Any]()
     for address in addresses:
         status, answer = call(address, path, body, access=access)
-        if status not in ELSEWHERE:
+        if status not in RETRY_STATUSES:
             break
     if status == 200 and answer.get("ok") is True:
         return answer
-    if status in (SILENT, UNTRUSTED):
+    if status in (NO_RESPONSE, UNTRUSTED):
         named = ", ".join(join_address(*address) for address in addresses)
         raise ClusterError(f"None of {named or 'its nodes'} answers. `mufakat status` shows which nodes run.")
     raise ClusterError(str(answer.get("detail") or f"A node answered {status}."))

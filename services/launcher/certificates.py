@@ -30,10 +30,10 @@ AUTHORITY_DAYS = 3_650
 #: Certificates are backdated by this much to allow for clock skew.
 CLOCK_MINUTES = 10
 #: Every node certificate is also valid for these loopback names.
-HERE = ("localhost", "127.0.0.1", "::1")
+LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 
 
-class Signer(NamedTuple):
+class KeyPair(NamedTuple):
     """A certificate and its private key."""
 
     certificate: x509.Certificate
@@ -47,15 +47,15 @@ def make_certificates(folder: Path, nodes: Mapping[str, Sequence[str]], days: in
         nodes: maps each node id to its host names and addresses. The id and the loopback names are always added.
     """
     if any(node.lower() == AUTHORITY for node in nodes):
-        raise UsageError(f"The files of the authority are called `{AUTHORITY}`; it is made without being named.")
+        raise UsageError(f"The name `{AUTHORITY}` is reserved for the CA, which is created automatically.")
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    authority = _kept_authority(folder) or _new_authority(folder)
+    authority = _load_authority(folder) or _new_authority(folder)
     for node, names in nodes.items():
-        made = _signed(node, tuple(dict.fromkeys((node, *HERE, *names))), authority, days)
+        made = _signed(node, tuple(dict.fromkeys((node, *LOOPBACK_NAMES, *names))), authority, days)
         _write(folder / node, made)
 
 
-def _kept_authority(folder: Path) -> Signer | None:
+def _load_authority(folder: Path) -> KeyPair | None:
     try:
         certificate = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
         key = load_pem_private_key((folder / "ca.key").read_bytes(), None)
@@ -66,33 +66,33 @@ def _kept_authority(folder: Path) -> Signer | None:
         raise ClusterError(problem) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
         raise ClusterError(f"The authority in {folder} was not made by this command; name another folder.")
-    return Signer(certificate, key)
+    return KeyPair(certificate, key)
 
 
-def _new_authority(folder: Path) -> Signer:
+def _new_authority(folder: Path) -> KeyPair:
     left = [name for name in ("ca.pem", "ca.key") if (folder / name).exists()]
     if left:
-        raise UsageError(f"{folder} has {left[0]} without its other half. Bring that back, or name another folder.")
+        raise UsageError(f"{folder} has {left[0]} but not the other CA file. Restore it, or use another folder.")
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Mufakat, a private authority")])
     certificate = (
-        _begun(name, name, key, AUTHORITY_DAYS)
+        _builder(name, name, key, AUTHORITY_DAYS)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(is_authority=True), critical=True)
         .sign(key, hashes.SHA256())
     )
-    authority = Signer(certificate, key)
+    authority = KeyPair(certificate, key)
     _write(folder / AUTHORITY, authority)
     return authority
 
 
-def _signed(node: str, names: Sequence[str], authority: Signer, days: int) -> Signer:
+def _signed(node: str, names: Sequence[str], authority: KeyPair, days: int) -> KeyPair:
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, node)])
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
     both = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     certificate = (
-        _begun(subject, authority.certificate.subject, key, days)
+        _builder(subject, authority.certificate.subject, key, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(is_authority=False), critical=True)
         .add_extension(both, critical=False)
@@ -100,10 +100,10 @@ def _signed(node: str, names: Sequence[str], authority: Signer, days: int) -> Si
         .add_extension(x509.SubjectAlternativeName([_general(name) for name in names]), critical=False)
         .sign(authority.key, hashes.SHA256())
     )
-    return Signer(certificate, key)
+    return KeyPair(certificate, key)
 
 
-def _begun(
+def _builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.CertificateBuilder:
     """Returns a builder with the fields that CA and node certificates have in common."""
@@ -141,7 +141,7 @@ def _general(name: str) -> x509.GeneralName:
         return x509.DNSName(name)
 
 
-def _write(path: Path, made: Signer) -> None:
+def _write(path: Path, made: KeyPair) -> None:
     key = made.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     write_file(path.with_name(f"{path.name}.key"), key.decode(), mode=0o600)
     write_file(path.with_name(f"{path.name}.pem"), made.certificate.public_bytes(Encoding.PEM).decode())

@@ -55,18 +55,18 @@ class ClusterView:
 
     def members(self, group: str) -> list[ClusterMember]:
         """Returns the members of a group. If the membership is unknown, returns the nodes that host the group."""
-        return [seat for seat in self.seats if seat.memberships.get(group, "none") != "none"]
+        return [member for member in self.seats if member.memberships.get(group, "none") != "none"]
 
     def voters(self, group: str) -> list[ClusterMember]:
-        return [seat for seat in self.seats if seat.memberships.get(group) in ("voter", "")]
+        return [member for member in self.seats if member.memberships.get(group) in ("voter", "")]
 
     def seat(self, node_id: str) -> ClusterMember | None:
-        return next((seat for seat in self.seats if seat.node.id == node_id), None)
+        return next((member for member in self.seats if member.node.id == node_id), None)
 
     def leaders(self, group: str) -> dict[str, GroupReport]:
         """Returns the members that claim to lead `group`, by id. Around an election there can be zero or two."""
-        told = {seat.node.id: seat.answer.groups.get(group) for seat in self.members(group) if seat.answer}
-        return {node_id: known for node_id, known in told.items() if known and known.role == "leader"}
+        reports = {member.node.id: member.answer.groups.get(group) for member in self.members(group) if member.answer}
+        return {node_id: state for node_id, state in reports.items() if state and state.role == "leader"}
 
 
 def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
@@ -75,68 +75,70 @@ def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
     asked = tuple(node for node in nodes if processes[node.id].is_running)
-    told: dict[str, NodeReport | str] = {node.id: "does not run" for node in nodes}
-    told.update(calls.told_by_all(asked))
-    views = _views(told)
-    beyond = _beyond(views, told, {node.id for node in backend.topology.nodes})
-    told.update(calls.told_by_all(beyond))
-    beyond = tuple(_located(node, told[node.id]) for node in beyond)
+    reports: dict[str, NodeReport | str] = {node.id: "does not run" for node in nodes}
+    reports.update(calls.fetch_statuses(asked))
+    views = _views(reports)
+    unmanaged = _unmanaged_members(views, reports, {node.id for node in backend.topology.nodes})
+    reports.update(calls.fetch_statuses(unmanaged))
+    unmanaged = tuple(_located(node, reports[node.id]) for node in unmanaged)
     groups = backend.topology.groups()
-    processes.update((node.id, backend.process_of(node)) for node in beyond)
+    processes.update((node.id, backend.process_of(node)) for node in unmanaged)
     return ClusterView(
         tuple(
-            ClusterMember(node, processes[node.id], told[node.id], _memberships(node, groups, views))
-            for node in (*nodes, *beyond)
+            ClusterMember(node, processes[node.id], reports[node.id], _memberships(node, groups, views))
+            for node in (*nodes, *unmanaged)
         )
     )
 
 
-def _views(told: dict[str, NodeReport | str]) -> dict[str, GroupReport]:
+def _views(reports: dict[str, NodeReport | str]) -> dict[str, GroupReport]:
     """Selects the best report for each group: prefers a leader, then a higher term, then a higher commit index."""
     best: dict[str, GroupReport] = {}
-    for answer in told.values():
-        for group, known in () if isinstance(answer, str) else answer.groups.items():
-            if known.voters and (group not in best or _rank(known) > _rank(best[group])):
-                best[group] = known
+    for report in reports.values():
+        for group, state in () if isinstance(report, str) else report.groups.items():
+            if state.voters and (group not in best or _rank(state) > _rank(best[group])):
+                best[group] = state
     return best
 
 
-def _rank(known: GroupReport) -> tuple[bool, int, int]:
-    return known.role == "leader", known.term, known.commit_index
+def _rank(state: GroupReport) -> tuple[bool, int, int]:
+    return state.role == "leader", state.term, state.commit_index
 
 
-def _beyond(views: dict[str, GroupReport], told: dict[str, NodeReport | str], known: set[str]) -> tuple[Node, ...]:
+def _unmanaged_members(
+    views: dict[str, GroupReport], reports: dict[str, NodeReport | str], managed: set[str]
+) -> tuple[Node, ...]:
     """Returns the members that this launcher does not manage."""
     addresses: dict[str, str] = {}
-    for answer in told.values():
-        if not isinstance(answer, str):
-            addresses.update({member: address for member, address in answer.addresses.items() if address})
+    for report in reports.values():
+        if not isinstance(report, str):
+            addresses.update({node_id: address for node_id, address in report.addresses.items() if address})
     found: dict[str, list[str]] = {}
     for group, view in views.items():
-        for member in (*view.voters, *view.learners):
-            if member not in known:
-                found.setdefault(member, []).append(group)
+        for node_id in (*view.voters, *view.learners):
+            if node_id not in managed:
+                found.setdefault(node_id, []).append(group)
     nodes = []
-    for member, groups in sorted(found.items()):
+    for node_id, groups in sorted(found.items()):
         try:
-            host, port = parse_address(addresses.get(member, ""))
+            host, port = parse_address(addresses.get(node_id, ""))
         except ValueError:
             host, port = "", 0
-        nodes.append(Node(member, tuple(groups), port, host))
+        nodes.append(Node(node_id, tuple(groups), port, host))
     return tuple(nodes)
 
 
-def _located(node: Node, told: NodeReport | str) -> Node:
+def _located(node: Node, report: NodeReport | str) -> Node:
     """Adds the data directory to `node` if the node runs on this host and its process holds that directory."""
-    if isinstance(told, str) or node.host not in LOOPBACK_HOSTS or not told.data_dir:
+    if isinstance(report, str) or node.host not in LOOPBACK_HOSTS or not report.data_dir:
         return node
     try:
-        seen = look_any_release(Path(told.data_dir))
+        seen = look_any_release(Path(report.data_dir))
     except OSError:
         return node
-    if not seen.is_held or seen.record is None or seen.record.pid != told.pid:
+    if not seen.is_held or seen.record is None or seen.record.pid != report.pid:
         return node
-    return replace(node, data_dir=told.data_dir, groups=tuple(told.groups) or node.groups)
+    return replace(node, data_dir=report.data_dir, groups=tuple(report.groups) or node.groups)
 
 
 def _memberships(node: Node, groups: tuple[str, ...], views: dict[str, GroupReport]) -> dict[str, str]:

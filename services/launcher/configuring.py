@@ -21,9 +21,9 @@ from mufakat_server.services.launcher.settings import (
 HEADINGS = ("SETTING", "VALUE", "FROM")
 
 
-def show_settings(surroundings: Surroundings, *, as_json: bool) -> str:
+def show_settings(context: Surroundings, *, as_json: bool) -> str:
     """Returns every setting with its value and source, as a table or as JSON."""
-    home = surroundings.home
+    home = context.home
     cluster = home.cluster()
     secret = HIDDEN if home.kept_secret() else "-"
     ours = [
@@ -36,42 +36,42 @@ def show_settings(surroundings: Surroundings, *, as_json: bool) -> str:
     return table(HEADINGS, ours)
 
 
-def set_settings(surroundings: Surroundings, assignments: Sequence[str]) -> None:
+def set_settings(context: Surroundings, assignments: Sequence[str]) -> None:
     """Changes settings for all nodes. Each node applies them at its next start."""
-    home = surroundings.home
+    home = context.home
     with home.exclusive():
         cluster = home.cluster() or home.begin()
-        backend = surroundings.backend(cluster) if cluster.record else None
+        backend = context.backend(cluster) if cluster.record else None
         runs = backend is not None and backend.is_running()
-        given = assigned(assignments, surroundings.environ)
+        given = assigned(assignments, context.environ)
         id, secret = given.pop(ID_VARIABLE, None), given.pop(SECRET_VARIABLE, None)
         if runs and (id, secret) != (None, None):
-            raise Conflict("Nodes with two ids or secrets do not talk to each other: `mufakat down` first.")
+            raise Conflict("Nodes with different cluster ids or secrets cannot connect: run `mufakat down` first.")
         # Check everything before writing anything.
         after = changed(cluster, given)
         if id is not None:
             after = replace(after, id=cluster_id(id))
         if secret is not None:
-            home.keep_secret(secret)
+            home.save_secret(secret)
         home.keep(after)
     names = ", ".join(each.partition("=")[0] for each in assignments)
     if not runs:
-        echo(f"{names}: kept for the next `mufakat up`.")
+        echo(f"{names}: saved for the next `mufakat up`.")
     elif after.record and after.record.mode == "docker":
-        echo(f"{names}: kept. Containers have it after `mufakat down` and `mufakat up`.")
-    elif _are_strangers(cluster, after):
+        echo(f"{names}: saved. The containers apply it after `mufakat down` and `mufakat up`.")
+    elif _are_incompatible(cluster, after):
         echo(
-            f"{names}: kept. Nodes that speak TLS and nodes that do not cannot work together: `mufakat down`, then "
-            "`mufakat up`. To go over without a stop, set MUFAKAT_TLS_OPTIONAL=true for that time (docs/tls.md)."
+            f"{names}: saved. Nodes with TLS and nodes without TLS cannot work together: run `mufakat down`, then "
+            "`mufakat up`. To switch without downtime, set MUFAKAT_TLS_OPTIONAL=true temporarily (docs/tls.md)."
         )
     else:
         echo(
-            f"{names}: kept. A node has it from its next start on: `mufakat stop NODE`, `mufakat start NODE`, one "
-            "after another, each once the one before is ready (`mufakat status`)."
+            f"{names}: saved. A node applies it at its next start. Restart one node at a time (`mufakat stop NODE`, "
+            "`mufakat start NODE`), and wait until it is ready (`mufakat status`)."
         )
 
 
-def _are_strangers(before: Cluster, after: Cluster) -> bool:
+def _are_incompatible(before: Cluster, after: Cluster) -> bool:
     """Returns True if the change turns peer TLS on or off, so that old and restarted nodes cannot connect."""
-    ways = {"MUFAKAT_PEER_TLS_CERT" in each.settings for each in (before, after)}
-    return len(ways) > 1 and "MUFAKAT_TLS_OPTIONAL" not in after.settings
+    uses_tls = {"MUFAKAT_PEER_TLS_CERT" in each.settings for each in (before, after)}
+    return len(uses_tls) > 1 and "MUFAKAT_TLS_OPTIONAL" not in after.settings

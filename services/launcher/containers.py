@@ -23,7 +23,7 @@ from mufakat_server.services.launcher.engine import (
     Engine,
     ImageNotBuilt,
     call_docker,
-    check_finished,
+    ensure_image,
     follow_docker,
     revision,
     run_logged,
@@ -36,23 +36,23 @@ from mufakat_server.services.launcher.topology import REDIS_PORT, TOPOLOGIES, No
 from mufakat_server.services.launcher.wiping import holds_anything
 from mufakat_server.services.version import VERSION
 
-#: The compose project name. docker/.env sets the same name for users who run compose directly.
+#: The compose project name. docker/.env sets the same name for running compose directly.
 PROJECT_DEFAULT = "mufakat"
 
 #: The settings that name certificate and key files, and the mount point of their folder in a container.
 CERTIFICATE_VARIABLES = tuple(
     f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA")
 )
-CERTIFICATES_SEEN_IN = "/certs"
+CERTIFICATES_MOUNT = "/certs"
 
 #: Sets the Redis port inside the containers. 0 disables the port.
 CONTAINER_REDIS_VARIABLE = "MUFAKAT_CONTAINER_REDIS_PORT"
 
 #: Progress text for each compose command.
-DOING = {
+PROGRESS_TEXTS = {
     "build": "Building the image",
-    "up": "Making the containers",
-    "down": "Ending the containers",
+    "up": "Creating the containers",
+    "down": "Stopping the containers",
 }
 
 #: The compose profile of the monitoring services. `compose down` stops them only if this profile is active.
@@ -92,7 +92,7 @@ class DockerBackend(Backend):
         command = (*self._engine.compose, "-p", self._project, *named, *arguments)
         return run_logged(
             command,
-            DOING[arguments[0]],
+            PROGRESS_TEXTS[arguments[0]],
             log_path=self._home.root / f"compose-{arguments[0]}.log",
             environ={**self.compose_environ(), **({"COMPOSE_PROFILES": profile} if profile else {})},
         )
@@ -134,7 +134,7 @@ class DockerBackend(Backend):
         if container is None:
             raise ClusterError(
                 f"The container of {node.id} is gone; it was removed by other means. "
-                "`mufakat down` and `mufakat up` make it anew; what it stored is kept."
+                "`mufakat down` and `mufakat up` recreate it and keep its data."
             )
         return str(container["Id"])
 
@@ -151,12 +151,12 @@ class DockerBackend(Backend):
                 f"with `{' '.join(self._engine.compose)} -p {self._project} down` in docker/ first."
             )
         check_ports(self.publish, [(node.client_port, node) for node in self.topology.nodes])
-        if finished := self._environ.get(IMAGE_VARIABLE):
-            check_finished(finished)
+        if prebuilt := self._environ.get(IMAGE_VARIABLE):
+            ensure_image(prebuilt)
         elif self._compose("build"):
             raise ImageNotBuilt(
                 "The image could not be built; the lines above say why. If the base image cannot be "
-                "fetched, name one that is here: MUFAKAT_BASE_IMAGE=NAME (Debian or alike, with "
+                "fetched, use a local one: MUFAKAT_BASE_IMAGE=NAME (Debian or alike, with "
                 "Python 3.11 and venv)."
             )
         self._check_volumes()
@@ -166,13 +166,13 @@ class DockerBackend(Backend):
 
         Volumes without a cluster id pass: release fc3f489 wrote them, and it deleted `cluster.json` on `down`.
         """
-        if self._home.cluster() is None and (volumes := self._volumes()) and self._say_cluster(volumes):
+        if self._home.cluster() is None and (volumes := self._volumes()) and self._have_cluster_id(volumes):
             raise Conflict(
-                f"Volumes of another cluster are here, and {self._home.root} describes none. Set MUFAKAT_HOME to the "
-                f"folder of that cluster; or delete what it stored: `docker volume rm {' '.join(volumes)}`."
+                f"Volumes of another cluster exist, but {self._home.root} has no cluster. Set MUFAKAT_HOME to the "
+                f"folder of that cluster, or delete its data: `docker volume rm {' '.join(volumes)}`."
             )
 
-    def _say_cluster(self, volumes: Sequence[str]) -> bool:
+    def _have_cluster_id(self, volumes: Sequence[str]) -> bool:
         """Returns True if one of the volumes contains a cluster id file."""
         mounts = [part for each in volumes for part in ("--volume", f"{each}:/stored/{each}:ro")]
         image = self._environ.get(IMAGE_VARIABLE) or IMAGE_DEFAULT
@@ -183,7 +183,7 @@ class DockerBackend(Backend):
         if self._compose("up", "--detach", "--no-build"):
             raise ClusterError(
                 "The containers could not be started; the lines above say why. `mufakat down` removes "
-                "what was made."
+                "the containers that were created."
             )
 
     def is_running(self) -> bool:
@@ -199,10 +199,10 @@ class DockerBackend(Backend):
     def wipe(self) -> None:
         self._down("--volumes")
         # The compose files no longer list the volumes of nodes that were added and later removed.
-        if left := [name for name in self._volumes() if self._is_here(name)]:
+        if left := [name for name in self._volumes() if self._is_in_topology(name)]:
             call_docker("volume", "rm", *left)
 
-    def _is_here(self, volume: str) -> bool:
+    def _is_in_topology(self, volume: str) -> bool:
         """Returns True if the volume belongs to this topology."""
         name = volume.removeprefix(f"{self._project}_")
         others = [prefix for other in TOPOLOGIES if other != self.topology.name and (prefix := volume_prefix(other))]
@@ -247,7 +247,7 @@ class DockerBackend(Backend):
             self.stop(node)
             call_docker("rm", self._container_id(node))
 
-    def address_among_nodes(self, node: Node) -> str:
+    def member_address(self, node: Node) -> str:
         return address(node, self._port_offset)
 
     def is_own(self, node: Node, data_dir: str) -> bool:
@@ -265,7 +265,7 @@ class DockerBackend(Backend):
     def log_tail(self, node: Node, lines: int) -> list[str]:
         return call_docker("logs", "--tail", str(lines), self._container_id(node), with_errors=True).splitlines()
 
-    def followed(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         return follow_docker("logs", "--tail", str(lines), "--follow", self._container_id(node))
 
 
@@ -276,8 +276,8 @@ def _mounted(settings: Mapping[str, str]) -> dict[str, str]:
         return {}
     folder, *others = sorted({str(file.parent) for file in files.values()})
     if others:
-        raise UsageError(f"Containers see one folder with certificates, not {folder} and {others[0]}: use one.")
-    seen = {variable: f"{CERTIFICATES_SEEN_IN}/{file.name}" for variable, file in files.items()}
+        raise UsageError(f"In Docker mode all TLS files must be in one folder, not in {folder} and {others[0]}.")
+    seen = {variable: f"{CERTIFICATES_MOUNT}/{file.name}" for variable, file in files.items()}
     return {"MUFAKAT_CERTS": folder, **seen}
 
 

@@ -45,7 +45,7 @@ def found_in(root: Path) -> Found:
         return found
     problem = f"There is no log in {root} nor in the folder of a group in it."
     if found.beside:
-        problem += f" To look at what was put aside there, name it: {quoted(found.beside)}."
+        problem += f" To inspect a folder that was moved aside, give its path: {quoted(found.beside)}."
     raise UsageError(problem)
 
 
@@ -63,7 +63,7 @@ def group_folders(root: Path, group: str = "") -> dict[str, Path]:
     by_name = {path.name: path for path in found.groups}
     folders = {name: by_name[name] for name in GROUPS if name in by_name and group in ("", name)}
     if not folders:
-        raise UsageError(f"{root} holds nothing of {f'the group {group}' if group else 'any group'}.")
+        raise UsageError(f"{root} has no data of {f'the group {group}' if group else 'any group'}.")
     return folders
 
 
@@ -71,20 +71,20 @@ def one_group_folder(root: Path, group: str = "") -> tuple[str, Path]:
     """Returns the group and folder that `root` and `group` select. Raises UsageError if several match."""
     folders = group_folders(root, group)
     if len(folders) > 1:
-        raise UsageError(f"{root} holds the groups {', '.join(folders)}: say which one with `--group`.")
+        raise UsageError(f"{root} holds the groups {', '.join(folders)}: choose one with `--group`.")
     return next(iter(folders.items()))
 
 
 def _group_of(folder: Path, group: str) -> str:
     """Derives the group from a folder name such as `lock` or `lock.damaged-20260131T120000`."""
-    told = folder.absolute().name.partition(".")[0]
-    if told not in GROUPS:
+    name = folder.absolute().name.partition(".")[0]
+    if name not in GROUPS:
         if not group:
-            raise UsageError(f"The name of {folder} does not tell its group: say it with `--group`.")
+            raise UsageError(f"The name of {folder} does not identify its group: use `--group`.")
         return group
-    if group not in ("", told):
-        raise UsageError(f"{folder} is of the group {told}, not {group}.")
-    return told
+    if group not in ("", name):
+        raise UsageError(f"{folder} belongs to the group {name}, not {group}.")
+    return name
 
 
 def checked_id(node: str) -> str:

@@ -102,10 +102,10 @@ def call_docker(*arguments: str, with_errors: bool = False) -> str:
     except subprocess.TimeoutExpired:
         raise ClusterError(
             f"`docker {arguments[0]}` did not end within {CALL_TIMEOUT_SECONDS:.0f} s. Is the engine "
-            "well? `docker info` tells."
+            "healthy? Check with `docker info`."
         ) from None
     if done.returncode:
-        last_line = (done.stderr.strip() or done.stdout.strip() or "it said nothing").splitlines()[-1]
+        last_line = (done.stderr.strip() or done.stdout.strip() or "no output").splitlines()[-1]
         raise ClusterError(f"`docker {' '.join(arguments)}` failed: {last_line}")
     return done.stdout + done.stderr if with_errors else done.stdout
 
@@ -161,7 +161,7 @@ def run_logged(
             )
             exit_code = _await_end(process, what, progress)
     except OSError as error:
-        raise ClusterError(f"`{command[0]}` cannot be run, or its output not be kept: {error}.") from error
+        raise ClusterError(f"`{command[0]}` cannot be run, or its output cannot be saved: {error}.") from error
     finally:
         progress.clear()
     if exit_code:
@@ -191,12 +191,12 @@ def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: Progress
 def _print_end(log_path: Path) -> None:
     lines = log_path.read_bytes().decode("utf-8", "replace").splitlines()
     shown = [line for line in lines if line.strip()][-FAILURE_LINES:]
-    for line in shown or ("(it said nothing)",):
+    for line in shown or ("(no output)",):
         print(f"  {line}", file=sys.stderr)
     print(f"These are its last lines; {log_path} has all of them.", file=sys.stderr, flush=True)
 
 
-def check_finished(name: str) -> None:
+def ensure_image(name: str) -> None:
     """Pulls the prebuilt image unless the engine already has it."""
     try:
         call_docker("image", "inspect", "--format", "{{.Id}}", name)

@@ -68,7 +68,7 @@ class Cluster:
     id: str
     #: Environment variables for all nodes. Settings that are not listed have their defaults.
     settings: Mapping[str, str] = field(default_factory=dict)
-    #: None if the cluster has never run.
+    #: Set when the cluster runs for the first time.
     record: Record | None = None
     state: str = DOWN
     #: Nodes that were added on this host, by topology name. The port offset is not included in the ports of nodes
@@ -110,21 +110,21 @@ def new_cluster() -> Cluster:
 
 
 def write_file(path: Path, text: str, *, mode: int = 0o644) -> None:
-    """Replaces a small file atomically, so that readers and power failures never leave or see a partial file.
+    """Replaces a small file atomically. Neither a concurrent read nor a power failure exposes a partial file.
 
     Raises:
         OSError: the write failed and the old file is unchanged. The error names `path`.
     """
-    draft = path.with_name(f"{path.name}.new")
+    temporary = path.with_name(f"{path.name}.new")
     try:
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "w", encoding="utf-8") as file:
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "w", encoding="utf-8") as file:
             file.write(text)
             file.flush()
             os.fsync(file.fileno())
-        os.replace(draft, path)
+        os.replace(temporary, path)
     except OSError as error:
         with contextlib.suppress(OSError):
-            draft.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
         raise OSError(error.errno, error.strerror, str(path)) from error
 
 
@@ -144,7 +144,7 @@ class Home:
     def create(self) -> None:
         """Creates the folder if it is missing, with access for the owner only."""
         if self.root.exists() and not self.root.is_dir():
-            raise UsageError(f"{self.root} is no folder. Set MUFAKAT_HOME to that in which the cluster shall live.")
+            raise UsageError(f"{self.root} is not a folder. Set MUFAKAT_HOME to the folder for the cluster.")
         self.root.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def node_folder(self, topology: Topology, node: Node) -> Path:
@@ -170,9 +170,9 @@ class Home:
             return self._decode(text)
         except (ValueError, KeyError, RecursionError) as error:
             raise ClusterError(
-                f"{self.cluster_path} cannot be read: it is damaged, or of another version of mufakat (end its nodes "
-                "with that one). `mufakat down` ends what runs here. Then delete the file: the cluster's settings go "
-                "with it, and what the nodes stored stays."
+                f"{self.cluster_path} cannot be read: it is damaged, or from another version of mufakat (use that "
+                "version to stop its nodes). `mufakat down` stops the nodes that run here. Then delete the file: "
+                "the cluster's settings are lost, but the nodes' data is kept."
             ) from error
 
     def begin(self) -> Cluster:
@@ -240,7 +240,7 @@ class Home:
         self._secret_path.unlink(missing_ok=True)
 
     def record(self) -> Record | None:
-        """Returns the run options of the cluster, or None if it is not up."""
+        """Returns the run options of the cluster, if it is up."""
         cluster = self.cluster()
         return cluster.record if cluster is not None and cluster.state != DOWN else None
 
@@ -248,16 +248,16 @@ class Home:
         """Returns the cluster. Raises NoCluster if it is not up."""
         cluster = self.cluster()
         if cluster is None or cluster.state == DOWN or cluster.record is None:
-            raise NoCluster(self._why_none())
+            raise NoCluster(self._no_cluster_message())
         return cluster
 
-    def _why_none(self) -> str:
+    def _no_cluster_message(self) -> str:
         running = [folder.parent for folder in self.data_folders() if look_any_release(folder).is_held]
         if running:
             named = ", ".join(str(folder.relative_to(self.root)) for folder in running)
             return (
                 f"No cluster is recorded as up in {self.root}, but nodes run there ({named}). `mufakat down` ends "
-                "them, `mufakat up` starts them anew."
+                "them, `mufakat up` starts them again."
             )
         return (
             f"No cluster is up in {self.root}. Start one with `mufakat up`; if yours lives elsewhere, set "
@@ -272,23 +272,23 @@ class Home:
             return ""
         except UnicodeDecodeError as error:
             raise ClusterError(
-                f"{self._secret_path} is damaged. If nodes run, bring it back; else delete it: another one is made."
+                f"{self._secret_path} is damaged. If nodes are running, restore it; otherwise delete it."
             ) from error
 
     def cluster_secret(self, environ: Mapping[str, str]) -> str:
         """Returns the cluster secret. The first call takes it from `environ` or generates it, and stores it."""
         kept, given = self.kept_secret(), environ.get("MUFAKAT_CLUSTER_SECRET", "").strip()
         if not given or given == kept:
-            return kept or self.keep_secret(secrets.token_urlsafe(32))
+            return kept or self.save_secret(secrets.token_urlsafe(32))
         if kept:
             raise Conflict(
                 f"MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret that this cluster uses (in "
                 f"{self._secret_path}). Unset it; or, while the cluster is down, change the cluster's with "
                 "`mufakat config set MUFAKAT_CLUSTER_SECRET`."
             )
-        return self.keep_secret(given)
+        return self.save_secret(given)
 
-    def keep_secret(self, secret: str) -> str:
+    def save_secret(self, secret: str) -> str:
         """Validates, stores and returns the secret."""
         if len(secret) < CLUSTER_SECRET_LENGTH_MIN:
             raise UsageError(

@@ -52,23 +52,23 @@ class Restoring:
 def unfinished_restore(home_root: Path) -> str | None:
     """Returns an error message if an interrupted restore prevents nodes from starting, otherwise None."""
     try:
-        under_way = read_journal(home_root)
+        pending = read_journal(home_root)
     except ClusterError as error:
         return str(error)
-    return None if under_way is None else str(under_way)
+    return None if pending is None else str(pending)
 
 
 def restores_into(home_root: Path, topology: str) -> bool:
     """Returns True if a restore into this topology was interrupted, or if the journal is unreadable."""
     try:
-        under_way = read_journal(home_root)
+        pending = read_journal(home_root)
     except ClusterError:
         return True
-    return under_way is not None and under_way.topology == topology
+    return pending is not None and pending.topology == topology
 
 
 def read_journal(home_root: Path) -> Restoring | None:
-    """Returns the unfinished restore, or None if there is no journal."""
+    """Returns the unfinished restore from the journal, if there is one."""
     path = home_root / JOURNAL_NAME
     try:
         restoring = Restoring(**json.loads(path.read_text(encoding="utf-8")))
@@ -95,7 +95,7 @@ def remove_journal(home_root: Path) -> None:
     RealFiles().sync_directory(home_root)
 
 
-def remove_drafts(home_root: Path) -> None:
+def remove_temporary_folders(home_root: Path) -> None:
     """Deletes the temporary folders of interrupted restores. The caller must hold the home lock."""
-    for draft in home_root.glob(f"*/*/data/*{RESTORING_SUFFIX}"):
-        shutil.rmtree(draft, ignore_errors=True)
+    for temporary in home_root.glob(f"*/*/data/*{RESTORING_SUFFIX}"):
+        shutil.rmtree(temporary, ignore_errors=True)

@@ -19,7 +19,7 @@ from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.redis_ports import with_free_redis_ports
 from mufakat_server.services.launcher.settings import TOKENS_VARIABLE, settle
 from mufakat_server.services.launcher.topology import TOPOLOGIES
-from mufakat_server.services.launcher.waiting import let_end, wait_ready
+from mufakat_server.services.launcher.waiting import wait_for_shutdown, wait_ready
 from mufakat_server.services.launcher.wiping import wipe_nodes
 
 
@@ -92,13 +92,13 @@ class Surroundings:
         if cluster.state != DOWN and not self.home.kept_secret() and self.backend(cluster).is_running():
             raise ClusterError(
                 f"The secret of this cluster is gone from {self.home.root}, and nodes run that use it. "
-                "Bring `cluster_secret` back, or `mufakat down` and `mufakat up`: then another one is made."
+                "Restore `cluster_secret`, or run `mufakat down` and `mufakat up` to create a new secret."
             )
         self.home.cluster_secret(self.environ)
         return settled
 
 
-def choose_mode(surroundings: Surroundings, asked: str | None, last: str | None = None) -> str:
+def choose_mode(context: Surroundings, asked: str | None, last: str | None = None) -> str:
     """Selects Docker or local mode, and prints the choice with its reason.
 
     Args:
@@ -110,7 +110,7 @@ def choose_mode(surroundings: Surroundings, asked: str | None, last: str | None 
         check_processes_possible()
         echo(f"Mode: local, {why}.")
         return "local"
-    engine = surroundings.detect()
+    engine = context.detect()
     if not isinstance(engine, str):
         echo(f"Mode: docker, {why if wanted else 'because ' + engine.describe()}.")
         return "docker"
@@ -133,50 +133,50 @@ def check_processes_possible() -> None:
         )
 
 
-def up(surroundings: Surroundings, request: Request) -> Backend:
+def up(context: Surroundings, request: Request) -> Backend:
     """Starts the cluster and waits until all nodes are ready."""
-    home = surroundings.home
+    home = context.home
     with home.exclusive():
-        cluster = surroundings.settled(home.cluster() or home.begin())
+        cluster = context.settled(home.cluster() or home.begin())
         if cluster.record is None or cluster.state == DOWN:
-            backend = _up_anew(surroundings, cluster, request)
+            backend = _up_stopped(context, cluster, request)
         else:
-            backend = _up_again(surroundings, cluster, request)
-        backend = surroundings.backend(replace(backend.cluster, state=UP))
+            backend = _up_running(context, cluster, request)
+        backend = context.backend(replace(backend.cluster, state=UP))
     nodes = [node for node in backend.topology.nodes if backend.process_of(node).is_running]
     seconds, found = wait_ready(backend, nodes)
     ids = {node.id for node in nodes}
-    removed = [seat.node.id for seat in found.seats if seat.is_removed and seat.node.id in ids]
+    removed = [member.node.id for member in found.seats if member.is_removed and member.node.id in ids]
     echo(f"All {len(nodes) - len(removed)} nodes are ready ({seconds:.1f} s).")
     if removed:
-        echo(f"{', '.join(removed)}: no member any more. `mufakat member add` takes it back, `mufakat stop` ends it.")
+        echo(f"{', '.join(removed)}: no longer a member. Use `mufakat member add` or `mufakat stop`.")
     return backend
 
 
-def _up_anew(surroundings: Surroundings, cluster: Cluster, request: Request) -> Backend:
-    mode = choose_mode(surroundings, request.mode, cluster.record.mode if cluster.record else None)
-    backend = _prepared(surroundings, cluster, request, mode)
-    _warn_of_other_data(surroundings.home, cluster, backend)
-    _start(surroundings.home, backend)
+def _up_stopped(context: Surroundings, cluster: Cluster, request: Request) -> Backend:
+    mode = choose_mode(context, request.mode, cluster.record.mode if cluster.record else None)
+    backend = _prepared(context, cluster, request, mode)
+    _warn_of_other_data(context.home, cluster, backend)
+    _start(context.home, backend)
     return backend
 
 
-def _prepared(surroundings: Surroundings, cluster: Cluster, request: Request, mode: str) -> Backend:
+def _prepared(context: Surroundings, cluster: Cluster, request: Request, mode: str) -> Backend:
     """Returns a backend that is ready to start. A new cluster falls back to local mode if the build fails."""
-    record = request.record(cluster.record, mode, stored=surroundings.home.stored_topology())
+    record = request.record(cluster.record, mode, stored=context.home.stored_topology())
     wanted = replace(cluster, record=record, state=STARTING)
-    backend = surroundings.backend(wanted)
+    backend = context.backend(wanted)
     for name in backend.end_leftovers():
-        echo(f"{name} ran still from before and was stopped.")
+        echo(f"{name} was still running and was stopped.")
     if mode != "local":
-        end_unknown(surroundings.home, surroundings.environ)
+        end_unknown(context.home, context.environ)
     try:
         backend.prepare()
     except ImageNotBuilt as error:
         if request.mode or cluster.record:
             raise
         echo(f"{error}\nMode: local after all, because the image could not be built.")
-        return _prepared(surroundings, cluster, replace(request, mode="local"), "local")
+        return _prepared(context, cluster, replace(request, mode="local"), "local")
     backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
     return backend
 
@@ -197,18 +197,18 @@ def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
     folder = home.root / backend.topology.name
     if backend.mode == "docker" and any(folder.glob("*/data/*/")):
         echo(
-            f"Note: what local mode stored, in {folder}, is not in the containers. For that cluster: `mufakat down`, "
+            f"Note: the containers cannot see the data of local mode in {folder}. To use it: `mufakat down`, "
             f"then `mufakat up --mode local --topology {backend.topology.name}`."
         )
     last = cluster.record
     if backend.mode == "local" and last and last.mode == "docker" and last.topology == backend.topology.name:
         echo(
-            "Note: this cluster ran in containers before, and what it stored there is not here. For that cluster: "
+            "Note: this cluster ran in containers before, and local mode cannot see that data. To use it: "
             f"`mufakat down`, then `mufakat up --mode docker --topology {backend.topology.name}`."
         )
 
 
-def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) -> Backend:
+def _up_running(context: Surroundings, cluster: Cluster, request: Request) -> Backend:
     """Handles `up` for a cluster that is already up. Raises Conflict if the requested options differ."""
     record = cluster.record
     assert record is not None
@@ -218,26 +218,26 @@ def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) ->
             f"A cluster is up already: {record}; you asked for {wanted}. Take it "
             "down first with `mufakat down` (`make down`)."
         )
-    backend = surroundings.backend(cluster)
-    let_end(backend, backend.topology.nodes)
+    backend = context.backend(cluster)
+    wait_for_shutdown(backend, backend.topology.nodes)
     processes = backend.processes()
     missing = [node_id for node_id, process in processes.items() if not process.is_running]
     if not missing:
         echo(f"The cluster is up already ({record}).")
         if cluster.state != UP:
-            surroundings.home.keep(replace(cluster, state=UP))
+            context.home.keep(replace(cluster, state=UP))
     elif cluster.state == STARTING or len(missing) == len(processes):
         if cluster.state == STARTING:
-            echo(f"The last `up` did not come to its end ({record}). Going on with it.")
+            echo(f"The last `up` did not finish ({record}). Resuming it.")
         else:
             echo(f"The cluster was up before ({record}) and no node runs. Starting them all.")
         if backend.mode == "local":
             backend.prepare()
         if len(missing) == len(processes):
             backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
-        _start(surroundings.home, backend)
-    elif set(missing) <= (removed := {seat.node.id for seat in cluster_view_of(backend).seats if seat.is_removed}):
-        echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no member any more.")
+        _start(context.home, backend)
+    elif set(missing) <= (removed := {each.node.id for each in cluster_view_of(backend).seats if each.is_removed}):
+        echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no longer a member.")
     else:
         states = ", ".join(f"{node_id} ({processes[node_id].state})" for node_id in missing)
         raise Conflict(
@@ -247,31 +247,30 @@ def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) ->
     return backend
 
 
-def down(surroundings: Surroundings, *, wipe: bool) -> None:
+def down(context: Surroundings, *, wipe: bool) -> None:
     """Stops all nodes. With `wipe`, also deletes the cluster's data, even if the cluster is already down."""
-    home = surroundings.home
+    home = context.home
     if not home.root.is_dir():
         home.require_cluster()
     with home.exclusive():
         try:
             cluster = home.cluster()
         except ClusterError as error:
-            end_unknown(home, surroundings.environ)
+            end_unknown(home, context.environ)
             raise ClusterError(
-                f"No process of a node runs here now, but {home.cluster_path} cannot be read: it is damaged, or of "
-                "another version of mufakat. Delete it: the cluster's settings go with it, and what the nodes stored "
-                "stays."
+                f"No process of a node runs here now, but {home.cluster_path} cannot be read: it is damaged, or from "
+                "another version of mufakat. Delete it: the cluster's settings are lost, but the data is kept."
             ) from error
         if cluster is None or cluster.record is None:
-            _down_unrecorded(surroundings, wipe=wipe, is_known=cluster is not None)
+            _down_unrecorded(context, wipe=wipe, is_known=cluster is not None)
             return
-        backend = surroundings.backend(cluster)
+        backend = context.backend(cluster)
         was_down = cluster.state == DOWN and not backend.is_running()
         if was_down and not wipe:
             home.require_cluster()
         backend.end_all()
         if backend.mode != "local":
-            end_unknown(home, surroundings.environ)
+            end_unknown(home, context.environ)
         home.note_down()
         if not cluster.id:
             # A cluster.json from release fc3f489 always means "up", so convert it. If the disk is full, the old
@@ -282,19 +281,19 @@ def down(surroundings: Surroundings, *, wipe: bool) -> None:
             backend.wipe()
             _forget(home, cluster, backend)
     state = "was down already" if was_down else "is down"
-    echo(f"The cluster {state} ({cluster.record}). What it stored is {'deleted' if wipe else 'kept'}.")
+    echo(f"The cluster {state} ({cluster.record}). Its data is {'deleted' if wipe else 'kept'}.")
     for node in cluster.added_here() if wipe else ():
         if node.data_dir and Path(node.data_dir).exists():
-            echo(f"What {node.id} stored in {node.data_dir} is left: it was not started by this command.")
+            echo(f"The data of {node.id} in {node.data_dir} is kept: the node was not started by this command.")
 
 
-def _down_unrecorded(surroundings: Surroundings, *, wipe: bool, is_known: bool) -> None:
+def _down_unrecorded(context: Surroundings, *, wipe: bool, is_known: bool) -> None:
     """Handles `down` when no run is recorded, by finding running nodes through their data directories.
 
     `is_known` is True if cluster.json exists: a cluster that has never run can have settings to wipe.
     """
-    home = surroundings.home
-    ended = end_unknown(home, surroundings.environ)
+    home = context.home
+    ended = end_unknown(home, context.environ)
     stored = [name for name in TOPOLOGIES if (home.root / name).exists()]
     if not ended and not (wipe and (stored or is_known)):
         home.require_cluster()
@@ -303,7 +302,7 @@ def _down_unrecorded(surroundings: Surroundings, *, wipe: bool, is_known: bool) 
             wipe_nodes(home.root / name)
         remove_journal(home.root)
         home.forget()
-    echo(f"What it stored is {'deleted' if wipe else 'kept'}.")
+    echo(f"Its data is {'deleted' if wipe else 'kept'}.")
 
 
 def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:

@@ -72,9 +72,9 @@ class LocalBackend(Backend):
         The cluster's settings replace all MUFAKAT_ variables of the caller (`services.launcher.settings`).
         """
         companions = self.topology.companions(node)
-        of_the_caller = {name: text for name, text in self._environ.items() if not name.startswith(VARIABLE_PREFIX)}
+        inherited = {name: text for name, text in self._environ.items() if not name.startswith(VARIABLE_PREFIX)}
         return {
-            **of_the_caller,
+            **inherited,
             **self.cluster.settings,
             ID_VARIABLE: self.cluster.id,
             SECRET_VARIABLE: self._home.cluster_secret(self._environ),
@@ -121,7 +121,7 @@ class LocalBackend(Backend):
             lock = _reserved(self.data_dir(node))
         except DataDirectoryInUse as error:
             raise Conflict(
-                f"{node.id} runs already: {self.data_dir(node)} is held by its process or by a command at work on it."
+                f"{node.id} runs already: {self.data_dir(node)} is locked by its process or by another command."
             ) from error
         except OSError as error:
             raise ClusterError(f"{node.id} cannot be started: {in_words(error)}") from error
@@ -145,14 +145,14 @@ class LocalBackend(Backend):
             return NodeProcess(None, "unknown", in_words(error))
         if seen.is_held:
             # The PROCESS file may be stale and name a process other than the lock holder.
-            is_its = seen.record is not None and start_mark(seen.record.pid) == seen.record.started
-            return NodeProcess(seen.record.pid if seen.record and is_its else None, "running")
+            is_current = seen.record is not None and start_mark(seen.record.pid) == seen.record.started
+            return NodeProcess(seen.record.pid if seen.record and is_current else None, "running")
         return NodeProcess(None, "dead" if seen.is_left_behind else "stopped")
 
     def dismiss(self, node: Node) -> None:
         self.stop(node)
 
-    def address_among_nodes(self, node: Node) -> str:
+    def member_address(self, node: Node) -> str:
         return f"{LOCAL_HOST}:{node.client_port}"
 
     def is_own(self, node: Node, data_dir: str) -> bool:
@@ -184,7 +184,7 @@ class LocalBackend(Backend):
         for node in self.topology.nodes:
             self._note_stopped(node)
         if problems:
-            raise ClusterError(f"All others are ended; whether a node runs there is not known: {' '.join(problems)}")
+            raise ClusterError(f"Some nodes could not be checked; all others are stopped: {' '.join(problems)}")
 
     def is_running(self) -> bool:
         found, problems = self._running()
@@ -251,7 +251,7 @@ class LocalBackend(Backend):
             found = [*tail.last_lines(lines), *tail.rest()]
         return found[-lines:] if lines else []
 
-    def followed(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         with contextlib.closing(LogTail(self.log_path(node))) as tail:
             yield tail.last_lines(lines)
             while True:

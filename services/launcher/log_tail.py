@@ -22,7 +22,7 @@ class LogTail:
         self._path = path
         self._file: BinaryIO | None = None
         #: The last line, while its newline has not been written yet.
-        self._begun = b""
+        self._partial = b""
 
     def last_lines(self, count: int) -> list[str]:
         """Returns the last `count` complete lines, using the rotated file if needed. Call before `new_lines`."""
@@ -36,7 +36,7 @@ class LogTail:
 
     def rest(self) -> list[str]:
         """Returns and consumes the unterminated last line, if there is one."""
-        rest, self._begun = self._begun, b""
+        rest, self._partial = self._partial, b""
         return [_text(rest)] if rest else []
 
     def new_lines(self) -> list[str]:
@@ -69,23 +69,23 @@ class LogTail:
         """Returns the complete lines after the current file position."""
         if os.fstat(file.fileno()).st_size < file.tell():
             file.seek(0)  # the file was truncated
-            self._begun = b""
+            self._partial = b""
         return self._split(file.read())
 
     def _split(self, data: bytes) -> list[str]:
-        *whole, begun = (self._begun + data).split(b"\n")
-        while len(begun) > LINE_BYTES_MAX:
-            whole.append(begun[:LINE_BYTES_MAX])
-            begun = begun[LINE_BYTES_MAX:]
-        self._begun = begun
+        *whole, partial = (self._partial + data).split(b"\n")
+        while len(partial) > LINE_BYTES_MAX:
+            whole.append(partial[:LINE_BYTES_MAX])
+            partial = partial[LINE_BYTES_MAX:]
+        self._partial = partial
         return [_text(line) for line in whole]
 
     def _was_replaced(self, file: BinaryIO) -> bool:
         try:
-            there = os.stat(self._path)
+            current = os.stat(self._path)
         except FileNotFoundError:
             return False  # being rotated or deleted; check again on the next read
-        return not os.path.samestat(there, os.fstat(file.fileno()))
+        return not os.path.samestat(current, os.fstat(file.fileno()))
 
 
 def _lines_of_older(path: Path, count: int) -> list[str]:

@@ -43,7 +43,7 @@ class Line:
     raw: str
     #: The parsed line, or None if it is not a JSON object.
     fields: dict[str, Any] | None
-    #: None if the line has no timestamp.
+    #: The timestamp of the line, if it has one.
     written: datetime | None
 
     @classmethod

@@ -12,7 +12,7 @@ from typing import Any
 from mufakat_server.common.parsers import join_address, parse_node_id
 from mufakat_server.services.launcher.access import LOOPBACK_HOSTS, Access, access_to, address_of
 from mufakat_server.services.launcher.backend import Backend
-from mufakat_server.services.launcher.calls import Calls, first_answer
+from mufakat_server.services.launcher.calls import Calls, first_response
 from mufakat_server.services.launcher.cluster_view import ClusterMember, cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.launcher.lifecycle import Surroundings
@@ -21,12 +21,12 @@ from mufakat_server.services.launcher.probe import ask_health, of_cluster
 from mufakat_server.services.launcher.processes import is_port_free
 from mufakat_server.services.launcher.redis_ports import redis_port
 from mufakat_server.services.launcher.topology import PORT_MAX, Node
-from mufakat_server.services.launcher.waiting import let_end, looks, wait_live, wait_votes
+from mufakat_server.services.launcher.waiting import poll, wait_for_shutdown, wait_live, wait_votes
 
 #: Time that a manually started node may take to learn the cluster id from its leader.
 LEARN_SECONDS_MAX = 5.0
 
-#: Maximum group size for `scale`. Every write goes to all nodes, and nine nodes already tolerate four failures.
+#: Maximum group size for `scale`. Every write is sent to all nodes, and nine nodes tolerate four failures.
 NODES_MAX = 9
 
 HEADINGS = ("GROUP", "MEMBER", "ADDRESS", "ROLE", "LEADER")
@@ -43,7 +43,7 @@ class Whom:
 
 
 @dataclass(frozen=True, slots=True)
-class Audience:
+class Endpoints:
     """The addresses of equivalent nodes, in the order in which a request tries them."""
 
     addresses: tuple[tuple[str, int], ...]
@@ -52,90 +52,91 @@ class Audience:
     access: Access
 
 
-def list_members(surroundings: Surroundings, whom: Whom) -> str:
+def list_members(context: Surroundings, target: Whom) -> str:
     """Returns a table with the members of each group."""
     rows: list[tuple[str, ...]] = []
-    for audience in _audiences(surroundings, whom):
-        path = "/admin/members" + (f"?group={audience.group}" if audience.group else "")
-        answer = first_answer(audience.addresses, path, None, access=audience.access)
-        for name, told in answer["groups"].items():
-            for member in told["members"]:
-                leads = "leader" if member["id"] == told["leader"] else ""
-                rows.append((name, member["id"], member["address"] or "-", member["role"], leads))
+    for endpoints in _all_endpoints(context, target):
+        path = "/admin/members" + (f"?group={endpoints.group}" if endpoints.group else "")
+        answer = first_response(endpoints.addresses, path, None, access=endpoints.access)
+        for name, group in answer["groups"].items():
+            for node_id in group["members"]:
+                leads = "leader" if node_id["id"] == group["leader"] else ""
+                rows.append((name, node_id["id"], node_id["address"] or "-", node_id["role"], leads))
     return table(HEADINGS, rows)
 
 
-def add_member(surroundings: Surroundings, whom: Whom, member: str, address: str) -> None:
+def add_member(context: Surroundings, target: Whom, node_id: str, address: str) -> None:
     """Adds a server, which is a learner until it has caught up. Without an address, starts it on this host."""
-    _check_id(member)
+    _check_id(node_id)
     if address:
-        there = ask_health(*address_of(address))
-        if not isinstance(there, str) and there[0] != member:
-            echo(f"Note: {there[0]} of {of_cluster(there[1])} answers at {address}, and not {member}.")
-    if not whom.address:
-        _check_carries(surroundings, whom, member)
+        health = ask_health(*address_of(address))
+        if not isinstance(health, str) and health[0] != node_id:
+            echo(f"Note: {health[0]} of {of_cluster(health[1])} answers at {address}, and not {node_id}.")
+    if not target.address:
+        _check_hosts_group(context, target, node_id)
     if not address:
-        address = _start_here(surroundings, whom, member)
-    if _change(surroundings, whom, member, "add", address=join_address(*address_of(address))):
-        echo(f"{member} was added: a learner now, a voter once it has caught up.")
+        address = _start_locally(context, target, node_id)
+    if _change(context, target, node_id, "add", address=join_address(*address_of(address))):
+        echo(f"{node_id} was added: a learner now, a voter once it has caught up.")
     else:
-        echo(f"{member} is a member already, at {address}.")
-    if not whom.address:
-        _look_after(surroundings, member)
+        echo(f"{node_id} is a member already, at {address}.")
+    if not target.address:
+        _adopt(context, node_id)
 
 
-def remove_member(surroundings: Surroundings, whom: Whom, member: str) -> None:
+def remove_member(context: Surroundings, target: Whom, node_id: str) -> None:
     """Removes a server, and stops it if `add_member` started it."""
-    _check_id(member)
+    _check_id(node_id)
     # After an interrupted command, the node may still run although it is not a member.
-    if not whom.address and _stop_added(surroundings, member):
+    if not target.address and _stop_added(context, node_id):
         return
-    _change(surroundings, whom, member, "remove")
-    if not whom.address and _stop_added(surroundings, member):
+    _change(context, target, node_id, "remove")
+    if not target.address and _stop_added(context, node_id):
         return
-    if whom.group:
-        echo(f"{member} was removed from `{whom.group}`. Stop it where it runs still, unless it serves other groups.")
+    if target.group:
+        echo(f"{node_id} was removed from `{target.group}`. Stop it, unless it serves other groups.")
     else:
-        echo(f"{member} was removed. It takes no part any more; stop it where it runs still.")
+        echo(f"{node_id} was removed. Stop it if it is still running.")
 
 
-def scale(surroundings: Surroundings, group: str, count: int) -> None:
+def scale(context: Surroundings, group: str, count: int) -> None:
     """Adds nodes, or removes added nodes, one at a time until the group has `count` voters.
 
     An interrupted call can be repeated. A new node starts as a learner, so it never delays the group.
     """
-    backend = surroundings.require_backend()
+    backend = context.require_backend()
     least = sum(node.id not in backend.topology.added for node in backend.topology.members(group))
     if not least <= count <= NODES_MAX:
         raise UsageError(
             f"The group {group} can have {least} to {NODES_MAX} nodes, not {count}. (`mufakat member remove` also "
-            "removes one that it began with.)"
+            "removes one of the initial nodes.)"
         )
     # If all nodes host the same groups, a new node joins all of these groups.
-    is_alone = len({node.groups for node in backend.topology.nodes}) > 1
-    whom, groups = Whom(group=group if is_alone else None), [group] if is_alone else backend.topology.groups()
-    for seat in cluster_view_of(backend, group).seats:
+    is_separated = len({node.groups for node in backend.topology.nodes}) > 1
+    target = Whom(group=group if is_separated else None)
+    groups = [group] if is_separated else backend.topology.groups()
+    for member in cluster_view_of(backend, group).seats:
         # Clean up after an interrupted command: an added node may be a member of no group, or of only some.
-        if seat.node.id not in backend.topology.added or _stop_added(surroundings, seat.node.id):
+        if member.node.id not in backend.topology.added or _stop_added(context, member.node.id):
             continue
-        if len({seat.memberships.get(each, "none") != "none" for each in groups}) > 1:
-            remove_member(surroundings, whom, seat.node.id)
-    backend = surroundings.require_backend()
-    while len(members := [seat.node.id for seat in cluster_view_of(backend, group).members(group)]) != count:
-        if len(members) < count:
-            member = _free_id(backend, group)
-            add_member(surroundings, whom, member, "")
-            backend = surroundings.require_backend()
-            wait_votes(backend, member, groups)
+        if len({member.memberships.get(each, "none") != "none" for each in groups}) > 1:
+            remove_member(context, target, member.node.id)
+    backend = context.require_backend()
+    while len(ids := [member.node.id for member in cluster_view_of(backend, group).members(group)]) != count:
+        if len(ids) < count:
+            node_id = _free_id(backend, group)
+            add_member(context, target, node_id, "")
+            backend = context.require_backend()
+            wait_votes(backend, node_id, groups)
         else:
-            added = [member for member in members if member in backend.topology.added]
+            added = [node_id for node_id in ids if node_id in backend.topology.added]
             if not added:
                 raise ClusterError(f"The nodes of {group} beyond {count} were not added here: `mufakat member list`.")
-            remove_member(surroundings, whom, added[-1])
-            backend = surroundings.require_backend()
-    for member in members:
-        wait_votes(backend, member, groups)
-    echo(f"The group {group} has {count} nodes: {', '.join(members)}.")
+            remove_member(context, target, added[-1])
+            backend = context.require_backend()
+    for node_id in ids:
+        wait_votes(backend, node_id, groups)
+    echo(f"The group {group} has {count} nodes: {', '.join(ids)}.")
 
 
 def _free_id(backend: Backend, group: str) -> str:
@@ -145,147 +146,148 @@ def _free_id(backend: Backend, group: str) -> str:
     return next(name for number in itertools.count(1) if (name := f"{prefix}{number}") not in taken)
 
 
-def _check_id(member: str) -> None:
+def _check_id(node_id: str) -> None:
     try:
-        parse_node_id(member)
+        parse_node_id(node_id)
     except ValueError as error:
         raise UsageError(f"{error}.") from error
 
 
-def _managed(backend: Backend, member: str) -> Node | None:
+def _managed(backend: Backend, node_id: str) -> Node | None:
     """Returns the managed node with this id, or None."""
-    return next((node for node in backend.topology.nodes if node.id == member), None)
+    return next((node for node in backend.topology.nodes if node.id == node_id), None)
 
 
-def _check_carries(surroundings: Surroundings, whom: Whom, member: str) -> None:
+def _check_hosts_group(context: Surroundings, target: Whom, node_id: str) -> None:
     """Raises UsageError if the node is managed by the launcher but does not host the requested group."""
-    known = _managed(surroundings.require_backend(), member)
-    if known is not None and whom.group is not None and whom.group not in known.groups:
+    known = _managed(context.require_backend(), node_id)
+    if known is not None and target.group is not None and target.group not in known.groups:
         groups = ", ".join(known.groups)
-        raise UsageError(f"{member} carries {groups}, not {whom.group!r}. Add another node to that group.")
+        raise UsageError(f"{node_id} hosts {groups}, not {target.group!r}. Add another node to that group.")
 
 
-def _stop_added(surroundings: Surroundings, member: str) -> bool:
+def _stop_added(context: Surroundings, node_id: str) -> bool:
     """Stops and forgets a node that `add_member` started and that is in no group. Returns True if it did so."""
-    home = surroundings.home
+    home = context.home
     with home.exclusive():
         cluster = home.require_cluster()
-        backend = surroundings.backend(cluster)
-        node = _managed(backend, member)
-        if node is None or node.data_dir or member not in backend.topology.added:
+        backend = context.backend(cluster)
+        node = _managed(backend, node_id)
+        if node is None or node.data_dir or node_id not in backend.topology.added:
             return False
-        seat = cluster_view_of(backend).seat(member)
-        if seat is not None and seat.memberships and not seat.is_removed:
+        member = cluster_view_of(backend).seat(node_id)
+        if member is not None and member.memberships and not member.is_removed:
             return False
         backend.dismiss(node)
-        home.keep(cluster.with_added_here(tuple(each for each in cluster.added_here() if each.id != member)))
-    echo(f"{member} was removed and stopped. What it stored is kept.")
+        home.keep(cluster.with_added_here(tuple(each for each in cluster.added_here() if each.id != node_id)))
+    echo(f"{node_id} was removed and stopped. Its data is kept.")
     return True
 
 
-def _start_here(surroundings: Surroundings, whom: Whom, member: str) -> str:
+def _start_locally(context: Surroundings, target: Whom, node_id: str) -> str:
     """Starts a node with this id on this host, on the next free port. Returns its address."""
-    home = surroundings.home
-    if whom.address:
-        raise UsageError(f"Where is {member}? `mufakat member add {member} HOST:PORT`.")
+    home = context.home
+    if target.address:
+        raise UsageError(f"Where is {node_id}? `mufakat member add {node_id} HOST:PORT`.")
     home.require_cluster()
     with home.exclusive():
-        cluster = surroundings.settled(home.require_cluster())
-        backend = surroundings.backend(cluster)
-        node = _managed(backend, member)
+        cluster = context.settled(home.require_cluster())
+        backend = context.backend(cluster)
+        node = _managed(backend, node_id)
         if node is None:
-            node = _new_node(backend, whom.group, member)
+            node = _new_node(backend, target.group, node_id)
             assert cluster.record is not None
             stored = replace(node, client_port=node.client_port - cluster.record.port_offset)
             cluster = cluster.with_added_here((*cluster.added_here(), stored))
             # Save the node before starting it, so that it is known even if this command is interrupted.
             home.keep(cluster)
-            backend = surroundings.backend(cluster)
-        let_end(backend, [node])
+            backend = context.backend(cluster)
+        wait_for_shutdown(backend, [node])
         if not backend.process_of(node).is_running:
             backend.start(node)
             echo(f"Starting {node.id} on {backend.host}:{node.client_port}.")
     wait_live(backend, node)
-    return backend.address_among_nodes(node)
+    return backend.member_address(node)
 
 
-def _new_node(backend: Backend, group: str | None, member: str) -> Node:
+def _new_node(backend: Backend, group: str | None, node_id: str) -> Node:
     """Returns a new node with the next free port. It hosts the same groups as the other nodes of `group`."""
     nodes = backend.topology.nodes
     kinds = {node.groups for node in nodes if group is None or group in node.groups}
     if len(kinds) != 1:
         groups = "|".join(backend.topology.groups())
-        raise UsageError(f"Which service shall {member} carry? Say it with `--group {groups}`.")
-    (carried,) = kinds
+        raise UsageError(f"Which service should {node_id} host? Choose one with `--group {groups}`.")
+    (hosted,) = kinds
     taken = {port for node in nodes for port in _ports(backend, node)}
-    first = max(node.client_port for node in nodes if node.groups == carried) + 1
+    first = max(node.client_port for node in nodes if node.groups == hosted) + 1
     for port in itertools.count(first):
-        node = Node(member, carried, port)
+        node = Node(node_id, hosted, port)
         if node.peer_port > PORT_MAX:
             break
         ports = _ports(backend, node)
         if not taken.intersection(ports) and all(is_port_free(backend.host, each) for each in ports):
             return node
-    raise Conflict(f"There is no free port for {member} above those of {', '.join(carried)}.")
+    raise Conflict(f"There is no free port for {node_id} above those of {', '.join(hosted)}.")
 
 
 def _ports(backend: Backend, node: Node) -> tuple[int, ...]:
     return tuple(filter(None, (node.client_port, node.peer_port, redis_port(backend.cluster, node))))
 
 
-def _look_after(surroundings: Surroundings, member: str) -> None:
+def _adopt(context: Surroundings, node_id: str) -> None:
     """Records a member that was started manually on this host, so that `down` stops it too."""
-    with surroundings.home.exclusive():
-        cluster = surroundings.home.require_cluster()
-        backend = surroundings.backend(cluster)
-        if _managed(backend, member) is not None:
+    with context.home.exclusive():
+        cluster = context.home.require_cluster()
+        backend = context.backend(cluster)
+        if _managed(backend, node_id) is not None:
             return
-        for _ in looks(LEARN_SECONDS_MAX):
-            seat = cluster_view_of(backend).seat(member)
-            if seat is None or seat.node.host not in LOOPBACK_HOSTS:
+        for _ in poll(LEARN_SECONDS_MAX):
+            member = cluster_view_of(backend).seat(node_id)
+            if member is None or member.node.host not in LOOPBACK_HOSTS:
                 return
-            if seat.node.data_dir:
-                surroundings.home.keep(cluster.with_added_here((*cluster.added_here(), seat.node)))
+            if member.node.data_dir:
+                context.home.keep(cluster.with_added_here((*cluster.added_here(), member.node)))
                 return
 
 
-def _change(surroundings: Surroundings, whom: Whom, member: str, action: str, **how: str) -> bool:
+def _change(context: Surroundings, target: Whom, node_id: str, action: str, **fields: str) -> bool:
     """Adds or removes a member. Returns False if the membership was already as requested."""
-    audiences = list(_audiences(surroundings, whom, member))
-    if len(audiences) > 1:
-        raise UsageError(f"Which service's nodes is {member} one of? Say it with `--group lock|queue|cache`.")
-    (audience,) = audiences
-    body: dict[str, Any] = {"id": member, **how}
-    if audience.group is not None:
-        body["group"] = audience.group
-    answer = first_answer(audience.addresses, "/admin/members", {action: body}, access=audience.access)
+    candidates = list(_all_endpoints(context, target, node_id))
+    if len(candidates) > 1:
+        raise UsageError(f"Which group does {node_id} belong to? Choose one with `--group lock|queue|cache`.")
+    (endpoints,) = candidates
+    body: dict[str, Any] = {"id": node_id, **fields}
+    if endpoints.group is not None:
+        body["group"] = endpoints.group
+    answer = first_response(endpoints.addresses, "/admin/members", {action: body}, access=endpoints.access)
     return bool(answer.get("changed", True))
 
 
-def _audiences(surroundings: Surroundings, whom: Whom, member: str = "") -> Iterator[Audience]:
+def _all_endpoints(context: Surroundings, target: Whom, node_id: str = "") -> Iterator[Endpoints]:
     """Yields the nodes to send a request to: the node of `--node`, or the local cluster's responding nodes."""
-    if whom.address:
-        address, access = access_to(whom.address, surroundings.environ)
-        yield Audience((address,), whom.group, access)
+    if target.address:
+        address, access = access_to(target.address, context.environ)
+        yield Endpoints((address,), target.group, access)
         return
-    backend = surroundings.require_backend()
-    calls, now = Calls(backend), cluster_view_of(backend)
-    if whom.group is not None:
-        backend.topology.members(whom.group)
-        yield _audience(calls, [seat for seat in now.seats if whom.group in seat.node.groups], whom.group, member)
+    backend = context.require_backend()
+    calls, view = Calls(backend), cluster_view_of(backend)
+    if target.group is not None:
+        backend.topology.members(target.group)
+        hosts = [member for member in view.seats if target.group in member.node.groups]
+        yield _endpoints(calls, hosts, target.group, node_id)
         return
     # Yield one entry per set of hosted groups. For a known member, yield only the entry of its own set.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
-    own = [seat.node.groups for seat in now.seats if seat.node.id == member and seat.node.groups in kinds]
+    own = [member.node.groups for member in view.seats if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:
-        yield _audience(calls, [seat for seat in now.seats if seat.node.groups == groups], None, member)
+        yield _endpoints(calls, [member for member in view.seats if member.node.groups == groups], None, node_id)
 
 
-def _audience(calls: Calls, seats: list[ClusterMember], group: str | None, member: str) -> Audience:
-    strangers = [seat.told for seat in seats if isinstance(seat.told, str) and seat.process.is_running]
-    asked = [seat for seat in seats if seat.answer is not None]
-    if not asked and strangers:
-        raise ClusterError(strangers[0])
+def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, node_id: str) -> Endpoints:
+    errors = [member.told for member in members if isinstance(member.told, str) and member.process.is_running]
+    reachable = [member for member in members if member.answer is not None]
+    if not reachable and errors:
+        raise ClusterError(errors[0])
     # Try the node that is being removed last, because it may have exited.
-    asked.sort(key=lambda seat: seat.node.id == member)
-    return Audience(tuple(calls.address(seat.node) for seat in asked), group, calls.access)
+    reachable.sort(key=lambda member: member.node.id == node_id)
+    return Endpoints(tuple(calls.address(member.node) for member in reachable), group, calls.access)

@@ -12,7 +12,7 @@ from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.launcher.topology import Node
-from mufakat_server.services.launcher.waiting import let_end, look_while_electing, looks, wait_live
+from mufakat_server.services.launcher.waiting import find_during_election, poll, wait_for_shutdown, wait_live
 
 #: Timeout for the election after `kill-leader`.
 NEW_LEADER_SECONDS_MAX = 30.0
@@ -21,24 +21,24 @@ NEW_LEADER_SECONDS_MAX = 30.0
 LEADER_POLL_SECONDS = 0.01
 
 
-def start_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
+def start_nodes(context: Surroundings, node_ids: Sequence[str]) -> None:
     """Starts the given nodes, unless they are running, and waits until they respond.
 
     If the cluster was down, it is marked as up, with only these nodes running.
     """
-    home = surroundings.home
+    home = context.home
     _known_cluster(home)
     with home.exclusive():
-        backend = surroundings.backend(surroundings.settled(_known_cluster(home)))
+        backend = context.backend(context.settled(_known_cluster(home)))
         nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
-        hanging = let_end(backend, nodes)
+        hanging = wait_for_shutdown(backend, nodes)
         missing = []
         for node in nodes:
             process = backend.process_of(node)
             if node in hanging:
                 echo(
-                    f"{node.id} runs{_pid(process)} and answers nobody yet. It may be reading its log (`mufakat logs "
-                    f"{node.id}`); if it hangs, end it with `mufakat kill {node.id}`."
+                    f"{node.id} runs{_pid(process)} but does not respond yet. It may be reading its log "
+                    f"(`mufakat logs {node.id}`); if it hangs, end it with `mufakat kill {node.id}`."
                 )
             elif process.is_running:
                 echo(f"{node.id} runs already{_pid(process)}.")
@@ -59,20 +59,20 @@ def _known_cluster(home: Home) -> Cluster:
     return cluster if cluster is not None and cluster.record is not None else home.require_cluster()
 
 
-def stop_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
+def stop_nodes(context: Surroundings, node_ids: Sequence[str]) -> None:
     """Stops nodes gracefully. Each node finishes its work and transfers its leadership."""
-    _end_nodes(surroundings, node_ids, is_kill=False)
+    _end_nodes(context, node_ids, is_kill=False)
 
 
-def kill_nodes(surroundings: Surroundings, node_ids: Sequence[str]) -> None:
+def kill_nodes(context: Surroundings, node_ids: Sequence[str]) -> None:
     """Kills nodes with SIGKILL."""
-    _end_nodes(surroundings, node_ids, is_kill=True)
+    _end_nodes(context, node_ids, is_kill=True)
 
 
-def _end_nodes(surroundings: Surroundings, node_ids: Sequence[str], *, is_kill: bool) -> None:
-    backend = surroundings.require_backend()
-    with surroundings.home.exclusive():
-        nodes = _found(backend, node_ids)
+def _end_nodes(context: Surroundings, node_ids: Sequence[str], *, is_kill: bool) -> None:
+    backend = context.require_backend()
+    with context.home.exclusive():
+        nodes = _find_nodes(backend, node_ids)
         processes = {node.id: backend.process_of(node) for node in nodes}
         # Include nodes with an unknown state, so that the backend reports the problem.
         running = [node for node in nodes if processes[node.id].state not in ("stopped", "dead")]
@@ -87,19 +87,19 @@ def _end_nodes(surroundings: Surroundings, node_ids: Sequence[str], *, is_kill: 
                 echo(f"{node.id} does not run ({processes[node.id].state}).")
                 continue
             ended = "did not stop in time and was killed" if node.id in late else "was stopped"
-            echo(f"{node.id} {'was killed' if is_kill else ended}. {_way_back(backend, node)}")
+            echo(f"{node.id} {'was killed' if is_kill else ended}. {_restart_hint(backend, node)}")
 
 
-def _found(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
+def _find_nodes(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
     """Returns the nodes with these ids, without duplicates. Queries the cluster for ids outside the topology."""
     wanted = dict.fromkeys(node_ids)
     topology = backend.topology
     if set(wanted) - {node.id for node in topology.nodes}:
-        topology = topology.with_added(tuple(seat.node for seat in cluster_view_of(backend).seats))
+        topology = topology.with_added(tuple(member.node for member in cluster_view_of(backend).seats))
     return [topology.node(node_id) for node_id in wanted]
 
 
-def _way_back(backend: Backend, node: Node) -> str:
+def _restart_hint(backend: Backend, node: Node) -> str:
     if node in backend.topology.nodes:
         return f"{node.id} stays down until `mufakat start {node.id}`."
     return f"{node.id} was not started by this command; start it as you did before."
@@ -109,28 +109,28 @@ def _pid(process: NodeProcess) -> str:
     return f" (pid {process.pid})" if process.pid else ""
 
 
-def kill_leader(surroundings: Surroundings, group: str) -> None:
+def kill_leader(context: Surroundings, group: str) -> None:
     """Kills the leader of a group, then prints the new leader and the duration of the election."""
-    backend = surroundings.require_backend()
-    found, now = look_while_electing(lambda now: now.leaders(group), backend, group)
+    backend = context.require_backend()
+    found, view = find_during_election(lambda view: view.leaders(group), backend, group)
     if not found:
         raise ClusterError(f"The group {group!r} has no leader now. `mufakat status` shows why.")
     leader_id, led = max(found.items(), key=_term)
-    seat = now.seat(leader_id)
-    assert seat is not None
-    with surroundings.home.exclusive():
+    member = view.seat(leader_id)
+    assert member is not None
+    with context.home.exclusive():
         killed_at = time.monotonic()
-        backend.kill(seat.node)
-    echo(f"{leader_id}{_pid(seat.process)} led {group} at term {led.term} and was killed.")
+        backend.kill(member.node)
+    echo(f"{leader_id}{_pid(member.process)} led {group} at term {led.term} and was killed.")
     new_id, leading = _newer_leader(backend, group, led.term)
     seconds = time.monotonic() - killed_at
     echo(f"{new_id} leads {group} now at term {leading.term}, {seconds:.2f} s after the kill.")
-    echo(_way_back(backend, seat.node))
+    echo(_restart_hint(backend, member.node))
 
 
 def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, GroupReport]:
     """Waits for a leader with a term above `old_term`, and returns its id and status."""
-    for _ in looks(NEW_LEADER_SECONDS_MAX, pause_seconds=LEADER_POLL_SECONDS):
+    for _ in poll(NEW_LEADER_SECONDS_MAX, pause_seconds=LEADER_POLL_SECONDS):
         leading = max(cluster_view_of(backend, group).leaders(group).items(), key=_term, default=None)
         if leading and leading[1].term > old_term:
             return leading

@@ -56,14 +56,14 @@ class ProgressLine:
         self._bar: Progress | None = None
         self._printed_at = time.monotonic()
 
-    def update(self, text: str, share: float | None = None) -> None:
-        """Shows `text`. `share` is the completed fraction of the work, or None if it is unknown."""
+    def update(self, text: str, fraction: float | None = None) -> None:
+        """Shows `text`. `fraction` is the completed fraction of the work, if it is known."""
         now = time.monotonic()
         if sys.stdout.isatty():
             if self._bar is None:
-                self._bar = _begun_bar()
-            total = None if share is None else 1.0
-            self._bar.update(self._bar.task_ids[0], description=text, total=total, completed=share or 0.0)
+                self._bar = _start_bar()
+            total = None if fraction is None else 1.0
+            self._bar.update(self._bar.task_ids[0], description=text, total=total, completed=fraction or 0.0)
         elif now - self._printed_at >= PROGRESS_SECONDS:
             echo(text)
             self._printed_at = now
@@ -75,7 +75,7 @@ class ProgressLine:
             self._bar = None
 
 
-def _begun_bar() -> "Progress":
+def _start_bar() -> "Progress":
     # Imported lazily: `rich` is slow to import, and most commands do not need it.
     from rich.progress import BarColumn, Progress, TextColumn
     from rich.table import Column

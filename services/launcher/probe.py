@@ -6,7 +6,7 @@ A node of another cluster may listen on the same port, so the caller must check 
 from msgspec import Struct, ValidationError, convert, field
 from msgspec.json import Decoder
 
-from mufakat_server.services.launcher.access import PUBLIC, SILENT, UNTRUSTED, Access, call
+from mufakat_server.services.launcher.access import NO_RESPONSE, PUBLIC, UNTRUSTED, Access, call
 
 #: A node that does not respond within this time counts as unreachable.
 PROBE_TIMEOUT_SECONDS = 2.0
@@ -18,7 +18,7 @@ class GroupReport(Struct, frozen=True):
     #: "leader", "follower" or "candidate".
     role: str = field(name="role_name", default="")
     term: int = 0
-    #: None if the node knows no leader.
+    #: The leader's id, if the node knows a leader.
     leader: str | None = None
     #: Number of committed entries that the node has not applied yet.
     lag: int = 0
@@ -43,22 +43,21 @@ class NodeReport(Struct, frozen=True):
     """The response of `/status`. Nodes of older releases may omit the fields that have a default."""
 
     id: str
-    #: The cluster id, or None if the node has none.
+    #: The cluster id, if the node has one.
     cluster: str | None = None
     pid: int | None = None
     data_dir: str = ""
     version: str = ""
-    #: None if the node does not report it.
     authentication: bool | None = None
     disk: Disk | None = None
-    #: host:port of the Redis listener, or None if it is disabled.
+    #: host:port of the Redis listener, if it is enabled.
     redis: str | None = None
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}
-    #: A description of the damage, for each group whose data is damaged.
+    #: A description of each damaged group's problem.
     refused: dict[str, str] = {}
-    #: host:port of each member of the node's groups, by id. None if the address is unknown.
+    #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)
 
 
@@ -69,7 +68,7 @@ Decoder(NodeReport)
 def ask_health(host: str, port: int) -> tuple[str, str | None] | str:
     """Returns the node id and cluster id from `/health`, or an error text. Needs neither a token nor TLS."""
     status, answer = call((host, port), "/health", timeout_seconds=PROBE_TIMEOUT_SECONDS)
-    if status == SILENT:
+    if status == NO_RESPONSE:
         return "does not answer"
     if status != 200 or not answer:
         return f"answers {status} to /health: another program, or another version of mufakat"
@@ -84,10 +83,10 @@ def of_cluster(id: str | None) -> str:
 def ask_status(host: str, port: int, access: Access = PUBLIC) -> NodeReport | str:
     """Returns the node's `/status`, or an error text."""
     status, answer = call((host, port), "/status", access=access, timeout_seconds=PROBE_TIMEOUT_SECONDS)
-    if status == SILENT:
+    if status == NO_RESPONSE:
         return "does not answer"
     if status == UNTRUSTED:
-        return "has a certificate that is not trusted here: MUFAKAT_TLS_CA names who is"
+        return "has a certificate that is not trusted here: set MUFAKAT_TLS_CA to its CA file"
     if status in (401, 403):
         return "does not know the admin token of this cluster"
     if status != 200 or "groups" not in answer:
@@ -95,4 +94,4 @@ def ask_status(host: str, port: int, access: Access = PUBLIC) -> NodeReport | st
     try:
         return convert(answer, NodeReport)
     except ValidationError:
-        return "answers what cannot be read to /status: another version of mufakat"
+        return "sends an unreadable /status response: another version of mufakat"

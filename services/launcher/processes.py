@@ -91,18 +91,18 @@ def holder(data_dir: Path) -> Process | None:
             if process.is_alive():
                 return process
             # Either the process has exited and the lock is about to be released, or the PROCESS file is stale.
-        if time.monotonic() > until - NAME_SECONDS_MAX / 2 and (found := _opener(data_dir)):
+        if time.monotonic() > until - NAME_SECONDS_MAX / 2 and (found := _find_lock_holder(data_dir)):
             return found
         if time.monotonic() > until:
             raise TimeoutError(
-                f"A process holds {data_dir} and does not say which one it is. "
+                f"A process holds {data_dir} but cannot be identified. "
                 f"`fuser {shlex.quote(str(data_dir / PROCESS_NAME))}` names it; end it by hand"
             )
         time.sleep(POLL_SECONDS)
     return None
 
 
-def _opener(data_dir: Path) -> Process | None:
+def _find_lock_holder(data_dir: Path) -> Process | None:
     """Finds the holder of the lock through /proc (Linux only)."""
     path = data_dir / PROCESS_NAME
     # Check twice, to skip commands that hold the lock only briefly to test it or pass it on.
@@ -120,8 +120,8 @@ def _who_has_locked(path: Path) -> set[int]:
         with contextlib.suppress(OSError):
             if os.path.samestat(os.stat(descriptor), os.stat(path)):
                 # proc(5): fdinfo has a line `lock: 1: FLOCK ...`, even if the process only inherited the lock.
-                told = Path(*descriptor.parts[:3], "fdinfo", descriptor.name).read_text(encoding="ascii")
-                if "FLOCK" in told and "WRITE" in told:
+                info = Path(*descriptor.parts[:3], "fdinfo", descriptor.name).read_text(encoding="ascii")
+                if "FLOCK" in info and "WRITE" in info:
                     found.add(int(descriptor.parts[2]))
     return found
 
@@ -166,7 +166,7 @@ def end_all(processes: Mapping[str, Process], *, grace_seconds: float) -> set[st
         if not process.wait_end(max(0.0, until - time.monotonic())):
             killed.add(name)
             process.send(signal.SIGKILL)
-    wait_gone([processes[name] for name in killed])
+    wait_exited([processes[name] for name in killed])
     return killed
 
 
@@ -174,10 +174,10 @@ def kill_all(processes: Sequence[Process]) -> None:
     """Sends SIGKILL and waits until the processes have exited. Raises the same errors as `end_all`."""
     for process in processes:
         process.send(signal.SIGKILL)
-    wait_gone(processes)
+    wait_exited(processes)
 
 
-def wait_gone(processes: Sequence[Process]) -> None:
+def wait_exited(processes: Sequence[Process]) -> None:
     """Waits until killed processes have exited. Raises TimeoutError."""
     until = time.monotonic() + KILL_SECONDS_MAX
     for process in processes:

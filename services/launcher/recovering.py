@@ -25,14 +25,14 @@ from mufakat_server.services.offline.recovery import carry_out, finish_recovery,
 from mufakat_server.services.process_file import PROCESS_NAME
 
 WARNING = (
-    "What only the other disks hold will be lost, even where it was acknowledged. The last entries here may never "
-    "have been acknowledged, and will count. {node} will be the only member, in a new life: the other disks will be "
-    "refused. If a majority of the nodes can still be started, do that instead."
+    "Writes that only the other disks contain will be lost, even if they were acknowledged. The last entries on this "
+    "disk will be applied, even if they were never acknowledged. {node} will be the only member, with a new group "
+    "identity, so the other disks will be rejected. If a majority of the nodes can still be started, do that instead."
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class GroupDisk:
     """The state of one group on disk, and the id of the node that owns the disk."""
 
     disk: Disk
@@ -57,15 +57,15 @@ def recover(root: Path, group: str, *, node: str, agree: Callable[[], bool]) -> 
         for name, folder in folders.items():
             _check_name(name, folder)
             locks.callback(RealFiles().lock(folder / LOCK_NAME).close)
-        found = [_look(name, folder, node) for name, folder in folders.items()]
-        told = [each for each in found if _tell(each)]
-        if told:
-            echo(WARNING.format(node=told[0].node))
+        found = [_load(name, folder, node) for name, folder in folders.items()]
+        pending = [each for each in found if _print_summary(each)]
+        if pending:
+            echo(WARNING.format(node=pending[0].node))
             if not agree():
                 raise ClusterError("Nothing was changed.")
-            _carry_out(told)
-    if told or finished:
-        _tell_next(found)
+            _apply(pending)
+    if pending or finished:
+        _print_next_steps(found)
     else:
         echo(f"There is nothing to recover: start {found[0].node}.")
 
@@ -74,9 +74,9 @@ def _finish(root: Path, group: str) -> list[str]:
     """Completes recoveries that were interrupted after the old directory was renamed. Returns their groups."""
     folders = [root]
     if root.is_dir():
-        drafts = [path.name for path in root.iterdir() if RECOVERING_SUFFIX in path.name]
+        temporaries = [path.name for path in root.iterdir() if RECOVERING_SUFFIX in path.name]
         links = [path.name for path in root.iterdir() if path.is_symlink()]
-        names = {*(name.partition(RECOVERING_SUFFIX)[0] for name in drafts), *links}
+        names = {*(name.partition(RECOVERING_SUFFIX)[0] for name in temporaries), *links}
         folders = [root / name for name in sorted(names)]
     finished = [folder.name for folder in folders if group in ("", folder.name) and finish_recovery(folder)]
     for name in finished:
@@ -92,15 +92,15 @@ def _check_name(group: str, folder: Path) -> None:
         )
 
 
-def _look(group: str, folder: Path, given: str) -> Found:
+def _load(group: str, folder: Path, given: str) -> GroupDisk:
     """Loads one group from disk. Raises StorageError or OSError if it cannot be read."""
     disk = load_disk(read_directory(folder), group)
     if disk.is_empty:
         raise ClusterError(f"{folder} holds no entry of the group {group}: there is nothing to recover.")
-    return Found(disk, _whose(folder, disk.meta.configuration, given))
+    return GroupDisk(disk, _disk_owner(folder, disk.meta.configuration, given))
 
 
-def _whose(folder: Path, configuration: Configuration, given: str) -> str:
+def _disk_owner(folder: Path, configuration: Configuration, given: str) -> str:
     """Returns the id of the node that owns the disk: from the PROCESS file, from `given` or from the path."""
     members = configuration.members
     recorded = recorded_node(folder)
@@ -111,16 +111,15 @@ def _whose(folder: Path, configuration: Configuration, given: str) -> str:
     node = recorded or given or by_path
     some = ", ".join(members) or "not known"
     if not node:
-        raise UsageError(f"It cannot be told whose disk {folder} is: say it with `--id`. Its members are {some}.")
+        raise UsageError(f"The node of {folder} is unknown: give its id with `--id`. The members are {some}.")
     if members and node not in members:
         raise UsageError(
-            f"{node} is no member of the group as {folder} has it; its members are {some}. Say with `--id` whose "
-            "disk it is."
+            f"{node} is not a member of the group in {folder}; the members are {some}. Give the right id with `--id`."
         )
     return node
 
 
-def _tell(found: Found) -> bool:
+def _print_summary(found: GroupDisk) -> bool:
     """Prints a summary of the disk. Returns False if there is nothing to recover."""
     disk, meta = found.disk, found.disk.meta
     written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(disk.written_us / 1_000_000))
@@ -136,28 +135,28 @@ def _tell(found: Found) -> bool:
     return True
 
 
-def _carry_out(found: list[Found]) -> None:
+def _apply(found: list[GroupDisk]) -> None:
     for recovery in [plan_recovery(each.disk, each.node) for each in found]:
         try:
             aside = carry_out(recovery)
         except (StorageError, OSError) as error:
             where = recovery.disk.directory
             raise ClusterError(
-                f"The recovery of {where} broke off: {reason(error)}. The same command goes on with it."
+                f"The recovery of {where} failed: {reason(error)}. Repeat the command to resume it."
             ) from error
         echo(f"{recovery.disk.group}: recovered, as life {recovery.life}. The former disk is kept in {aside}.")
 
 
-def _tell_next(found: list[Found]) -> None:
+def _print_next_steps(found: list[GroupDisk]) -> None:
     """Prints the next steps for the operator."""
-    echo(f"Next: start {found[0].node} alone and wait until it is ready. Then, for each other node: move its folder")
-    echo("of each group that was recovered away, start it, and take it in:")
+    echo(f"Next: start {found[0].node} alone and wait until it is ready. Then, for each other node: move away its")
+    echo("folders of the recovered groups, start it, and add it:")
     for command in _commands(found) or ["mufakat member add ID HOST:PORT"]:
         echo(f"  {command}")
-    echo("Where an old folder was left, its node says that its data is of another life, and takes no part.")
+    echo("A node that still has its old folder cannot join, because its data has the old group identity.")
 
 
-def _commands(found: list[Found]) -> list[str]:
+def _commands(found: list[GroupDisk]) -> list[str]:
     """Returns the commands that add the former members again. Omits `--group` if all groups had the same members."""
     by_group = {each.disk.group: _former(each) for each in found}
     if len(by_group) > 1 and len(set(by_group.values())) == 1:
@@ -169,7 +168,7 @@ def _commands(found: list[Found]) -> list[str]:
     ]
 
 
-def _former(found: Found) -> tuple[tuple[str, str], ...]:
+def _former(found: GroupDisk) -> tuple[tuple[str, str], ...]:
     """Returns the id and address of each other member."""
     members = found.disk.meta.configuration
     return tuple((id, members.address_of(id) or "HOST:PORT") for id in members.members if id != found.node)

@@ -58,6 +58,6 @@ def with_free_redis_ports(cluster: Cluster, host: str) -> Cluster:
     if taken:
         echo(
             f"Note: another program has port {', '.join(taken)} on {host}, so this cluster starts without ports for "
-            "Redis's clients. `mufakat config set redis-port=7000` gives it others, and 0 none."
+            "Redis's clients. `mufakat config set redis-port=7000` selects other ports, and 0 disables them."
         )
     return replace(cluster, is_without_redis=bool(taken))

@@ -24,8 +24,8 @@ from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.journal import (
     Restoring,
     read_journal,
-    remove_drafts,
     remove_journal,
+    remove_temporary_folders,
     write_journal,
 )
 from mufakat_server.services.launcher.printing import ProgressLine, echo
@@ -51,16 +51,16 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
         _check_down(home)
         topology = _topology(home, topology_name)
         topology_name = topology.name
-        name, under_way = _restore_under_way(home, file, topology_name)
+        name, pending = _pending_restore(home, file, topology_name)
         members = topology.members(name)
         folders = {node.id: home.node_folder(topology, node) / "data" / name for node in members}
         filled = {id: folder for id, folder in folders.items() if not is_empty(folder)}
-        published = {id for id, folder in filled.items() if under_way and life_of(folder) == under_way.life}
-        group = _load_again(file, under_way, [folders[id] for id in published])
+        published = {id for id, folder in filled.items() if pending and life_of(folder) == pending.life}
+        group = _load_again(file, pending, [folders[id] for id in published])
         of_others = [folder for folder in _group_folders(home, topology, name) if folder not in folders.values()]
         others = [folder for folder in of_others if not is_empty(folder)]
         _check_empty([*others, *(folder for id, folder in filled.items() if id not in published)])
-        remove_drafts(home.root)
+        remove_temporary_folders(home.root)
         for folder in folders.values():
             folder.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         restoring = Restoring(
@@ -75,7 +75,7 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
         _write(group, missing, list(folders), before_publishing=lambda: write_journal(home.root, restoring))
         remove_journal(home.root)
     echo(describe_backup(group.backup))
-    if under_way:
+    if pending:
         echo(f"This restore was interrupted before and is finished now, as life {group.life}.")
     echo(
         f"Restored on {', '.join(folders)}. Start the cluster: `mufakat up --mode local --topology {topology_name}`."
@@ -100,35 +100,35 @@ def abandon_restore(home: Home) -> None:
     """Undoes an interrupted restore by deleting the data that it has written."""
     with home.exclusive(), contextlib.ExitStack() as locks:
         _check_down(home)
-        under_way = read_journal(home.root)
-        if under_way is None:
-            remove_drafts(home.root)
+        pending = read_journal(home.root)
+        if pending is None:
+            remove_temporary_folders(home.root)
             echo("No restore is unfinished. Nothing was removed.")
             return
         published = {}
         with reading_under(home.root):
-            for id, path in under_way.folders.items():
+            for id, path in pending.folders.items():
                 folder = home.root / path
-                if not is_empty(folder) and life_of(folder) == under_way.life:
+                if not is_empty(folder) and life_of(folder) == pending.life:
                     locks.callback(RealFiles().lock(folder / LOCK_NAME).close)
                     published[id] = folder
             started = [id for id, folder in published.items() if was_started(folder)]
             if started:
                 raise Conflict(
                     f"It cannot be given up: {', '.join(started)} has started on what was restored, and may have "
-                    f"acknowledged writes since. {under_way}"
+                    f"acknowledged writes since. {pending}"
                 )
             for folder in map(real, published.values()):
                 # Rename first, so that a partly deleted folder is never used. Then create an empty folder, because
                 # a symbolic link may point to it.
-                draft = folder.with_name(folder.name + RESTORING_SUFFIX)
-                publish(folder, draft)
-                shutil.rmtree(draft)
+                temporary = folder.with_name(folder.name + RESTORING_SUFFIX)
+                publish(folder, temporary)
+                shutil.rmtree(temporary)
                 folder.mkdir(mode=0o700)
-            remove_drafts(home.root)
+            remove_temporary_folders(home.root)
             remove_journal(home.root)
     removed = f"What it had written on {', '.join(published)} is removed" if published else "It had written nothing"
-    echo(f"The restore of the group {under_way.group} is given up. {removed}.")
+    echo(f"The restore of the group {pending.group} is given up. {removed}.")
 
 
 def _check_down(home: Home) -> None:
@@ -136,31 +136,31 @@ def _check_down(home: Home) -> None:
         raise Conflict("A cluster is up. Take it down first: `mufakat down`.")
 
 
-def _restore_under_way(home: Home, file: Path, topology: str) -> tuple[str, Restoring | None]:
+def _pending_restore(home: Home, file: Path, topology: str) -> tuple[str, Restoring | None]:
     """Returns the backup's group, and the interrupted restore of the same backup (or None)."""
-    under_way = read_journal(home.root)
+    pending = read_journal(home.root)
     with _using(file):
         backup = verify_backup(file)
-    if under_way and not under_way.is_of(
+    if pending and not pending.is_of(
         group=backup.head.group, topology=topology, checksum=backup.checksum
     ):
-        raise Conflict(f"Another restore has to be finished first. {under_way}")
-    return backup.head.group, under_way
+        raise Conflict(f"Another restore has to be finished first. {pending}")
+    return backup.head.group, pending
 
 
-def _load_again(file: Path, under_way: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
+def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]) -> RestorableGroup:
     """Loads the backup. A resumed restore keeps the group identity from the journal."""
-    if under_way is None:
+    if pending is None:
         return _load(file)
     with reading_under(file):
         has_begun = any(map(was_started, published))
-    if not has_begun and wall_us() - made_us(under_way.life) > LIFE_AGE_US_MAX:
+    if not has_begun and wall_us() - made_us(pending.life) > LIFE_AGE_US_MAX:
         # The counters start at the time in the group identity. A later restore may have used these values.
         raise Conflict(
-            f"A restore of the group {under_way.group} was interrupted, and that is more than a day ago: it has to "
-            "begin anew. `mufakat restore --abandon` gives it up; then restore."
+            f"A restore of the group {pending.group} was interrupted, and that is more than a day ago: it has to "
+            "start again. `mufakat restore --abandon` gives it up; then restore."
         )
-    return _load(file, under_way.life, has_begun=has_begun)
+    return _load(file, pending.life, has_begun=has_begun)
 
 
 def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") -> None:
@@ -182,7 +182,7 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") ->
     echo(describe_backup(group.backup))
     echo(f"Restored into {folder} with the members {', '.join(voters)}, as life {group.life}.")
     if not life and len(voters) > 1:
-        echo(f"Now the same on the other nodes, with `--life {group.life}`; before the first of them starts.")
+        echo(f"Repeat this on the other nodes with `--life {group.life}` before you start any node.")
 
 
 def _load(file: Path, life: str = "", *, has_begun: bool = False) -> RestorableGroup:
@@ -195,7 +195,7 @@ def _using(file: Path) -> Iterator[None]:
     """Converts an error from reading the backup to a CLI error."""
     if not file.is_file():
         # Reading a pipe, for example, could block forever.
-        raise UsageError(f"{file} is no regular file. Name the file of a backup.")
+        raise UsageError(f"{file} is not a regular file. Name the file of a backup.")
     try:
         with reading_under(file):
             yield
@@ -215,8 +215,8 @@ def _write(
         write_group(group, *folders, voters=voters, before_publishing=before_publishing)
     except (StorageError, OSError) as error:
         raise ClusterError(
-            f"The restore into {', '.join(map(str, folders))} broke off: {reason(error)}. The same command goes on "
-            "with it."
+            f"The restore into {', '.join(map(str, folders))} failed: {reason(error)}. Repeat the command to "
+            "resume it."
         ) from error
     finally:
         progress.clear()
@@ -226,5 +226,5 @@ def _check_empty(filled: Sequence[Path]) -> None:
     if filled:
         raise Conflict(
             f"A backup is restored into an empty cluster only, and there is data in "
-            f"{', '.join(map(str, filled))}. If nobody needs it, move it away or delete it first."
+            f"{', '.join(map(str, filled))}. If it is not needed, move it away or delete it first."
         )

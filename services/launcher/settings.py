@@ -57,7 +57,7 @@ SHARED: dict[str, Setting] = {
     for setting in SETTINGS
     if setting.variable not in OWN_VARIABLES | {ID_VARIABLE, SECRET_VARIABLE}
 }
-# A standalone node has no Redis port by default, but a local cluster has (`services.launcher.redis_ports`).
+# A standalone node has no Redis port by default, but the nodes of a local cluster do.
 SHARED[REDIS_VARIABLE] = replace(SHARED[REDIS_VARIABLE], default=REDIS_PORT)
 
 #: Shown instead of the value of a secret.
@@ -80,11 +80,11 @@ def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
         if (variable in cluster.settings or not is_open)
         and not _same(variable, text, cluster.settings.get(variable))
     ]
-    told = environ.get(ID_VARIABLE, "").strip()
-    if differing or (told and told != cluster.id and not is_open):
-        raise Conflict(_refusal(cluster, given, differing, told, path))
+    given_id = environ.get(ID_VARIABLE, "").strip()
+    if differing or (given_id and given_id != cluster.id and not is_open):
+        raise Conflict(_conflict_message(cluster, given, differing, given_id, path))
     kept = {variable: text for variable in SHARED if (text := {**given, **cluster.settings}.get(variable))}
-    settled = replace(cluster, settings=kept, id=cluster_id(told) if told else cluster.id)
+    settled = replace(cluster, settings=kept, id=cluster_id(given_id) if given_id else cluster.id)
     _check(settled.settings)
     return settled
 
@@ -161,7 +161,7 @@ def _check(settings: Mapping[str, str]) -> None:
         raise UsageError(f"{error}.") from error
     if tokens and not any(role == "admin" for role, _ in tokens):
         raise UsageError(
-            "MUFAKAT_AUTH_TOKENS: one must be admin:token, or these commands could not ask the nodes anything."
+            "MUFAKAT_AUTH_TOKENS: one must be admin:token, because the cluster commands need an admin token."
         )
 
 
@@ -178,19 +178,19 @@ def _shown(setting: Setting, text: str | None) -> str:
     return ",".join(map(str, setting.default)) if isinstance(setting.default, tuple) else str(setting.default)
 
 
-def _refusal(
-    cluster: Cluster, given: Mapping[str, str], differing: Sequence[str], told: str, path: Path
+def _conflict_message(
+    cluster: Cluster, given: Mapping[str, str], differing: Sequence[str], given_id: str, path: Path
 ) -> str:
     lines = []
     for variable in differing:
         setting, kept = SHARED[variable], cluster.settings.get(variable)
-        here, there = _shown(setting, given[variable]), _shown(setting, kept) or "not set"
+        in_shell, saved = _shown(setting, given[variable]), _shown(setting, kept) or "not set"
         lines.append(
-            f"{variable} is {here} in this shell's environment, but {there}"
-            f"{' (the default)' if kept is None else ''} for this cluster, by {path}."
+            f"{variable} is {in_shell} in this shell's environment, but {saved}"
+            f"{' (the default)' if kept is None else ''} for this cluster, according to {path}."
         )
-    if told and told != cluster.id:
-        lines.append(f"{ID_VARIABLE} is {told} in this shell's environment, but {cluster.id} by {path}.")
+    if given_id and given_id != cluster.id:
+        lines.append(f"{ID_VARIABLE} is {given_id} in this shell's environment, but {cluster.id} in {path}.")
     advice = "Unset it to use the cluster's"
     if differing:
         one = shlex.quote(differing[0])

@@ -59,7 +59,7 @@ class Topology:
         found = tuple(node for node in self.nodes if group in node.groups)
         if not found:
             raise UsageError(
-                f"No node of the {self.name} topology carries the group {group!r}. Its groups are "
+                f"No node of the {self.name} topology hosts the group {group!r}. Its groups are "
                 f"{', '.join(self.groups())}."
             )
         return found

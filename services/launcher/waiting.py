@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence, Sized
 from typing import TypeVar
 
-from mufakat_server.services.launcher.access import SILENT, call
+from mufakat_server.services.launcher.access import NO_RESPONSE, call
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend
 from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.cluster_view import ClusterView, cluster_view_of
@@ -34,7 +34,7 @@ POLL_SECONDS = 0.1
 TAIL_LINES = 8
 
 
-def looks(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterator[float]:
+def poll(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterator[float]:
     """Drives a polling loop: yields the elapsed seconds and sleeps, until `seconds_max` has passed."""
     began = time.monotonic()
     while (waited := time.monotonic() - began) <= seconds_max:
@@ -42,14 +42,14 @@ def looks(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterato
         time.sleep(pause_seconds)
 
 
-def let_end(backend: Backend, nodes: Sequence[Node]) -> Sequence[Node]:
+def wait_for_shutdown(backend: Backend, nodes: Sequence[Node]) -> Sequence[Node]:
     """Waits for nodes that are shutting down, for example after an interrupted `stop`.
 
     Such a node is running but does not respond. Returns the nodes that are still in this state after the grace
     period: they hang, or are reading a long log.
     """
     silent = nodes
-    for _ in looks(STOP_GRACE_SECONDS):
+    for _ in poll(STOP_GRACE_SECONDS):
         processes = backend.processes()
         silent = [node for node in nodes if processes[node.id].is_running and not _answers(backend, node)]
         if not silent:
@@ -58,7 +58,7 @@ def let_end(backend: Backend, nodes: Sequence[Node]) -> Sequence[Node]:
 
 
 def _answers(backend: Backend, node: Node) -> bool:
-    return call(Calls(backend).address(node), "/livez", timeout_seconds=PROBE_TIMEOUT_SECONDS)[0] != SILENT
+    return call(Calls(backend).address(node), "/livez", timeout_seconds=PROBE_TIMEOUT_SECONDS)[0] != NO_RESPONSE
 
 
 def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
@@ -87,17 +87,17 @@ def wait_ready(
     ids = {node.id for node in nodes}
     waiting: dict[str, str] = {}
     try:
-        for waited in looks(timeout_seconds):
+        for waited in poll(timeout_seconds):
             found = cluster_view_of(backend)
-            asked = [seat for seat in found.seats if seat.node.id in ids]
-            waiting = {seat.node.id: _words(why) for seat in asked if not seat.is_removed and (why := seat.reasons())}
+            asked = [member for member in found.seats if member.node.id in ids]
+            waiting = {each.node.id: _words(why) for each in asked if not each.is_removed and (why := each.reasons())}
             if not waiting:
                 return waited, found
             first, *others = (f"{node_id} ({why})" for node_id, why in waiting.items())
             progress.update(
                 f"{len(asked) - len(waiting)} of {len(asked)} nodes ready after {waited:.0f} s; "
                 f"waiting for {first}{f' and {len(others)} more' if others else ''}",
-                share=1 - len(waiting) / len(asked),
+                fraction=1 - len(waiting) / len(asked),
             )
             check_running(backend, nodes)
     finally:
@@ -116,8 +116,8 @@ def _words(reasons: dict[str, str]) -> str:
 def wait_live(backend: Backend, node: Node) -> None:
     """Waits until a node responds. Does not wait for readiness, which may depend on stopped nodes."""
     calls = Calls(backend)
-    for _ in looks(LIVE_SECONDS_MAX):
-        if not isinstance(calls.told(node), str):
+    for _ in poll(LIVE_SECONDS_MAX):
+        if not isinstance(calls.fetch_status(node), str):
             return
         check_running(backend, (node,))
     raise ClusterError(
@@ -125,28 +125,28 @@ def wait_live(backend: Backend, node: Node) -> None:
     )
 
 
-def wait_votes(backend: Backend, member: str, groups: Sequence[str]) -> float:
+def wait_votes(backend: Backend, node_id: str, groups: Sequence[str]) -> float:
     """Waits until the member is a voter in each of `groups` that it hosts. Returns the elapsed seconds."""
     progress = ProgressLine()
     waiting = list(groups)
     try:
-        for waited in looks(VOTES_SECONDS_MAX):
-            seat = cluster_view_of(backend).seat(member)
-            waiting = [group for group in groups if seat is None or seat.memberships.get(group, "voter") != "voter"]
+        for waited in poll(VOTES_SECONDS_MAX):
+            member = cluster_view_of(backend).seat(node_id)
+            waiting = [name for name in groups if member is None or member.memberships.get(name, "voter") != "voter"]
             if not waiting:
                 return waited
-            progress.update(f"{member} is a learner of {', '.join(waiting)} after {waited:.0f} s; it is catching up")
-            if seat is not None and seat.node in backend.topology.nodes:
-                check_running(backend, [seat.node])
+            progress.update(f"{node_id} is a learner of {', '.join(waiting)} after {waited:.0f} s; it is catching up")
+            if member is not None and member.node in backend.topology.nodes:
+                check_running(backend, [member.node])
     finally:
         progress.clear()
     raise ClusterError(
-        f"{member} does not vote in {', '.join(waiting)} after {VOTES_SECONDS_MAX:.0f} s. It goes on catching up: "
+        f"{node_id} does not vote in {', '.join(waiting)} after {VOTES_SECONDS_MAX:.0f} s. It goes on catching up: "
         "`mufakat status` shows how far it is."
     )
 
 
-def look_while_electing(
+def find_during_election(
     look: Callable[[ClusterView], Found],
     backend: Backend,
     group: str,
@@ -156,10 +156,10 @@ def look_while_electing(
 
     The result has fewer nodes if too few are running, or if an election takes longer than `ELECTION_SECONDS_MAX`.
     """
-    for _ in looks(ELECTION_SECONDS_MAX):
-        now = cluster_view_of(backend, group)
-        found = look(now)
-        running = sum(seat.answer is not None or seat.process.is_running for seat in now.seats)
-        if len(found) >= needed(now) or running < needed(now):
+    for _ in poll(ELECTION_SECONDS_MAX):
+        view = cluster_view_of(backend, group)
+        found = look(view)
+        running = sum(member.answer is not None or member.process.is_running for member in view.seats)
+        if len(found) >= needed(view) or running < needed(view):
             break
-    return found, now
+    return found, view

@@ -42,17 +42,17 @@ def _empty(folder: Path, depth: int, problems: list[str]) -> bool:
     except OSError as error:
         problems.append(in_words(error))
         return False
-    gone = True
+    is_empty = True
     for entry in entries:
         path = Path(entry.path)
         if entry.is_symlink() and entry.is_dir() and _is_followed(entry.name, depth):
             _empty(path, depth + 1, problems)
-            gone = False
+            is_empty = False
         elif entry.is_dir(follow_symlinks=False):
-            gone = _empty(path, depth + 1, problems) and _remove(path, os.rmdir, problems) and gone
+            is_empty = _empty(path, depth + 1, problems) and _remove(path, os.rmdir, problems) and is_empty
         else:
-            gone = _remove(path, os.unlink, problems) and gone
-    return gone
+            is_empty = _remove(path, os.unlink, problems) and is_empty
+    return is_empty
 
 
 def _is_followed(name: str, depth: int) -> bool:

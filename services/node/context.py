@@ -38,11 +38,11 @@ class NodeContext:
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
     #: The groups that this node does not serve because their data is damaged.
     damaged: dict[str, "DamagedGroup"] = field(default_factory=dict)
-    #: The groups whose requests must wait because this node has just started. Usually empty.
+    #: The groups that delay requests because this node has just started. Usually empty.
     starting: dict[str, "StartGate"] = field(default_factory=dict)
-    #: The last measured space on the file system of the data directory, or None if it is unknown.
+    #: The last successful measurement of the space on the data directory's file system.
     disk_space: DiskSpace | None = None
-    #: A warning that another node may have the same id. Usually empty.
+    #: An error text if another node has the same id, otherwise empty.
     namesake: str = ""
     #: True if the Redis listener is open.
     serves_redis: bool = False
@@ -52,7 +52,7 @@ class NodeContext:
     node_id: str = field(init=False)
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
-    #: Tracks the clients' quotas, so that one client cannot use all of the node's capacity.
+    #: The state that all client quotas of this node have in common.
     sharing: Sharing = field(init=False)
     #: Tasks that outlive the request that started them.
     background: Background = field(default_factory=Background)

@@ -29,7 +29,7 @@ class DamagedGroup:
             advice = "start the version that wrote it, or a newer one"
         else:
             advice = (
-                f"`mufakat repair {node_id}` puts the damaged files aside and lets the node join the group anew; "
+                f"`mufakat repair {node_id}` puts the damaged files aside and lets the node join the group again; "
                 "as long as a majority of the group runs, nothing is lost"
             )
         return cls(group, directory, str(error), advice)

@@ -22,7 +22,7 @@ def tell_recovered(
         is_there = aside.name in files.names(directory)
         metrics.mufakat_data_put_aside_total.labels(group).add(int(is_there))
         logger.warning(
-            "the newest snapshot is damaged or gone; an older one and the log stand in for it",
+            "the newest snapshot is damaged or missing; using an older snapshot and the log instead",
             group=group,
             snapshot=str(directory / recovered.damaged_snapshot),
             put_aside=str(aside) if is_there else None,
@@ -37,7 +37,7 @@ async def watch_data(context: NodeContext) -> None:
     Writes that were acknowledged after the deletion would be lost at the next start.
     """
 
-    def tell(space: DiskSpace | None) -> None:
+    def on_space(space: DiskSpace | None) -> None:
         context.disk_space = space
 
     def on_missing(error: OSError) -> None:
@@ -48,5 +48,5 @@ async def watch_data(context: NodeContext) -> None:
     directories = [data_dir, *(data_dir / group for group in context.nodes)]
     environment = context.environment
     await watch_disk(
-        directories, tell=tell, on_missing=on_missing, look=environment.look_at_disk, threads=environment.threads
+        directories, tell=on_space, on_missing=on_missing, look=environment.look_at_disk, threads=environment.threads
     )

@@ -37,14 +37,14 @@ class Encryption:
         found = []
         if is_optional:
             found.append(
-                "TLS is optional: somebody on the way can make both sides do without it; once all nodes and clients "
-                "speak it, take MUFAKAT_TLS_OPTIONAL away"
+                "TLS is optional: an attacker on the network can force unencrypted connections; once all nodes and "
+                "clients use TLS, unset MUFAKAT_TLS_OPTIONAL"
             )
         for name, left_s in self.seconds_left(now_s).items():
             days = left_s / DAY_SECONDS
             if days < DAYS_LEFT_MIN:
-                when = "has ended" if days < 0 else f"ends in {days:.0f} days"
-                found.append(f"the certificate for {name} {when}; put a new one in its place")
+                when = "has expired" if days < 0 else f"expires in {days:.0f} days"
+                found.append(f"the certificate for {name} {when}; replace it")
         return found
 
 
@@ -69,7 +69,7 @@ def watch_certificates(metrics: Metrics, used: Encryption, now_s: float) -> None
     )
     for name, tls in used.in_use():
         if tls.expires_s < now_s:
-            logger.warning("the certificate has ended; whoever looks at it refuses this node", listener=name)
+            logger.warning("the certificate has expired; clients and peers will reject this node", listener=name)
 
 
 def _tls(files: TlsFiles, prefix: str, mutual_name: str = "") -> Tls | None:

@@ -45,14 +45,14 @@ _ADVICE = {
         "then start the node again"
     ),
     errno.EROFS: (
-        f"{_NOTHING_LOST}. The file system is mounted read-only: mount it for writing, or {_ANOTHER_FOLDER}. After "
-        "an error of the disk a system does so by itself (dmesg tells)"
+        f"{_NOTHING_LOST}. The file system is mounted read-only: mount it for writing, or {_ANOTHER_FOLDER}. The "
+        "system may have remounted it after a disk error (check dmesg)"
     ),
-    errno.ENOTDIR: f"a file stands where a folder must be: move it away, or {_ANOTHER_FOLDER}",
-    errno.EISDIR: "a folder stands where a file must be: move it away, then start the node again",
+    errno.ENOTDIR: f"a file is where a folder must be: move it away, or {_ANOTHER_FOLDER}",
+    errno.EISDIR: "a folder is where a file must be: move it away, then start the node again",
     errno.ENOENT: (
         "it was deleted, or its disk is not mounted. Bring it back, then start the node again. If it is lost, "
-        "start the node with an empty folder: it says how the group takes it in again"
+        "start the node with an empty folder: it will report how to rejoin the group"
     ),
     errno.ENAMETOOLONG: f"the path is too long for the file system: {_ANOTHER_FOLDER} that has a shorter one",
     errno.ELOOP: f"symbolic links lead in a circle there: correct them, or {_ANOTHER_FOLDER}",
@@ -81,11 +81,11 @@ def advice_for(error: BaseException) -> str:
     if isinstance(error, WrongCluster):
         return error.advice
     if isinstance(error, CorruptStorage):
-        return "start the node again: it will say whether it can do without what is damaged"
+        return "start the node again: it will report whether it can run without the damaged data"
     if isinstance(error, DataDirectoryInUse):
         return "another process uses this data directory: end it, or name another directory"
     if isinstance(error, DataDirectoryGone):
-        return "start the node again: the group takes an empty one in, or says what to do"
+        return "start the node again: it will rejoin the group with an empty directory, or report what to do"
     if isinstance(error, RecoveryUnfinished):
         return "finish the recovery with that command, then start the node"
     if isinstance(error, DiskFull):
@@ -99,7 +99,7 @@ def advice_for(error: BaseException) -> str:
             f"{_NOTHING_LOST}. Start a release that knows it, such as that of the other nodes, or a newer one, on "
             "this node's data"
         )
-    return "a fault of this program: report it with the lines above, then start the node again"
+    return "this is a bug in mufakat: report it with the lines above, then start the node again"
 
 
 def _advice_for_system(error: OSError) -> str:
@@ -117,9 +117,9 @@ def _advice_for_system(error: OSError) -> str:
         return f"{_NOTHING_LOST}. Free some space, then start the node again"
     if number in _BROKEN_DISK_ERRNOS:
         return (
-            f"{_NOTHING_LOST}. See that the disk is sound (dmesg, SMART), then start the node again: "
-            "it reads and checks everything that it kept"
+            f"{_NOTHING_LOST}. Check the disk for errors (dmesg, SMART), then start the node again: "
+            "it reads and checks all of its data"
         )
     if number in _ADVICE:
         return _ADVICE[number]
-    return f"{_NOTHING_LOST}. Fix what the error names, then start the node again: it checks everything that it kept"
+    return f"{_NOTHING_LOST}. Fix what the error names, then start the node again: it checks all of its data"

@@ -14,15 +14,15 @@ from mufakat_server.raft.node import RaftNode
 LEADERLESS_TOPIC = "node.leaderless"
 LEADERLESS_SECONDS = 3.0
 #: Interval between checks for a leader.
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 
 
 async def let_waiters_go(node: RaftNode) -> None:
     """Background task that announces `LEADERLESS_TOPIC`."""
     without_s = 0.0
     while True:
-        await asyncio.sleep(LOOK_SECONDS)
-        without_s = 0.0 if node.core.state.leader != NOBODY else without_s + LOOK_SECONDS
+        await asyncio.sleep(POLL_SECONDS)
+        without_s = 0.0 if node.core.state.leader != NOBODY else without_s + POLL_SECONDS
         if without_s >= LEADERLESS_SECONDS:
             without_s = 0.0
             node.applier.announce(LEADERLESS_TOPIC, node.why_no_leader())

@@ -34,7 +34,7 @@ def log_slow_entry(group: str, entry: Entry, seconds: float) -> None:
 def command_in(entry: Entry) -> str:
     """Returns the name of the entry's command, or counts such as `5 acquire, 3 release` for a batch."""
     if entry.kind is not EntryKind.COMMAND:
-        return "none: the time went on"
+        return "none: the cluster time advanced"
     name, values, *_ = unpack_command(entry.data)
     if name != SHARED:
         return str(name)

@@ -23,26 +23,26 @@ from mufakat_server.services.replicated.machine import RAISED_TOPIC, machine_of
 from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVersion
 
 #: Interval at which a leader checks whether all members support a higher version.
-LOOK_S = 0.5
-#: The interval while the group's version is below this node's. It is short because new nodes wait for the raise.
-LOOK_WHILE_LOWER_S = 0.05
+POLL_S = 0.5
+#: The shorter interval while the log version is below this node's, because starting nodes wait for the upgrade.
+UPGRADE_POLL_S = 0.05
 
 logger = get_logger("services.node.versions")
 
 
-def attach_versions(node: RaftNode, said: Callable[[NodeId], int | None]) -> None:
-    """Gives a Raft node its version information before it starts. `said` returns a member's highest version."""
+def attach_versions(node: RaftNode, version_of: Callable[[NodeId], int | None]) -> None:
+    """Gives a Raft node its version information before it starts. `version_of` returns a member's highest version."""
     node.versions.known = machine_of(node).known
     node.versions.begins = machine_of(node).begins
     node.versions.in_force = lambda: machine_of(node).version
-    node.versions.said = said
+    node.versions.said = version_of
     node.proposals.join = join_commands
     _let_agree(node)
 
-    def tell(version: int) -> None:
+    def log_version(version: int) -> None:
         logger.info("the log has a new version", group=node.group, version=version)
 
-    node.subscribe(RAISED_TOPIC, tell)
+    node.subscribe(RAISED_TOPIC, log_version)
 
 
 async def begin_version0(node: RaftNode, directory: Path, files: Files) -> None:
@@ -56,7 +56,7 @@ async def keep_raised(node: RaftNode) -> None:
     """Background task that, on the leader, raises the log version to the highest one that all members support."""
     while True:
         maybe_raise(node)
-        await asyncio.sleep(LOOK_S if node.versions.in_force() == node.versions.known else LOOK_WHILE_LOWER_S)
+        await asyncio.sleep(POLL_S if node.versions.in_force() == node.versions.known else UPGRADE_POLL_S)
 
 
 def maybe_raise(node: RaftNode) -> bool:

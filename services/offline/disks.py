@@ -27,7 +27,7 @@ from mufakat_server.services.version0.detection import beginning_of
 #: Read limit for the PROCESS file, far above its real size.
 _PROCESS_BYTES_MAX = 64 << 10
 #: Errors that a state machine may raise for corrupt data.
-_NOT_OURS = (ValueError, TypeError, KeyError, IndexError, StopIteration, Unreadable)
+_DECODE_ERRORS = (ValueError, TypeError, KeyError, IndexError, StopIteration, Unreadable)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ def load_disk(contents: Recovered, group: str) -> Disk:
         history = ConfigurationHistory(base.index, base.configuration, contents.entries)
     except UnknownCommand as error:
         raise UnknownFormat(f"{path}: {error}; use the version that wrote it, or a newer one") from error
-    except _NOT_OURS as error:
+    except _DECODE_ERRORS as error:
         where = f"entry {applier.applied_index + 1} cannot be carried out: {error!r}"
         raise CorruptLog(path, 0, where) from error
     meta = SnapshotMeta(applier.applied_index, contents.last_term, applier.applied_time_ms, history.latest)
@@ -93,7 +93,7 @@ def loaded_machine(
         machine.restore(chunks)
     except UnknownCommand as error:
         raise UnknownFormat(f"{path}: {error}; use the version that wrote it, or a newer one") from error
-    except _NOT_OURS as error:
+    except _DECODE_ERRORS as error:
         raise CorruptSnapshot(path, 0, f"its content cannot be loaded: {error!r}") from error
     return machine
 

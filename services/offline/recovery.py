@@ -56,11 +56,11 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
     """
     # Use a random value instead of a backup's checksum, so that no restore can claim the same identity.
     life = restored_life(secrets.randbits(32))
-    leap = Leap.since(disk.written_us, life)
-    disk.machine.inner.skip_numbers(leap.skipped, leap.floor)
+    jump = Leap.since(disk.written_us, life)
+    disk.machine.inner.skip_numbers(jump.skipped, jump.floor)
     addresses = tuple(pair for pair in disk.meta.configuration.addresses if pair[0] == node)
     members = Configuration((node,), addresses=addresses, life=life)
-    meta = replace(disk.meta, index=leap.index(disk.meta.index), configuration=members)
+    meta = replace(disk.meta, index=jump.index(disk.meta.index), configuration=members)
     return Recovery(disk, meta, tuple(disk.machine.snapshot()))
 
 
@@ -74,16 +74,16 @@ def carry_out(recovery: Recovery) -> Path:
     for stale in directory.parent.glob(f"{escape(directory.name)}{RECOVERING_SUFFIX}*"):
         shutil.rmtree(stale)
     stamp = new_stamp(directory, RECOVERING_SUFFIX, RECOVERED_SUFFIX)
-    draft = directory.with_name(directory.name + RECOVERING_SUFFIX + stamp)
+    temporary = directory.with_name(directory.name + RECOVERING_SUFFIX + stamp)
     try:
-        write_beginning(draft, recovery.meta, recovery.chunks, term=recovery.disk.hard_state.term)
-        give_to_owner_of(directory, draft)
+        write_beginning(temporary, recovery.meta, recovery.chunks, term=recovery.disk.hard_state.term)
+        give_to_owner_of(directory, temporary)
         aside = put_aside(directory, RECOVERED_SUFFIX, stamp=stamp)
     except BaseException:
         if directory.exists():
-            shutil.rmtree(draft, ignore_errors=True)
+            shutil.rmtree(temporary, ignore_errors=True)
         raise
-    publish(draft, directory)
+    publish(temporary, directory)
     return aside
 
 
@@ -93,10 +93,10 @@ def finish_recovery(directory: Path) -> bool:
     Raises:
         OSError: the rename failed. The call can be repeated.
     """
-    draft = unfinished_recovery(directory)
-    if draft is None:
+    temporary = unfinished_recovery(directory)
+    if temporary is None:
         return False
-    publish(draft, real(directory))
+    publish(temporary, real(directory))
     return True
 
 

@@ -82,13 +82,13 @@ class Leap:
         began_us = made_us(life)
         if began_us < taken_us - CLOCK_BEHIND_US_MAX:
             raise RestoreRefused(
-                f"it is of {_utc(taken_us)} and the clock of this machine says {_utc(began_us)}; tokens, versions "
-                "and message ids follow it, so set it right first, or wait until it has passed that time"
+                f"it is dated {_utc(taken_us)}, but the clock of this machine says {_utc(began_us)}; tokens, "
+                "versions and message ids depend on the clock, so set it right first, or wait until that time"
             )
-        leap = cls(NUMBERS_SKIPPED + began_us - taken_us, began_us - NUMBERS_SINCE_US)
-        if leap.floor > NUMBERS_MAX:
+        jump = cls(NUMBERS_SKIPPED + began_us - taken_us, began_us - NUMBERS_SINCE_US)
+        if jump.floor > NUMBERS_MAX:
             raise RestoreRefused(f"the clock of this machine says {_utc(began_us)}: set it right first")
-        return leap
+        return jump
 
     def index(self, index: Index) -> Index:
         """Returns the index at which the new log starts, for a state that was taken at `index`.
@@ -98,7 +98,7 @@ class Leap:
         """
         begins = self(index)
         if begins > NUMBERS_MAX:
-            raise RestoreRefused(f"its index {index} is beyond what a clock of today can have led to")
+            raise RestoreRefused(f"its index {index} is too large for the current date")
         return begins
 
     def __call__(self, number: int) -> int:
@@ -121,21 +121,21 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
     backup = verify_backup(path)
     life = life or restored_life(backup.checksum)
     if not is_restored_from(life, backup.checksum):
-        raise RestoreRefused(f"{life!r} is not what a restore of this very backup has named")
+        raise RestoreRefused(f"{life!r} is not the `--life` value of a restore of this backup")
     if not has_begun and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
         raise RestoreRefused(
-            f"{life} began at {_utc(made_us(life))}, and this node may have promised things since which it would not "
-            "know; start it empty, and the group takes it in"
+            f"{life} began at {_utc(made_us(life))}, and this node may have voted or acknowledged writes since; "
+            "start it with an empty data directory, and it will join the group"
         )
-    leap = Leap.since(backup.head.taken_ms * 1_000, life)
-    index = leap.index(backup.meta.index)
+    jump = Leap.since(backup.head.taken_ms * 1_000, life)
+    index = jump.index(backup.meta.index)
     name = backup.head.group
     if name not in SERVICES:
-        raise CorruptSnapshot(str(path), 0, f"it is of the group {name!r}, which there is not")
+        raise CorruptSnapshot(str(path), 0, f"it belongs to the unknown group {name!r}")
     begins = VERSION_0 if backup.head.is_version0 else FIRST_VERSION
     machine = loaded_machine(name, backup_chunks(path), str(path), begins=begins)
     machine.leave_version0()
-    machine.inner.skip_numbers(leap.skipped, leap.floor)
+    machine.inner.skip_numbers(jump.skipped, jump.floor)
     return RestorableGroup(backup, tuple(machine.snapshot()), life, index)
 
 
@@ -172,21 +172,21 @@ def write_group(
             raise FileExistsError(f"{directory} is not empty")
     members = Configuration(tuple(sorted(voters)), life=group.life)
     meta = replace(group.backup.meta, index=group.index, configuration=members)
-    drafts = [directory.with_name(directory.name + RESTORING_SUFFIX) for directory in directories]
+    temporaries = [directory.with_name(directory.name + RESTORING_SUFFIX) for directory in directories]
     try:
-        for draft in drafts:
-            shutil.rmtree(draft, ignore_errors=True)
-            write_beginning(draft, meta, group.chunks)
-            give_to_owner_of(draft.parent, draft)
+        for temporary in temporaries:
+            shutil.rmtree(temporary, ignore_errors=True)
+            write_beginning(temporary, meta, group.chunks)
+            give_to_owner_of(temporary.parent, temporary)
         before_publishing()
     except BaseException:
-        for draft in drafts:
-            shutil.rmtree(draft, ignore_errors=True)
+        for temporary in temporaries:
+            shutil.rmtree(temporary, ignore_errors=True)
         raise
-    for draft, directory in zip(drafts, directories, strict=True):
+    for temporary, directory in zip(temporaries, directories, strict=True):
         if directory.exists():
             shutil.rmtree(directory)
-        publish(draft, directory)
+        publish(temporary, directory)
     return meta
 
 

@@ -9,7 +9,7 @@ from mufakat_server.raft.election_history import ElectionRecord, StepName
 from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.operation import Operations, get
-from mufakat_server.services.operations.groups import GroupQuery, asked_groups
+from mufakat_server.services.operations.groups import GroupQuery, requested_groups
 
 operations = Operations()
 
@@ -69,14 +69,14 @@ async def elections(call: Call, body: GroupQuery) -> Elections:
         node=context.node_id,
         now=now,
         groups={
-            group: GroupElections([_told(each, now, now_ms) for each in context.nodes[group].elections.records()])
-            for group in asked_groups(call, body.group)
+            group: GroupElections([_convert(each, now, now_ms) for each in context.nodes[group].elections.records()])
+            for group in requested_groups(call, body.group)
             if group in context.nodes
         },
     )
 
 
-def _told(record: ElectionRecord, now: float, now_ms: int) -> ToldElection:
+def _convert(record: ElectionRecord, now: float, now_ms: int) -> ToldElection:
     return ToldElection(
         term=record.term,
         leader=record.leader or None,

@@ -8,28 +8,28 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.parsers import GROUPS
 from mufakat_server.services.api.call import Call
 
-#: The enum appears only in the JSON schema. `the_group` validates the value.
+#: The enum appears only in the JSON schema. `single_group` validates the value.
 GroupName = Annotated[str, Meta(extra_json_schema={"enum": [*GROUPS]})]
 
 
 class GroupQuery(Struct, forbid_unknown_fields=True):
     """Selects one group, or by default all groups of the node."""
 
-    group: Annotated[GroupName | None, Meta(description="none: all of this node")] = None
+    group: Annotated[GroupName | None, Meta(description="default: all groups of this node")] = None
 
 
 class OneGroup(Struct, forbid_unknown_fields=True):
     """Selects one group. The field is optional if the node hosts only one group."""
 
-    group: Annotated[GroupName | None, Meta(description="may be left out where the node hosts one only")] = None
+    group: Annotated[GroupName | None, Meta(description="optional if the node hosts only one group")] = None
 
 
-def asked_groups(call: Call, group: str | None) -> tuple[str, ...]:
+def requested_groups(call: Call, group: str | None) -> tuple[str, ...]:
     """Returns `group`, or all hosted groups if it is None. Raises ApiError 400 if the group is not hosted."""
-    return call.context.settings.groups if group is None else (the_group(call, group),)
+    return call.context.settings.groups if group is None else (single_group(call, group),)
 
 
-def the_group(call: Call, group: str | None) -> str:
+def single_group(call: Call, group: str | None) -> str:
     """Returns `group`, or the only hosted group if it is None. Raises ApiError 400 if that is not possible."""
     hosted = call.context.settings.groups
     if group is None and len(hosted) == 1:

@@ -1,7 +1,7 @@
 """Implements `GET /history`, which returns this node's metrics of the last 15 minutes for charts.
 
-The samples come from existing metrics, so they add no cost to requests. Each service registers its own columns in
-its `attach` function.
+The samples are read from existing metrics, so they add no cost to requests. Each service registers its own columns
+in its `attach` function.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.operation import Kind, Operations, get
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.operations.scrape import Answered, answered
+from mufakat_server.services.operations.scrape import RequestSeries, request_series
 
 #: This status and all 5xx statuses count as temporary rejections.
 TOO_MANY_REQUESTS = 429
@@ -32,7 +32,7 @@ operations = Operations()
 
 
 class HistoryQuery(Struct, forbid_unknown_fields=True):
-    samples: Annotated[int, Meta(ge=1, le=SAMPLES_MAX, description=f"the newest; {SAMPLES_MAX}, which are all")] = (
+    samples: Annotated[int, Meta(ge=1, le=SAMPLES_MAX, description=f"the newest N; default {SAMPLES_MAX} (all)")] = (
         SAMPLES_MAX
     )
 
@@ -102,25 +102,25 @@ class Requests:
         self._by_stream = metrics.mufakat_stream_request_seconds.children()
         self._table = table
         #: A cache of the histograms by group, and the number of histograms when the cache was built.
-        self._counted: dict[str, list[Answered]] = {}
+        self._counted: dict[str, list[RequestSeries]] = {}
         self._known = 0
 
     def totals(self, group: str) -> tuple[int, int]:
         """Returns the number of requests and the number of temporary rejections."""
-        answered = refused = 0
+        total = refused = 0
         for _, status, histogram in self._of(group):
             count = sum(histogram.counts)
-            answered += count
+            total += count
             if status >= 500 or status == TOO_MANY_REQUESTS:
                 refused += count
-        return answered, refused
+        return total, refused
 
     def reads(self, group: str) -> list[int]:
         """Returns the combined histogram `counts` of the group's read-only requests."""
         found = [histogram.counts for operation, _, histogram in self._of(group) if operation.right == "reader"]
         return [sum(counts) for counts in zip(NOTHING, *found, strict=True)]
 
-    def _of(self, group: str) -> Sequence[Answered]:
+    def _of(self, group: str) -> Sequence[RequestSeries]:
         known = len(self._by_http) + len(self._by_stream)
         if known != self._known:
             # A new combination of operation and status has appeared. Rebuild the cache.
@@ -129,8 +129,8 @@ class Requests:
                 self._counted.setdefault(each[0].group, []).append(each)
         return self._counted.get(group, ())
 
-    def _all(self) -> Iterator[Answered]:
+    def _all(self) -> Iterator[RequestSeries]:
         """Yields the histograms of single-response operations, except for requests that the client aborted."""
-        for operation, status, histogram in answered(self._metrics, self._table):
+        for operation, status, histogram in request_series(self._metrics, self._table):
             if operation.kind is Kind.ANSWER and status != CLIENT_CLOSED_REQUEST:
                 yield operation, status, histogram

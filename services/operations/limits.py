@@ -19,7 +19,7 @@ from mufakat_server.services.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import READ, WRITE
 from mufakat_server.services.api.operation import Operations, get, post
-from mufakat_server.services.operations.groups import GroupName, GroupQuery, asked_groups, the_group
+from mufakat_server.services.operations.groups import GroupName, GroupQuery, requested_groups, single_group
 from mufakat_server.services.replicated.limits import Limit, SetLimits
 from mufakat_server.services.replicated.machine import ReplicatedMachine, machine_of
 
@@ -29,7 +29,7 @@ operations = Operations()
 
 class LimitsBody(Struct, forbid_unknown_fields=True):
     limits: Annotated[dict[str, int | None], Meta(description="numbers by name, null for the default")]
-    group: Annotated[GroupName | None, Meta(description="may be left out where the node hosts one only")] = None
+    group: Annotated[GroupName | None, Meta(description="optional if the node hosts only one group")] = None
 
 
 class ShownLimit(Struct):
@@ -77,7 +77,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
 
     The read is linearizable: it includes every acknowledged change.
     """
-    groups = {name: await _described(call, name) for name in asked_groups(call, body.group)}
+    groups = {name: await _described(call, name) for name in requested_groups(call, body.group)}
     return ShownLimits(groups=groups)
 
 
@@ -90,7 +90,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
 )
 async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
     """Change limits of one group atomically."""
-    group = the_group(call, body.group)
+    group = single_group(call, body.group)
     await call.context.wait_started(group)
     declared = machine_of(call.node(group)).limits.declared
     if not body.limits:

@@ -24,7 +24,7 @@ from mufakat_server.services.api.operation import File, Operations, get, post
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.environment import Environment
 from mufakat_server.services.node.exit_reasons import describe
-from mufakat_server.services.operations.groups import GroupQuery, OneGroup, the_group
+from mufakat_server.services.operations.groups import GroupQuery, OneGroup, single_group
 from mufakat_server.services.replicated.machine import VERSION_0_CHUNK, machine_of
 from mufakat_server.services.version import VERSION
 
@@ -74,7 +74,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
     The backup includes every write that was acknowledged before the request.
     """
     call.check_own_hand()
-    group = the_group(call, body.group)
+    group = single_group(call, body.group)
     copies = _copies(call.context)
     if copies.locked():
         raise refused("overloaded", "Other backups are being taken at this node; wait for them to end.")
@@ -105,7 +105,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
 async def state_hash(call: Call, body: OneGroup) -> StateHash:
     """Hash this node's state of a group, to compare nodes that run the same release."""
     call.check_own_hand()
-    group = the_group(call, body.group)
+    group = single_group(call, body.group)
     copies = _copies(call.context)
     if copies.locked():
         raise refused("overloaded", "Other states are being read at this node; wait for them to end.")
@@ -131,7 +131,7 @@ async def repair(call: Call, body: GroupQuery) -> PutAside:
     for name in damaged:
         directory = context.damaged[name].directory
         try:
-            moved[name] = str(await asyncio.to_thread(_aside, context.environment, directory))
+            moved[name] = str(await asyncio.to_thread(_move_aside, context.environment, directory))
         except OSError as error:
             raise refused("storage_failed", f"The damaged data cannot be put aside: {describe(error)}.") from error
         context.metrics.mufakat_data_put_aside_total.labels(name).add()
@@ -147,7 +147,7 @@ async def hash_of(chunks: Iterator[bytes]) -> str:
     return digest.hexdigest()
 
 
-def _aside(environment: Environment, directory: Path) -> Path:
+def _move_aside(environment: Environment, directory: Path) -> Path:
     """Moves a group's directory aside and returns the new path. A retry returns the path of the earlier move."""
     names = environment.files.names(directory.parent)
     if directory.name not in names:
@@ -164,7 +164,7 @@ def _copies(context: NodeContext) -> asyncio.Semaphore:
 def _copy(node: RaftNode) -> tuple[SnapshotMeta, Iterator[bytes]]:
     copied = node.snapshotter.copy()
     if copied is None:
-        raise refused("not_ready", "This node is being brought up to date; ask again shortly or ask another one.")
+        raise refused("not_ready", "This node is being brought up to date; retry shortly or use another node.")
     return copied
 
 

@@ -21,7 +21,7 @@ from mufakat_server.services.api.answers import Answer, NotDone
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import READ, refused, sentence_of
 from mufakat_server.services.api.operation import Operations, get, post
-from mufakat_server.services.operations.groups import GroupName, GroupQuery, asked_groups
+from mufakat_server.services.operations.groups import GroupName, GroupQuery, requested_groups
 
 logger = get_logger("services.node.members")
 operations = Operations()
@@ -51,7 +51,7 @@ class MembersBody(Struct, forbid_unknown_fields=True):
 
 class Member(Struct):
     id: str
-    #: None if the address is unknown.
+    #: The client address, if it is known.
     address: str | None
     role: Literal["voter", "learner"]
     #: True if the group has recorded the incarnation of the member's data directory.
@@ -91,7 +91,7 @@ async def list_members(call: Call, body: GroupQuery) -> Members:
 
     The list is this node's local view, which may be out of date if the node lags behind.
     """
-    return Members(groups=_all_described(call, asked_groups(call, body.group)))
+    return Members(groups=_all_described(call, requested_groups(call, body.group)))
 
 
 @operations.answers(
@@ -108,16 +108,16 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     change = _change(body)
     if change.action == ADD and not call.context.settings.cluster_secret:
         raise refused(
-            "membership_refused", "Set MUFAKAT_CLUSTER_SECRET on this node first: its nodes know each other by it."
+            "membership_refused", "Set MUFAKAT_CLUSTER_SECRET on this node first: nodes authenticate with it."
         )
     asked = body.add or body.remove
-    groups = asked_groups(call, asked.group if asked is not None else None)
+    groups = requested_groups(call, asked.group if asked is not None else None)
     changed: dict[str, bool] = {}
     for group in groups:
         try:
             changed[group] = await call.node(group).membership.change(change)
         except MembershipRefused as refusal:
-            done = [name for name, anew in changed.items() if anew]
+            done = [name for name, did_change in changed.items() if did_change]
             raise refused("membership_refused", sentence_of(refusal), group=group, done=done) from refusal
         except RaftError as error:
             if not any(changed.values()):
@@ -126,7 +126,7 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
             raise OutcomeUnknown(f"{group}: {error}") from error
     logger.info("members changed", action=change.action, member=change.member, groups=changed)
     if change.action == REMOVE and not any(changed.values()):
-        return NotAMember(detail=f"{change.member} is no member of {', '.join(groups)}.")
+        return NotAMember(detail=f"{change.member} is not a member of {', '.join(groups)}.")
     return MembersChanged(changed=any(changed.values()), groups=_all_described(call, groups))
 
 

@@ -45,7 +45,7 @@ _OPENMETRICS = "application/openmetrics-text"
 _END = b"# EOF\n"
 
 #: The latency histogram of one operation and response status, over HTTP or the stream.
-Answered = tuple[Operation, int, Histogram]
+RequestSeries = tuple[Operation, int, Histogram]
 
 operations = Operations()
 
@@ -55,7 +55,7 @@ class MetricsQuery(Struct, forbid_unknown_fields=True):
 
     format: Literal["json", "text", "openmetrics"] | None = None
     queue: Annotated[
-        list[Name], Meta(max_length=QUEUES_NAMED_MAX, description="one that is to have a label; several times")
+        list[Name], Meta(max_length=QUEUES_NAMED_MAX, description="a queue that gets its own label; repeatable")
     ] = []
 
 
@@ -185,7 +185,7 @@ def watch_links(metrics: Metrics, links: Mapping[NodeId, "PeerLink"]) -> None:
     metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in links])
 
 
-def answered(metrics: Metrics, table: Table) -> Iterator[Answered]:
+def request_series(metrics: Metrics, table: Table) -> Iterator[RequestSeries]:
     """Yields the latency histogram of each operation and response status."""
     for (route, method, status), histogram in metrics.http_request_seconds.children():
         # HEAD runs the same operation as GET.
@@ -204,7 +204,7 @@ def watch_requests(metrics: Metrics, table: Table) -> None:
 
     def read(_: Collection[str]) -> Iterable[Found]:
         family = metrics.mufakat_requests_total
-        for operation, status, histogram in answered(metrics, table):
+        for operation, status, histogram in request_series(metrics, table):
             yield family, (operation.name, outcome_of(status)), sum(histogram.counts)
         for name, count in metrics.declined.items():
             yield family, (name, "declined"), count
@@ -222,7 +222,7 @@ def outcome_of(status: int) -> str:
     return "refused" if status < 500 else "failed"
 
 
-class _Alone:
+class _SingleMetric:
     """A registry with a single metric, for the encoders of `prometheus_client`."""
 
     def __init__(self, metric: Metric) -> None:
@@ -234,7 +234,7 @@ class _Alone:
 
 async def _encoded(scrape: Scrape, encode: Callable[[Any], bytes]) -> bytes:
     """Encodes a scrape. Thousands of series take tens of milliseconds, so it yields between metrics."""
-    parts = [encode(_Alone(metric)) async for metric in in_slices(scrape.collect())]
+    parts = [encode(_SingleMetric(metric)) async for metric in in_slices(scrape.collect())]
     ends = parts[-1].endswith(_END)
     return b"".join(part.removesuffix(_END) for part in parts) + (_END if ends else b"")
 

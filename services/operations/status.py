@@ -97,7 +97,7 @@ class GroupStatus(GroupHealth, kw_only=True):
     uptime_s: float
     log_bytes: int
     snapshot_index: int
-    #: The group identity, or None if the group has none yet.
+    #: The group identity, once the group has one.
     life: str | None
     log_memory_bytes: int
     proposals_bytes: int
@@ -206,7 +206,7 @@ def warnings(context: NodeContext) -> list[str]:
     settings = context.settings
     found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
     if not settings.auth_tokens:
-        found.append("authentication is off: whoever reaches this port may do anything; set MUFAKAT_AUTH_TOKENS")
+        found.append("authentication is off: any client of this port has full access; set MUFAKAT_AUTH_TOKENS")
     if is_alone(context):
         found.append("this node is alone: nothing survives the loss of its disk; name more nodes in MUFAKAT_CLUSTER")
     return found
@@ -229,7 +229,8 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
     reasons = {group: "has not started yet" for group in context.settings.groups}
     for group, node in _nodes(context):
         reason = node.status().not_ready_reason
-        # If this node has another node's id, the group's advice (such as removal) would hit that other node.
+        # If this node's id is a duplicate, hide the group's advice (such as removal), which concerns the other
+        # node.
         reasons[group] = reason and (context.namesake or reason)
     reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}
