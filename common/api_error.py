@@ -45,5 +45,5 @@ def bad_request(detail: str) -> ApiError:
 def internal_error() -> ApiError:
     """Returns the 500 error for an unexpected exception."""
     return ApiError(
-        500, "internal", "This node met an error of its own; its log has the details. The outcome is unknown."
+        500, "internal", "This node had an internal error; see its log for details. The outcome is unknown."
     )

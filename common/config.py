@@ -71,14 +71,14 @@ PEER_PORT_OFFSET = 10_000
 NODE_PLACEHOLDER = "{node}"
 
 #: The settings in each tuple must be set together or not at all.
-_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
+_REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
 #: Similarity above which a variable counts as a misspelled setting. This allows one wrong letter in eight.
-LIKENESS_MIN = 0.87
+SIMILARITY_MIN = 0.87
 #: Similarity above which an error suggests a setting, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
-LIKENESS_OF_HINT_MIN = 0.84
+HINT_SIMILARITY_MIN = 0.84
 
 
 def _is_for_commands(variable: str) -> bool:
@@ -92,212 +92,204 @@ def _is_for_commands(variable: str) -> bool:
 class Settings:
     """The settings of a node. Durations are in milliseconds of the node's own clock, and sizes are in bytes."""
 
-    node_id: str = _setting("node1", "Who this node is; a name in the cluster.", parse_node_id)
-    groups: tuple[str, ...] = _setting(GROUPS, "The groups that this node hosts, by comma.", parse_groups)
+    node_id: str = _setting("node1", "The name of this node in the cluster.", parse_node_id)
+    groups: tuple[str, ...] = _setting(
+        GROUPS, "The Raft groups that this node hosts, separated by commas.", parse_groups
+    )
     cluster: Mapping[str, Address] = _setting(
         {},
-        "All nodes of these groups, this one included: node1=host:port,node2=... with their client ports. "
-        "Empty: this node alone, on port 8000.",
+        "All nodes of these groups, including this node, with their client ports: node1=host:port,node2=... Empty: "
+        "a single node on port 8000.",
         parse_cluster,
     )
     join: bool = _setting(
-        False,
-        "true: this node is added to a cluster that there is, and never begins a new one (`mufakat member add`).",
+        False, "If true, this node joins an existing cluster and never starts a new one (`mufakat member add`)."
     )
     join_as: tuple[str, int] | None = _setting(
         None,
-        "host:port of this node for clients, with which it makes itself a member while its data directory is empty. "
-        "MUFAKAT_CLUSTER need not name such a node.",
+        "This node's client address as host:port. If its data directory is empty, the node adds itself to the "
+        "cluster with this address. MUFAKAT_CLUSTER need not list the node.",
         parse_address,
     )
-    listen_host: str = _setting("127.0.0.1", "Address on which clients are served.", parse_host)
-    client_port: int = _setting(0, "Port for clients; 0: this node's in the cluster.", bounds=(0, 65_535))
-    peer_listen_host: str = _setting(
-        "", "Address on which the other nodes are served; empty: listen_host.", parse_host
-    )
+    listen_host: str = _setting("127.0.0.1", "Address to listen on for clients.", parse_host)
+    client_port: int = _setting(0, "Port for clients. 0: this node's port in MUFAKAT_CLUSTER.", bounds=(0, 65_535))
+    peer_listen_host: str = _setting("", "Address to listen on for other nodes. Empty: listen_host.", parse_host)
     peer_port: int = _setting(
         0,
-        f"Port on which this node listens to the others; 0: its client port in the cluster + {PEER_PORT_OFFSET}, "
-        "where they look for it.",
+        f"Port to listen on for other nodes. 0: this node's port in MUFAKAT_CLUSTER + {PEER_PORT_OFFSET}, which is "
+        "the port that other nodes connect to.",
         bounds=(0, 65_535),
     )
     redis_port: int = _setting(
-        0,
-        "Port for Redis's clients, on listen_host, where the node has the cache; 0: none.",
-        bounds=(0, 65_535),
+        0, "Port for Redis clients on listen_host, if the node hosts the cache. 0: disabled.", bounds=(0, 65_535)
     )
     redis_site: Mapping[str, Address] = _setting(
         {},
-        "Where Redis's clients reach the nodes of the cache: cache1=host:port,... Empty: this node alone, "
-        "as its client reached it.",
+        "Addresses at which Redis clients reach the cache nodes: cache1=host:port,... Empty: only this node, at the "
+        "address that the client used.",
         parse_cluster,
     )
     site: Mapping[str, tuple[str, ...]] = _setting(
         {},
-        "Where clients reach each group of the installation, for them to know where else to ask: "
-        "lock=host:port,host:port;queue=... Empty: nobody told this node.",
+        "Client addresses of each group, which the node advertises to clients: lock=host:port,host:port;queue=... "
+        "Empty: the other groups are unknown.",
         parse_site,
     )
     site_nodes: Mapping[str, Address] = _setting(
         {},
-        "The nodes of the other groups, where this node reaches them: queue1=host:port,... Clients reach each of "
-        "them through this one, so that one open port is enough for the page.",
+        "Addresses at which this node reaches the nodes of other groups: queue1=host:port,... This node relays "
+        "client streams to them, so the web page needs only one open port.",
         parse_cluster,
     )
     cluster_secret: str = _setting(
         "",
-        f"What the nodes prove to each other, at least {CLUSTER_SECRET_LENGTH_MIN} characters; "
-        "needed with more than one node.",
+        f"Shared secret that authenticates the nodes, at least {CLUSTER_SECRET_LENGTH_MIN} characters. Required with "
+        "more than one node.",
         secret=True,
     )
     cluster_id: str = _setting(
         "",
-        "Which cluster this node is of; nodes of another one are not heard. Empty: what the data directory says, or "
-        "the leader that takes this node in.",
+        "The id of the cluster. Nodes with another id are rejected. Empty: taken from the data directory, or from "
+        "the leader that admits this node.",
         parse_cluster_id,
     )
-    data_dir: str = _setting("", "Where logs and snapshots lie; empty: .mufakat/<node_id>.")
-    heartbeat_ms: int = _setting(50, "A leader speaks to each follower this often.", bounds=(5, 10_000))
+    data_dir: str = _setting("", "Directory for Raft logs and snapshots. Empty: .mufakat/<node_id>.")
+    heartbeat_ms: int = _setting(50, "Interval between the leader's heartbeats.", bounds=(5, 10_000))
     election_timeout_min_ms: int = _setting(
-        400, "Shortest silence after which a follower campaigns.", bounds=(20, 60_000)
+        400, "Minimum time without a heartbeat before an election starts.", bounds=(20, 60_000)
     )
     election_timeout_max_ms: int = _setting(
-        800, "Longest silence after which a follower campaigns.", bounds=(21, 120_000)
+        800, "Maximum time without a heartbeat before an election starts.", bounds=(21, 120_000)
     )
-    request_timeout_ms: int = _setting(1_800, "A request is answered within this time.", bounds=(50, 600_000))
-    leader_wait_ms: int = _setting(1_500, "So long a request waits for a leader to be elected.", bounds=(0, 600_000))
-    body_bytes_max: int = _setting(1_310_720, "Largest request body.", bounds=(1_024, 4 << 20))
-    value_bytes_max: int = _setting(1_048_576, "Largest value or payload, as JSON.", bounds=(1, 4 << 20))
+    request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
+    leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
+    body_bytes_max: int = _setting(1_310_720, "Maximum size of a request body.", bounds=(1_024, 4 << 20))
+    value_bytes_max: int = _setting(1_048_576, "Maximum size of a value or payload, as JSON.", bounds=(1, 4 << 20))
     connections_max: int = _setting(
         10_000,
-        "Connections of clients at one time; fewer where the limit of open files is lower. More are turned away, "
-        "except health checks and scrapes.",
+        "Maximum number of client connections, reduced if the limit of open files is lower. Further connections are "
+        "rejected, except for health checks and scrapes.",
         bounds=(1, 1_000_000),
     )
     connections_per_address_max: int = _setting(
         8_000,
-        "Of these, from one address (IPv6: one /64 network). Behind a proxy all clients share its address.",
+        "Maximum client connections per address (IPv6: per /64). Clients behind a proxy share its address.",
         bounds=(1, 1_000_000),
     )
     header_timeout_ms: int = _setting(
-        10_000, "So long after connecting, the headers of the first request must be complete.", bounds=(100, 600_000)
+        10_000, "Maximum time from connecting to the end of the first request's headers.", bounds=(100, 600_000)
     )
     idle_timeout_ms: int = _setting(
         75_000,
-        "A connection is closed so long after its last answer, unless the next request is complete by then. "
-        "Longer than what proxies keep theirs.",
+        "Maximum time from a response to the end of the next request's headers. Keep it longer than the idle "
+        "timeout of any proxy.",
         bounds=(100, 86_400_000),
     )
     body_timeout_ms: int = _setting(
         20_000,
-        "A body must go on arriving, and an answer must go on being taken: in each such time as many bytes as "
-        "body_bytes_per_second_min asks for.",
+        "Time window in which a client must send a body, or read a response, at body_bytes_per_second_min.",
         bounds=(100, 600_000),
     )
     body_bytes_per_second_min: int = _setting(
-        4_096, "Slowest client that is served, on average over body_timeout_ms.", bounds=(1, 1 << 30)
+        4_096, "Minimum transfer rate of a client, averaged over body_timeout_ms.", bounds=(1, 1 << 30)
     )
-    name_bytes_max: int = _setting(256, "Longest name, as UTF-8.", bounds=(16, 4_096))
-    proposals_max: int = _setting(10_000, "Commands of one group that may wait in this node.", bounds=(1, 1_000_000))
+    name_bytes_max: int = _setting(256, "Maximum length of a name, in UTF-8 bytes.", bounds=(16, 4_096))
+    proposals_max: int = _setting(10_000, "Maximum pending commands per group on this node.", bounds=(1, 1_000_000))
     proposals_bytes_max: int = _setting(
-        64 << 20, "What these commands may take in memory, bytes.", bounds=(1 << 20, 1 << 40)
+        64 << 20, "Maximum memory for the pending commands of a group.", bounds=(1 << 20, 1 << 40)
     )
     waiter_gone_ms: int = _setting(
         2_000,
-        "After so long without a sign of a node, the leader ends the waits of its clients.",
+        "If a node is silent for this long, the leader cancels the lock waits of that node's clients.",
         bounds=(100, 600_000),
     )
-    log_level: str = _setting(
-        "info", f"Least serious line that is logged: {', '.join(LOG_LEVELS)}.", parse_choice(*LOG_LEVELS)
-    )
+    log_level: str = _setting("info", f"Minimum log level: {', '.join(LOG_LEVELS)}.", parse_choice(*LOG_LEVELS))
     log_format: str = _setting(
-        "auto", "json, text, or auto: text on a terminal, else JSON lines.", parse_choice(*LOG_FORMATS)
+        "auto", "json, text, or auto (text on a terminal, otherwise JSON lines).", parse_choice(*LOG_FORMATS)
     )
-    log_file: str = _setting("", "File to log to, instead of stderr; its folder must be there.")
+    log_file: str = _setting("", "File to log to instead of stderr. Its directory must exist.")
     log_file_bytes_max: int = _setting(
         16 << 20,
-        "Size at which the log file becomes FILE.1, in the place of an older one.",
+        "Size at which the log file is renamed to FILE.1, replacing the previous FILE.1.",
         bounds=(4_096, 1 << 40),
     )
     auth_tokens: tuple[tuple[str, str], ...] = _setting(
         (),
-        "role:token,... with the roles reader, client and admin; empty: authentication is off.",
+        "Access tokens as role:token,... with the roles reader, client and admin. Empty: authentication is off.",
         parse_tokens,
         secret=True,
     )
     tls_cert: str = _setting(
         "",
-        "File with this node's certificate for clients and those that lead to its authority, in PEM form; set, "
-        "clients are served by HTTPS. In the names of certificates and keys "
-        f"{NODE_PLACEHOLDER} stands for the node's id.",
+        "PEM file with this node's certificate chain for clients. Setting it enables HTTPS. In certificate and key "
+        f"paths, {NODE_PLACEHOLDER} is replaced by the node id.",
         parse_file,
     )
-    tls_key: str = _setting("", "File with the key of tls_cert.", parse_file)
+    tls_key: str = _setting("", "File with the private key of tls_cert.", parse_file)
     tls_ca: str = _setting(
         "",
-        "File with the authorities that the nodes' tls_cert come from, by which nodes and commands trust them; "
-        "empty: those that the system trusts.",
+        "File with the CA certificates that nodes and the CLI use to verify tls_cert. Empty: the system's trust "
+        "store.",
         parse_file,
     )
     peer_tls_cert: str = _setting(
         "",
-        "File with the certificate by which this node and the others know each other; it has to name the node's id. "
-        "Set, they speak TLS.",
+        "File with this node's certificate for connections between nodes. It must contain the node id as a name. "
+        "Setting it enables mutual TLS.",
         parse_file,
     )
-    peer_tls_key: str = _setting("", "File with the key of peer_tls_cert.", parse_file)
+    peer_tls_key: str = _setting("", "File with the private key of peer_tls_cert.", parse_file)
     peer_tls_ca: str = _setting(
-        "", "File with the authorities that the nodes' peer_tls_cert come from; they serve nobody else.", parse_file
+        "", "File with the CA certificates for peer_tls_cert. No other CA is accepted.", parse_file
     )
     tls_optional: bool = _setting(
-        False,
-        "true: who speaks no TLS is served, too, and asked without it. While a cluster goes over to TLS.",
+        False, "If true, the node also accepts and makes connections without TLS. Use it while migrating to TLS."
     )
     allowed_hosts: tuple[str, ...] = _setting(
         (),
-        "Further names by which browsers and clients may address this node, by comma.",
+        "Additional host names that browsers and clients may use for this node, separated by commas.",
         lambda text: tuple(map(parse_host, parse_list(text))),
     )
     cache_lease_ms: int = _setting(
         600,
-        "Length of the read leases that this node gives as the cache's leader; nodes may differ.",
+        "Duration of the read leases that this node grants as the cache leader. Nodes may use different values.",
         bounds=(100, 60_000),
     )
     cache_lease_drift_percent: int = _setting(
-        5, "How much faster one node's clock may run than another's.", bounds=(0, 50)
+        5, "Maximum difference in clock rate between two nodes.", bounds=(0, 50)
     )
     cache_policy: str = _setting(
         "lru",
-        "Which of the lines that this node holds goes first: lru, the one used longest ago, or w-tinylfu, the one "
-        "asked for least.",
+        "Eviction policy for the cache lines in this node's memory: lru (least recently used) or w-tinylfu (least "
+        "frequently used).",
         parse_choice(*CACHE_POLICIES),
     )
     cache_lines_max: int = _setting(
-        100_000, "Lines of the cache that this node answers from memory.", bounds=(1, 100_000_000)
+        100_000, "Maximum number of cache lines that this node serves from memory.", bounds=(1, 100_000_000)
     )
     cache_lines_bytes_max: int = _setting(
         128 << 20,
-        "Bytes of these lines: keys, values and kept answers; a larger one is not held.",
+        "Maximum total size of locally cached lines (keys, values and responses). A larger line is not cached.",
         bounds=(1_024, 1 << 40),
     )
     snapshot_entries: int = _setting(
-        100_000, "A snapshot is taken after this many entries.", bounds=(10, 100_000_000)
+        100_000, "A snapshot is taken after this many log entries.", bounds=(10, 100_000_000)
     )
     snapshot_bytes: int = _setting(
         64 << 20, "A snapshot is taken after this many bytes of log.", bounds=(4_096, 1 << 40)
     )
     log_retained_bytes_max: int = _setting(
         32 << 20,
-        "Bytes of the log that stay behind a snapshot at most, for followers that lag a little.",
+        "Maximum bytes of log that are kept after a snapshot, for followers that lag slightly.",
         bounds=(0, 1 << 40),
     )
     catch_up_bytes_max: int = _setting(
         128 << 20,
-        "So many bytes of the log a leader keeps for a follower that is catching up, at least twice "
-        "MUFAKAT_SNAPSHOT_BYTES; it slows writers before that is not enough.",
+        "Bytes of log that a leader keeps for a follower that is catching up, at least twice "
+        "MUFAKAT_SNAPSHOT_BYTES. The leader throttles writers before this limit is reached.",
         bounds=(16 << 20, 1 << 40),
     )
-    wal_segment_bytes: int = _setting(64 << 20, "Size of one file of the log.", bounds=(4_096, 1 << 32))
+    wal_segment_bytes: int = _setting(64 << 20, "Size of one segment file of the Raft log.", bounds=(4_096, 1 << 32))
 
     def address_of(self, node_id: str) -> str:
         """Returns the client address of a cluster node as `host:port`."""
@@ -337,9 +329,9 @@ def check_names(variables: Iterable[str]) -> None:
     known = {setting.variable for setting in SETTINGS}
     for variable in sorted(variables):
         name = variable.upper().replace("-", "_")
-        if variable in known or _is_for_commands(variable) or not _is_like(name[: len(VARIABLE_PREFIX)]):
+        if variable in known or _is_for_commands(variable) or not _resembles_prefix(name[: len(VARIABLE_PREFIX)]):
             continue
-        near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=LIKENESS_MIN)
+        near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=SIMILARITY_MIN)
         # A variable without the exact prefix may belong to a user's script. Reject it only if it resembles a
         # setting.
         if variable.startswith(VARIABLE_PREFIX) or known.intersection(near):
@@ -352,11 +344,11 @@ def check_names(variables: Iterable[str]) -> None:
 
 def setting_near(name: str, known: Iterable[str]) -> list[str]:
     """Returns a list with the known setting that is closest to `name`, or an empty list if no setting is close."""
-    return get_close_matches(name, known, n=1, cutoff=LIKENESS_OF_HINT_MIN)
+    return get_close_matches(name, known, n=1, cutoff=HINT_SIMILARITY_MIN)
 
 
-def _is_like(prefix: str) -> bool:
-    return SequenceMatcher(None, prefix, VARIABLE_PREFIX).ratio() >= LIKENESS_MIN
+def _resembles_prefix(prefix: str) -> bool:
+    return SequenceMatcher(None, prefix, VARIABLE_PREFIX).ratio() >= SIMILARITY_MIN
 
 
 def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | None = None) -> Settings:
@@ -389,7 +381,7 @@ def _complete(settings: Settings) -> Settings:
     is_founder = settings.node_id in cluster
     if settings.join_as is not None:
         if not settings.cluster:
-            raise SettingsError("MUFAKAT_CLUSTER", "must name nodes of the cluster that this one joins")
+            raise SettingsError("MUFAKAT_CLUSTER", "must list nodes of the cluster that this node joins")
         if cluster.get(settings.node_id, settings.join_as) != settings.join_as:
             raise SettingsError("MUFAKAT_JOIN_AS", "differs from the address of this node in MUFAKAT_CLUSTER")
         cluster = {**cluster, settings.node_id: settings.join_as}
@@ -428,18 +420,18 @@ def _check(settings: Settings) -> None:
             )
     if len(set(settings.cluster.values())) != len(settings.cluster):
         raise SettingsError("MUFAKAT_CLUSTER", "two nodes have the same address")
-    here = settings.listen_host, settings.client_port
-    if namesake := next((each for each in settings.peers if settings.cluster[each] == here), None):
+    own_address = settings.listen_host, settings.client_port
+    if other_node := next((each for each in settings.peers if settings.cluster[each] == own_address), None):
         raise SettingsError(
             "MUFAKAT_NODE_ID",
-            f"is {settings.node_id}, but this node listens on {join_address(*here)}, where {namesake} is by "
-            "MUFAKAT_CLUSTER",
+            f"is {settings.node_id}, but this node listens on {join_address(*own_address)}, "
+            f"the address of {other_node} in MUFAKAT_CLUSTER",
         )
     if settings.peer_port == settings.client_port:
         raise SettingsError("MUFAKAT_PEER_PORT", f"{settings.peer_port} is the client port already")
     if settings.redis_port in (settings.client_port, settings.peer_port):
-        whose = "client" if settings.redis_port == settings.client_port else "peer"
-        raise SettingsError("MUFAKAT_REDIS_PORT", f"{settings.redis_port} is the {whose} port already")
+        port_kind = "client" if settings.redis_port == settings.client_port else "peer"
+        raise SettingsError("MUFAKAT_REDIS_PORT", f"{settings.redis_port} is the {port_kind} port already")
     if len(settings.cluster) > 1 and not settings.cluster_secret:
         raise SettingsError("MUFAKAT_CLUSTER_SECRET", "must be set, to the same text on every node of the cluster")
     if settings.cluster_secret and len(settings.cluster_secret) < CLUSTER_SECRET_LENGTH_MIN:
@@ -465,14 +457,14 @@ def _check(settings: Settings) -> None:
 
 def _check_tls(settings: Settings) -> None:
     """Rejects an incomplete TLS configuration."""
-    for names in _TOGETHER:
+    for names in _REQUIRED_TOGETHER:
         given = [name for name in names if getattr(settings, name)]
         missing = [name for name in names if name not in given]
         if given and missing:
             raise SettingsError(
-                _BY_FIELD[missing[0]].variable, f"must be set, too, where {_BY_FIELD[given[0]].variable} is"
+                _BY_FIELD[missing[0]].variable, f"is required if {_BY_FIELD[given[0]].variable} is set"
             )
     if settings.tls_optional and not (settings.tls_cert or settings.peer_tls_cert):
         raise SettingsError(
-            "MUFAKAT_TLS_OPTIONAL", "needs MUFAKAT_TLS_CERT or MUFAKAT_PEER_TLS_CERT: without them nobody speaks TLS"
+            "MUFAKAT_TLS_OPTIONAL", "needs MUFAKAT_TLS_CERT or MUFAKAT_PEER_TLS_CERT: without them TLS is off"
         )

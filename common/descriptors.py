@@ -25,7 +25,7 @@ BACKLOG_MAX = 128
 #: The highest limit that the node requests.
 DESCRIPTORS_MAX = 1 << 20
 #: Fallback for a system that reports "unlimited" but rejects a high limit (macOS).
-DESCRIPTORS_TRIED = 10_240
+DESCRIPTORS_FALLBACK = 10_240
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ def raise_limit() -> int:
     if resource is None:
         return DESCRIPTORS_MAX
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in (DESCRIPTORS_MAX, DESCRIPTORS_TRIED):
+    for wanted in (DESCRIPTORS_MAX, DESCRIPTORS_FALLBACK):
         wanted = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
         if soft == resource.RLIM_INFINITY or soft >= wanted:
             break

@@ -17,7 +17,7 @@ from mufakat_server.common.runtime import settle
 from mufakat_server.common.threads import SYSTEM_THREADS, Threads
 
 #: Interval between checks.
-LOOK_SECONDS = 5.0
+CHECK_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ async def watch_disk(
     *,
     tell: Callable[[DiskSpace | None], None],
     on_missing: Callable[[OSError], None],
-    interval_seconds: float = LOOK_SECONDS,
+    interval_seconds: float = CHECK_SECONDS,
     look: Callable[[Sequence[Path]], DiskSpace] = look,
     threads: Threads = SYSTEM_THREADS,
 ) -> None:

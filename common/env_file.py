@@ -44,11 +44,11 @@ def read_env_file(path: Path) -> dict[str, str]:
         value = _VALUE.fullmatch(written)
         if value is None:
             raise EnvFileError(
-                f"line {number}: put the whole value of {name} in single quotes, and a comment in a line of its own"
+                f"line {number}: put the whole value of {name} in single quotes, and any comment on its own line"
             )
         found[name] = "".join(filter(None, value.groups()))
     if not found:
-        raise EnvFileError("there is no setting in it")
+        raise EnvFileError("the file has no settings")
     return found
 
 

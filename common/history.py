@@ -19,7 +19,7 @@ Measure = Callable[[float], Sequence[float | None]]
 
 _INTERVAL_MS = INTERVAL_SECONDS * 1000
 #: The quantiles that `Durations` reports.
-_SHARES = (0.5, 0.99)
+_QUANTILES = (0.5, 0.99)
 
 
 class History:
@@ -28,7 +28,7 @@ class History:
     def __init__(self, now_ms: int) -> None:
         #: End of the previous interval, which is also the start of the current interval.
         self.ended_ms = now_ms
-        self._looked_ms = now_ms
+        self._sampled_ms = now_ms
         self._measures: list[tuple[tuple[str, ...], Measure]] = []
         self._columns: dict[str, deque[float | None]] = {}
 
@@ -48,8 +48,8 @@ class History:
         passed = round((now_ms - self.ended_ms) / _INTERVAL_MS)
         if passed < 1:
             return
-        seconds = (now_ms - self._looked_ms) / 1000
-        self._looked_ms = now_ms
+        seconds = (now_ms - self._sampled_ms) / 1000
+        self._sampled_ms = now_ms
         self.ended_ms += passed * _INTERVAL_MS
         gap = [None] * min(passed, SAMPLES_MAX)
         for names, measure in self._measures:
@@ -86,12 +86,12 @@ class Durations:
     def __call__(self, seconds: float) -> Sequence[float | None]:
         before, self._before = self._before, tuple(self._read())
         counts = [now - then for now, then in zip(self._before, before, strict=True)]
-        return [_percentile_ms(counts, share) for share in _SHARES]
+        return [_percentile_ms(counts, quantile) for quantile in _QUANTILES]
 
 
-def _percentile_ms(counts: Sequence[int], share: float) -> float | None:
+def _percentile_ms(counts: Sequence[int], quantile: float) -> float | None:
     """Interpolates like Prometheus' `histogram_quantile`. Values above the last bound count as the last bound."""
-    wanted = share * sum(counts)
+    wanted = quantile * sum(counts)
     if not wanted:
         return None
     lower = 0.0

@@ -45,7 +45,7 @@ Find = Callable[[RawRequestMessage, int], Answer | None]
 class DirectHandler(RequestHandler):
     """Serves one connection, on the fast path when possible."""
 
-    __slots__ = ("_answering", "_asleep", "_fed", "_find", "_head")
+    __slots__ = ("_answering", "_find", "_head", "_parked_waiter", "_parsed_bytes")
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -54,44 +54,44 @@ class DirectHandler(RequestHandler):
         self._max_msg_queue_size -= 1
         self._find = find
         #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
-        self._asleep: asyncio.Future[None] | None = None
+        self._parked_waiter: asyncio.Future[None] | None = None
         #: The task of the current fast-path request.
         self._answering: asyncio.Task[None] | None = None
         #: Bytes passed to aiohttp's parser since the last request boundary. None if the boundary is no longer
         #: known.
-        self._fed: int | None = 0
+        self._parsed_bytes: int | None = 0
         #: The head at that boundary. An oversized head is truncated to save memory on idle connections. It then
         #: matches no request, and the connection stops using the head cache.
         self._head = b""
 
     def data_received(self, data: bytes) -> None:
         if self._answering is not None or self._find is None:
-            self._fed = None
+            self._parsed_bytes = None
             super().data_received(data)
             return
-        if self._fed == 0:
+        if self._parsed_bytes == 0:
             self._head = data[: data.find(_HEAD_END, 0, HEAD_BYTES_MAX) + len(_HEAD_END)]
-        asleep = self._asleep or self._waiter
-        is_waiting = asleep is not None and not asleep.done()
+        waiter = self._parked_waiter or self._waiter
+        is_waiting = waiter is not None and not waiter.done()
         if is_waiting:
             # With `_waiter` cleared, aiohttp parses the data but does not wake its request loop.
-            self._asleep, self._waiter = asleep, None
-            if self._fed == 0 and self._take_known(self._find, data):
+            self._parked_waiter, self._waiter = waiter, None
+            if self._parsed_bytes == 0 and self._start_cached(self._find, data):
                 return
-        if self._fed is not None:
-            self._fed += len(data)
+        if self._parsed_bytes is not None:
+            self._parsed_bytes += len(data)
         earlier = len(self._messages)
         super().data_received(data)
         if is_waiting:
-            self._take_next(self._find)
+            self._dispatch_next(self._find)
         elif (earlier, len(self._messages)) == (0, 1):
             # The request loop has not started yet or is busy, so aiohttp handles this request. Track the boundary.
             message, payload = self._messages[0]
             if isinstance(message, RawRequestMessage) and _is_plain(message):
-                self._is_read(message, payload)
+                self._mark_boundary(message, payload)
 
-    def _take_known(self, find: Find, data: bytes) -> bool:
-        """Starts a complete request whose head is cached. Returns False if the data must be parsed instead."""
+    def _start_cached(self, find: Find, data: bytes) -> bool:
+        """Starts a complete request that has a cached head. Returns False if the data must be parsed instead."""
         message, length = _heads.get(self._head, (None, 0))
         if message is None or len(data) != len(self._head) + length:
             return False
@@ -102,10 +102,10 @@ class DirectHandler(RequestHandler):
         self._begin(answer, message, data[len(self._head) :])
         return True
 
-    def _take_next(self, find: Find) -> None:
+    def _dispatch_next(self, find: Find) -> None:
         """Dispatches the first queued message, if any."""
         if not self._messages:
-            self._waiter, self._asleep = self._asleep, None
+            self._waiter, self._parked_waiter = self._parked_waiter, None
             return
         message, payload = self._messages[0]
         # Leave pipelined, malformed and unusual requests to aiohttp.
@@ -114,22 +114,22 @@ class DirectHandler(RequestHandler):
             return
         length = _length_of(message)
         answer = find(message, length) if length <= SMALL_BODY_BYTES_MAX else None
-        if self._is_read(message, payload) and answer is not None:
-            _keep(self._head, message, length)
+        if self._mark_boundary(message, payload) and answer is not None:
+            _cache_head(self._head, message, length)
         if answer is None:
             self.leave_to_aiohttp()
         elif payload.is_eof():
-            assert self._parser is not None, "it is forgotten only when the connection is lost"
+            assert self._parser is not None, "cleared only when the connection is lost"
             self._messages.clear()
             self._parser.message_consumed()
             # Read the buffer directly. Reading through the stream would make aiohttp run its parser again.
             self._begin(answer, message, b"".join(payload._buffer) if length else b"")
 
-    def _is_read(self, message: RawRequestMessage, payload: StreamReader) -> bool:
+    def _mark_boundary(self, message: RawRequestMessage, payload: StreamReader) -> bool:
         """Returns whether the parser has consumed exactly this request. If so, records a request boundary."""
-        if not payload.is_eof() or self._fed != len(self._head) + _length_of(message):
+        if not payload.is_eof() or self._parsed_bytes != len(self._head) + _length_of(message):
             return False
-        self._fed = 0
+        self._parsed_bytes = 0
         return True
 
     def _begin(self, answer: Answer, message: RawRequestMessage, body: bytes) -> None:
@@ -138,8 +138,8 @@ class DirectHandler(RequestHandler):
 
     def leave_to_aiohttp(self) -> None:
         """Hands the connection back to aiohttp's request loop, unless a fast-path request is running."""
-        if self._asleep is not None and self._answering is None:
-            self._waiter, self._asleep = self._asleep, None
+        if self._parked_waiter is not None and self._answering is None:
+            self._waiter, self._parked_waiter = self._parked_waiter, None
             if not self._waiter.done():
                 self._waiter.set_result(None)
 
@@ -153,30 +153,30 @@ class DirectHandler(RequestHandler):
             self._close = True
             if not isinstance(error, Exception):
                 raise
-            self.log_exception("a request has no answer", exc_info=error)
+            self.log_exception("request failed without a response", exc_info=error)
         finally:
             self._answering = None
             self._request_in_progress = False
             if self._handler_waiter is not None:
                 self._handler_waiter.set_result(None)
-            self._go_on()
+            self._after_response()
 
-    def _go_on(self) -> None:
+    def _after_response(self) -> None:
         """Runs after a response. Closes the connection, or restarts the idle timer and takes the next request."""
-        assert self._asleep is not None and self._find is not None
-        if self._asleep.done():
+        assert self._parked_waiter is not None and self._find is not None
+        if self._parked_waiter.done():
             # The connection was lost.
             return
         transport = self.transport
         if self._close or self._force_close or transport is None or transport.is_closing():
-            self._asleep.cancel()
+            self._parked_waiter.cancel()
             if transport is not None:
                 transport.close()
             return
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
         if self._keepalive_handle is None:
             self._keepalive_handle = self._loop.call_at(self._next_keepalive_close_time, self._process_keepalive)
-        self._take_next(self._find)
+        self._dispatch_next(self._find)
 
     def close(self) -> None:
         """Stops accepting requests on this connection. Called at shutdown."""
@@ -191,7 +191,7 @@ class DirectHandler(RequestHandler):
         """
         transport = self.transport
         if transport is None or transport.is_closing():
-            raise ConnectionResetError("the client has gone")
+            raise ConnectionResetError("the client disconnected")
         transport.write(data)
         if self._paused:
             await self._drain_helper()
@@ -200,8 +200,8 @@ class DirectHandler(RequestHandler):
         if self._answering is not None and self._manager is not None and self._manager.handler_cancellation:
             self._answering.cancel()
         super().connection_lost(exc)
-        if self._asleep is not None:
-            self._asleep.cancel()
+        if self._parked_waiter is not None:
+            self._parked_waiter.cancel()
 
 
 def _length_of(message: RawRequestMessage) -> int:
@@ -210,7 +210,7 @@ def _length_of(message: RawRequestMessage) -> int:
     return int(message.headers.get(_CONTENT_LENGTH, "0")[-20:])
 
 
-def _keep(head: bytes, message: RawRequestMessage, length: int) -> None:
+def _cache_head(head: bytes, message: RawRequestMessage, length: int) -> None:
     if len(_heads) >= HEADS_MAX:
         _heads.clear()
     _heads[head] = message, length

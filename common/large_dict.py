@@ -1,4 +1,4 @@
-"""Provides dicts that never pause for long, however many items they hold.
+"""Provides dicts that never pause for long, even with millions of items.
 
 A `dict` moves all its items when it grows. With 700,000 items, this blocks the node for 50 to 100 ms. The classes
 here are split into many small dicts, called parts, which grow separately.
@@ -29,9 +29,9 @@ class TextDict(Generic[Value]):
 
     def copy(self) -> "TextDict[Value]":
         """Returns a shallow copy. A million items take about 20 ms."""
-        twin: TextDict[Value] = TextDict()
-        twin.parts = [part.copy() for part in self.parts]
-        return twin
+        clone: TextDict[Value] = TextDict()
+        clone.parts = [part.copy() for part in self.parts]
+        return clone
 
     def __len__(self) -> int:
         return sum(map(len, self.parts))
@@ -67,11 +67,11 @@ class NumberDict(Generic[Value]):
         self.shared: set[int] = set()
 
     def copy(self) -> "NumberDict[Value]":
-        twin: NumberDict[Value] = NumberDict()
-        twin.parts = self.parts.copy()
+        clone: NumberDict[Value] = NumberDict()
+        clone.parts = self.parts.copy()
         self.shared = set(self.parts)
-        twin.shared = self.shared.copy()
-        return twin
+        clone.shared = self.shared.copy()
+        return clone
 
     def __len__(self) -> int:
         return sum(map(len, self.parts.values()))
@@ -84,23 +84,23 @@ class NumberDict(Generic[Value]):
         return None if part is None else part.get(number)
 
     def __setitem__(self, number: int, value: Value) -> None:
-        self._own(number >> PART_BITS)[number] = value
+        self._writable_part(number >> PART_BITS)[number] = value
 
     def __delitem__(self, number: int) -> None:
-        part = self._own(number >> PART_BITS)
+        part = self._writable_part(number >> PART_BITS)
         del part[number]
         if not part:
             del self.parts[number >> PART_BITS]
 
-    def _own(self, place: int) -> dict[int, Value]:
+    def _writable_part(self, index: int) -> dict[int, Value]:
         """Returns a writable part, creating or copying it if necessary."""
-        part = self.parts.get(place)
+        part = self.parts.get(index)
         if part is None:
-            part = self.parts[place] = {}
-            self.shared.discard(place)
-        elif place in self.shared:
-            part = self.parts[place] = part.copy()
-            self.shared.discard(place)
+            part = self.parts[index] = {}
+            self.shared.discard(index)
+        elif index in self.shared:
+            part = self.parts[index] = part.copy()
+            self.shared.discard(index)
         return part
 
     def values(self) -> Iterator[Value]:

@@ -26,13 +26,13 @@ from mufakat_server.common.api_error import ApiError, bad_request, internal_erro
 from mufakat_server.common.http_fast_path import DirectHandler, Find
 from mufakat_server.common.keepalive import probe_when_quiet
 from mufakat_server.common.logs import SparseLog, get_logger
-from mufakat_server.common.parse_errors import sentence_for
+from mufakat_server.common.parse_errors import describe_http_error
 from mufakat_server.common.web import error_response
 
 #: Interval between checks of all connections. It is reduced if the body timeout is short.
 LOOK_SECONDS = 1.0
 #: Connections to check per iteration of the event loop.
-CONNECTIONS_PER_TURN = 500
+CONNECTIONS_PER_ITERATION = 500
 #: Maximum length of a header value that is quoted in an error response.
 QUOTED_LENGTH_MAX = 60
 
@@ -43,10 +43,10 @@ PROBE_AFTER_MS, PROBE_SECONDS, PROBES_MAX = 30_000, 10, 3
 _CONTENT_ENCODING, _EXPECT = istr(hdrs.CONTENT_ENCODING), istr(hdrs.EXPECT)
 #: Headers for errors after which the start of the next request is unknown.
 _CLOSE: dict[str, str] = {hdrs.CONNECTION: "close"}
-_NO_ROOM = ApiError(
+_TOO_MANY_CONNECTIONS = ApiError(
     429,
     "overloaded",
-    "This node has as many connections as it takes, from all or from your address; close some that idle, or use "
+    "This node has reached its connection limit, in total or for your address; close idle connections, or use "
     "another node. Not done.",
     headers={hdrs.RETRY_AFTER: "1"},
 )
@@ -118,11 +118,11 @@ class Listener(web.Server):
         self._by_address: dict[str, int] = {}
         #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
-        self._look_seconds = min(LOOK_SECONDS, limits.body_timeout_s / 4)
+        self._check_seconds = min(LOOK_SECONDS, limits.body_timeout_s / 4)
         #: Loop time of the last check, and the total time that the listener has run, without stalls.
-        self._looked = self._loop.time()
+        self._checked_at = self._loop.time()
         self._watched_s = 0.0
-        self._timer: asyncio.Handle = self._loop.call_later(self._look_seconds, self._look_at_all)
+        self._timer: asyncio.Handle = self._loop.call_later(self._check_seconds, self._look_at_all)
 
     @property
     def connection_count(self) -> int:
@@ -142,16 +142,16 @@ class Listener(web.Server):
         assert isinstance(handler, HttpConnection)
         super().connection_made(handler, transport)
         limits, address = self.limits, handler.address
-        from_there = self._by_address.get(address, 0)
+        from_address = self._by_address.get(address, 0)
         is_full = len(self._open) - len(self._spare) >= limits.connections_max
         self._open[handler] = transport
-        self._by_address[address] = from_there + 1
-        if not is_full and from_there < limits.connections_per_address_max:
+        self._by_address[address] = from_address + 1
+        if not is_full and from_address < limits.connections_per_address_max:
             return
         self.count_refused("too_many_connections")
         log.warning(
-            "connections are turned away", "all" if is_full else "address", open=len(self._open), address=address,
-            why="as many as this node takes" if is_full else "as many as one address may have",
+            "connections are rejected", "all" if is_full else "address", open=len(self._open), address=address,
+            why="the node's limit is reached" if is_full else "the limit per address is reached",
         )  # fmt: skip
         if len(self._spare) >= limits.spare_connections:
             oldest = next(iter(self._spare), handler)
@@ -159,7 +159,7 @@ class Listener(web.Server):
             self._open[oldest].abort()
         if limits.spare_connections:
             self._spare[handler] = None
-            handler.answer_only(limits.spare_paths, _NO_ROOM)
+            handler.answer_only(limits.spare_paths, _TOO_MANY_CONNECTIONS)
 
     def connection_lost(self, handler: RequestHandler, exc: BaseException | None = None) -> None:
         assert isinstance(handler, HttpConnection)
@@ -189,13 +189,13 @@ class Listener(web.Server):
                 raise ApiError(
                     415,
                     "unsupported_media_type",
-                    f"The body is encoded ({_clip(encoding)}); send it as it is, without `Content-Encoding`.",
+                    f"The body is encoded ({_clip(encoding)}); send it uncompressed, without `Content-Encoding`.",
                     headers={hdrs.ACCEPT_ENCODING: "identity", **_CLOSE},
                 )
         expected = request.headers.get(_EXPECT, "")
         if expected.lower() not in ("", "100-continue"):
             self.count_refused("expect")
-            detail = f"Nothing is known of `Expect: {_clip(expected)}`; only `100-continue` is."
+            detail = f"`Expect: {_clip(expected)}` is not supported; only `100-continue` is."
             raise ApiError(417, "bad_request", detail, headers=_CLOSE)
 
     async def shutdown(self, timeout: float | None = None) -> None:
@@ -207,18 +207,18 @@ class Listener(web.Server):
     def _look_at_all(self) -> None:
         now = self._loop.time()
         # Do not count a stall of this node against its clients.
-        self._watched_s += min(now - self._looked, 2 * self._look_seconds)
-        self._looked = now
-        self._look_on(iter(tuple(self._open)))
+        self._watched_s += min(now - self._checked_at, 2 * self._check_seconds)
+        self._checked_at = now
+        self._check_batch(iter(tuple(self._open)))
 
-    def _look_on(self, rest: Iterator["HttpConnection"]) -> None:
-        some = tuple(islice(rest, CONNECTIONS_PER_TURN))
+    def _check_batch(self, rest: Iterator["HttpConnection"]) -> None:
+        some = tuple(islice(rest, CONNECTIONS_PER_ITERATION))
         for connection in some:
-            connection.look(self._watched_s)
-        if len(some) == CONNECTIONS_PER_TURN:
-            self._timer = self._loop.call_soon(self._look_on, rest)
+            connection.check_progress(self._watched_s)
+        if len(some) == CONNECTIONS_PER_ITERATION:
+            self._timer = self._loop.call_soon(self._check_batch, rest)
         else:
-            self._timer = self._loop.call_later(self._look_seconds, self._look_at_all)
+            self._timer = self._loop.call_later(self._check_seconds, self._look_at_all)
 
 
 class HttpConnection(DirectHandler):
@@ -250,7 +250,7 @@ class HttpConnection(DirectHandler):
     def answer_only(self, paths: frozenset[str], refusal: ApiError) -> None:
         """Serves only `paths`, rejects other requests with `refusal`, and closes after one response."""
         answer = self._request_handler
-        assert answer is not None, "it is forgotten only when the connection is lost"
+        assert answer is not None, "cleared only when the connection is lost"
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
             is_answered = request.rel_url.raw_path in paths
@@ -261,30 +261,30 @@ class HttpConnection(DirectHandler):
         self._request_handler = handle
         self._find = None
 
-    def look(self, now: float) -> None:
+    def check_progress(self, now: float) -> None:
         """Aborts a transfer that is too slow. Called about once a second. `now` excludes stalls of the node."""
         self.leave_to_aiohttp()
         limits = self._listener.limits
-        under_way = self._under_way()
-        self._progress, is_too_slow = follow(self._progress, under_way, now, limits)
-        if under_way is None or not is_too_slow:
+        transfer = self._current_transfer()
+        self._progress, is_too_slow = follow(self._progress, transfer, now, limits)
+        if transfer is None or not is_too_slow:
             return
-        what, _ = under_way
+        subject, _ = transfer
         self._listener.count_refused("too_slow")
         log.warning("a client is too slow", address=self.address)
-        if isinstance(what, web.BaseRequest):
-            detail = f"The body came too slowly: under {limits.bytes_per_second_min} bytes a second. Not done."
-            self._give_up_body(what, ApiError(408, "too_slow", detail, headers=_CLOSE))
+        if isinstance(subject, web.BaseRequest):
+            detail = f"The body arrived too slowly: under {limits.bytes_per_second_min} bytes a second. Not done."
+            self._fail_body(subject, ApiError(408, "too_slow", detail, headers=_CLOSE))
         elif self._transport is not None:
             self._transport.abort()
 
     def stop_reading(self) -> None:
-        """Fails a request whose body is incomplete, because aiohttp discards all input during shutdown."""
+        """Fails a request with an incomplete body, because aiohttp discards all input during shutdown."""
         detail = "This node is shutting down; not done, send it again or to another node."
         error = ApiError(503, "stopping", detail, headers=_CLOSE)
         request = self._current_request
         if request is not None and not request.content.is_eof() and request.content.exception() is None:
-            self._give_up_body(request, error)
+            self._fail_body(request, error)
 
     async def shutdown(self, timeout: float | None = 15.0) -> None:
         """Waits for the current request, then closes the connection.
@@ -299,12 +299,12 @@ class HttpConnection(DirectHandler):
             self._handler_waiter, self._request_in_progress = None, False
         await super().shutdown(timeout)
 
-    def _under_way(self) -> tuple[object, int] | None:
+    def _current_transfer(self) -> tuple[object, int] | None:
         """Returns the current transfer (a request body or a response) and a number that grows as it progresses."""
         request, transport = self._current_request, self._transport
         assert transport is not None
         if transport.is_closing():
-            return "the last answer", -transport.get_write_buffer_size()
+            return "the last response", -transport.get_write_buffer_size()
         if request is None and self.writing_paused:
             # The numbers of received and queued requests identify the response.
             return (self._request_count, len(self._messages)), -transport.get_write_buffer_size()
@@ -312,11 +312,11 @@ class HttpConnection(DirectHandler):
             return None
         if self._messages:
             # A new message in the middle of a body means that the parser found invalid data in the body.
-            self._give_up_body(request, bad_request("The body is not chunked as HTTP asks; send it again whole."))
+            self._fail_body(request, bad_request("The body has invalid chunked encoding; send it again."))
             return None
         return request, request.content.total_bytes
 
-    def _give_up_body(self, request: web.BaseRequest, error: ApiError) -> None:
+    def _fail_body(self, request: web.BaseRequest, error: ApiError) -> None:
         """Raises `error` in the code that reads the body, and discards all later input."""
         error.headers.update(_CLOSE)
         self._messages.clear()
@@ -332,14 +332,14 @@ class HttpConnection(DirectHandler):
     ) -> web.StreamResponse:
         """Returns the response for an error outside the application, which is usually malformed HTTP."""
         if request.writer.output_size > 0:
-            raise ConnectionError("half an answer is on its way")
+            raise ConnectionError("the response was already partly sent")
         if isinstance(exc, ApiError):
             response = error_response(exc)
             if hdrs.CONNECTION in exc.headers:
                 response.force_close()
             return response
         if isinstance(exc, http_exceptions.HttpProcessingError):
-            refusal = bad_request(sentence_for(exc))
+            refusal = bad_request(describe_http_error(exc))
             self._listener.count_refused("malformed")
             log.warning("a request is malformed", refusal.detail, address=self.address, problem=refusal.detail)
         else:
@@ -359,24 +359,24 @@ class HttpConnection(DirectHandler):
 
 
 def follow(
-    seen: Progress | None, under_way: tuple[object, int] | None, now: float, limits: Limits
+    checkpoint: Progress | None, transfer: tuple[object, int] | None, now: float, limits: Limits
 ) -> tuple[Progress | None, bool]:
     """Checks the rate of a transfer. Returns the checkpoint for the next call, and whether the client is too slow.
 
     Args:
         transfer: the identity of the transfer and a number that grows as it progresses, or None if there is none.
     """
-    if under_way is None:
+    if transfer is None:
         return None, False
-    what, come = under_way
-    if seen is None or seen[0] != what:
-        return (what, come, now), False
-    _, before, since = seen
+    subject, position = transfer
+    if checkpoint is None or checkpoint[0] != subject:
+        return (subject, position, now), False
+    _, before, since = checkpoint
     if now - since < limits.body_timeout_s:
-        return seen, False
-    if come - before >= limits.bytes_per_second_min * limits.body_timeout_s:
-        return (what, come, now), False
-    return seen, True
+        return checkpoint, False
+    if position - before >= limits.bytes_per_second_min * limits.body_timeout_s:
+        return (subject, position, now), False
+    return checkpoint, True
 
 
 def _clip(text: str) -> str:

@@ -61,7 +61,7 @@ class LogFile(logging.Handler):
         written = os.write(self._file.fileno(), line)
         self._torn = written < len(line)
         if self._torn:
-            raise OSError("the disk took a part of the line")
+            raise OSError("the line was only partly written")
 
     def reopen(self) -> None:
         """Reopens the path after another program has renamed the file.
@@ -71,16 +71,16 @@ class LogFile(logging.Handler):
         """
         self.acquire()
         try:
-            self._open_anew()
+            self._switch_file()
         finally:
             self.release()
 
     def _roll_over(self) -> None:
         with suppress(OSError):  # if the rename fails, the file keeps growing and no line is lost
             os.replace(self._path, self._path + ".1")
-        self._open_anew()
+        self._switch_file()
 
-    def _open_anew(self) -> None:
+    def _switch_file(self) -> None:
         before = self._file
         moved = [number for number in _STANDARD if _is_same(number, before.fileno())]
         self._file = _opened(self._path)
@@ -116,6 +116,6 @@ def _lost_lines(count: int) -> logging.LogRecord:
             "name": "common.log_file",
             "levelno": logging.WARNING,
             "levelname": "WARNING",
-            "msg": f"{count} lines of this log were lost: the disk took none",
+            "msg": f"{count} lines of this log were lost: writing to the disk failed",
         }
     )

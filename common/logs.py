@@ -88,9 +88,9 @@ def reopen_log_file() -> None:
         for file in files:
             file.reopen()
     except OSError as error:
-        log.error("the log file cannot be opened anew: the lines go where they went", error=str(error))
+        log.error("cannot reopen the log file; logging continues in the old file", error=str(error))
     else:
-        log.info("log file opened anew" if files else "there is no log file that SIGHUP could open anew")
+        log.info("log file reopened" if files else "SIGHUP ignored: there is no log file to reopen")
 
 
 def get_logger(name: str) -> Any:

@@ -16,8 +16,8 @@ class Turns:
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
         #: Total size admitted in this iteration. None while idle, when no reset is scheduled.
-        self._begun: int | None = None
-        self._line: deque[tuple[asyncio.Future[None], int]] = deque()
+        self._used: int | None = None
+        self._waiters: deque[tuple[asyncio.Future[None], int]] = deque()
 
     async def wait(self, size: int) -> None:
         """Waits until work of this size may start."""
@@ -28,24 +28,24 @@ class Turns:
 
     def wake(self, future: asyncio.Future[None], size: int = 1) -> None:
         """Resolves `future` when work of this size may start, which may be immediately."""
-        if self._begun is None:
-            self._begun = 0
-            asyncio.get_running_loop().call_soon(self._next_turn)
-        self._line.append((future, size))
-        self._begin_some(self._begun)
+        if self._used is None:
+            self._used = 0
+            asyncio.get_running_loop().call_soon(self._next_iteration)
+        self._waiters.append((future, size))
+        self._admit(self._used)
 
-    def _next_turn(self) -> None:
-        if self._begin_some(0):
-            asyncio.get_running_loop().call_soon(self._next_turn)
+    def _next_iteration(self) -> None:
+        if self._admit(0):
+            asyncio.get_running_loop().call_soon(self._next_iteration)
         else:
-            self._begun = None
+            self._used = None
 
-    def _begin_some(self, begun: int) -> int:
+    def _admit(self, used: int) -> int:
         """Admits waiters while the budget lasts. Takes and returns the amount used in this iteration."""
-        while self._line and begun < self._size_max:
-            future, size = self._line.popleft()
+        while self._waiters and used < self._size_max:
+            future, size = self._waiters.popleft()
             if not future.done():
                 future.set_result(None)
-                begun += size
-        self._begun = begun
-        return begun
+                used += size
+        self._used = used
+        return used

@@ -71,7 +71,7 @@ class Family:
     def __set_name__(self, owner: type, name: str) -> None:
         self.name = name
 
-    def anew(self) -> Self:
+    def empty_copy(self) -> Self:
         """Returns a copy of this metric without any samples or callbacks."""
         made = type(self)(self.doc, *self.label_names)
         made.name = self.name
@@ -116,7 +116,7 @@ class _Counted(Family, Generic[Child]):
 
 
 class _Watched(Family):
-    """A metric whose values are read through callbacks at each scrape."""
+    """A metric that reads its values through callbacks at each scrape."""
 
     _metric: type[GaugeMetricFamily | CounterMetricFamily]
 
@@ -148,7 +148,7 @@ class GaugeFamily(_Watched):
 
 
 class CounterFamily(_Counted[Counter], _Watched):
-    """A counter whose values are stored here (`labels`) or read through callbacks (`watch`)."""
+    """A counter that stores its values (`labels`) or reads them through callbacks (`watch`)."""
 
     _kind = Counter
     _metric = CounterMetricFamily
@@ -170,7 +170,7 @@ class HistogramFamily(_Counted[Histogram]):
         self._children[()].observe(value)
 
     def collect(self, found: Iterable[Row] = ()) -> Metric:
-        assert not found, f"{self.name} is counted here, and read nowhere else"
+        assert not found, f"{self.name} is a histogram and takes no external samples"
         family = HistogramMetricFamily(self.name, self.doc, labels=self.label_names, unit=self._unit)
         for values, child in self._children.items():
             family.add_metric(values, child.buckets(), child.sum)

@@ -23,7 +23,7 @@ Read = Callable[[Collection[str]], Iterable[Found]]
 
 
 @dataclass(slots=True)
-class Served:
+class ServedCounts:
     """Counts the client operations that this node has served since it started, for `/metrics?format=json`."""
 
     #: Successful acquires, counted per lock.
@@ -50,102 +50,102 @@ class Metrics:
     raft_leader_changes_total = CounterFamily("Changes of leader that this node saw", "group")
     mufakat_has_leader = GaugeFamily("1 while this node knows a leader of the group", "group")
     raft_fsync_seconds = HistogramFamily("Time of one fsync of the log", "group")
-    raft_propose_seconds = HistogramFamily("Time from a proposal to its answer on this node", "group")
+    raft_propose_seconds = HistogramFamily("Time from a proposal to its result on this node", "group")
     raft_apply_seconds = HistogramFamily("Time to apply one entry of the log", "group")
     mufakat_apply_lag_entries = GaugeFamily(
         "Entries that this node knows to be committed and has not applied", "group"
     )
     mufakat_replication_lag_entries = GaugeFamily(
-        "At the leader: entries of its log that this peer is not known to hold", "group", "peer"
+        "On the leader: log entries that the peer has not acknowledged", "group", "peer"
     )
-    mufakat_log_memory_bytes = GaugeFamily("What the entries of the log take in memory, overhead included", "group")
+    mufakat_log_memory_bytes = GaugeFamily("Memory used by log entries, including overhead", "group")
     mufakat_log_disk_bytes = GaugeFamily("Bytes of the log on disk", "group")
-    mufakat_proposals = GaugeFamily("Commands under way at this node", "group")
-    mufakat_proposals_bytes = GaugeFamily("What the commands under way at this node take in memory", "group")
+    mufakat_proposals = GaugeFamily("Pending commands on this node", "group")
+    mufakat_proposals_bytes = GaugeFamily("Memory used by pending commands on this node", "group")
 
-    mufakat_membership = GaugeFamily("What this node is in the group: 0 no member, 1 learner, 2 voter", "group")
-    mufakat_log_version = GaugeFamily("Version of the group's log: what all its members know", "group")
-    mufakat_read_lease_valid = GaugeFamily("1 while this node may answer reads from its own memory", "group")
-    mufakat_snapshots_sent_total = CounterFamily("Snapshots that this node sent to a member, whole", "group")
-    mufakat_snapshots_received_total = CounterFamily("Snapshots of a leader that this node took over", "group")
-    mufakat_group_refused = GaugeFamily("1 where this node refuses the group, because its data is damaged", "group")
-    mufakat_data_put_aside_total = CounterFamily("Times that this node put damaged data of the group aside", "group")
-    mufakat_disk_full = GaugeFamily("1 while the disk has no room for what the group is to write", "group")
-    mufakat_disk_free_bytes = GaugeFamily("Room left on the file system of the data directory")
+    mufakat_membership = GaugeFamily("Membership of this node: 0 not a member, 1 learner, 2 voter", "group")
+    mufakat_log_version = GaugeFamily("Log version of the group, which all its members support", "group")
+    mufakat_read_lease_valid = GaugeFamily("1 while this node may serve reads from its own memory", "group")
+    mufakat_snapshots_sent_total = CounterFamily("Complete snapshots that this node sent to members", "group")
+    mufakat_snapshots_received_total = CounterFamily("Snapshots that this node installed from a leader", "group")
+    mufakat_group_refused = GaugeFamily("1 if this node does not run the group because of damaged data", "group")
+    mufakat_data_put_aside_total = CounterFamily("Times that this node moved damaged group data aside", "group")
+    mufakat_disk_full = GaugeFamily("1 while the disk is too full for the group's writes", "group")
+    mufakat_disk_free_bytes = GaugeFamily("Free space on the file system of the data directory")
 
     mufakat_peer_connected = GaugeFamily("1 while this node has a connection to the peer", "peer")
-    mufakat_peer_round_trip_seconds = HistogramFamily("Time from sending a message to the peer to its answer", "peer")
+    mufakat_peer_round_trip_seconds = HistogramFamily("Time from sending a message to the peer to its reply", "peer")
     mufakat_peer_messages_dropped_total = CounterFamily(
-        "Messages that did not leave, since the peer was not there or too slow", "peer"
+        "Messages dropped because the peer was unreachable or too slow", "peer"
     )
 
-    mufakat_build_info = GaugeFamily("1, with the version of this node", "version")
-    mufakat_requests_total = CounterFamily("Requests of clients, over HTTP and streams", "operation", "outcome")
-    http_request_seconds = HistogramFamily("Time to answer a client's request", "route", "method", "status")
+    mufakat_build_info = GaugeFamily("Always 1; the label has the version of this node", "version")
+    mufakat_requests_total = CounterFamily("Client requests over HTTP and streams", "operation", "outcome")
+    http_request_seconds = HistogramFamily("Time to respond to an HTTP request", "route", "method", "status")
     http_connections = GaugeFamily("Open connections", "listener")
     http_refused_total = CounterFamily(
-        "Connections and requests that a listener refused itself", "listener", "reason"
+        "Connections and requests that a listener rejected", "listener", "reason"
     )
     mufakat_certificate_expires_timestamp_seconds = GaugeFamily(
-        "When the certificate ends that this node shows, seconds since 1970", "listener"
+        "Expiry of this node's certificate, in Unix seconds", "listener"
     )
-    event_loop_lag_seconds = HistogramFamily("How late the event loop woke up")
-    mufakat_stalls_total = CounterFamily("Times that this process stood still for too long to go on leading")
+    event_loop_lag_seconds = HistogramFamily("Delay of timers in the event loop")
+    mufakat_stalls_total = CounterFamily("Times that this process stalled for too long to remain leader")
     mufakat_limit = GaugeFamily("Limit that the replicas of a group share", "group", "limit")
-    mufakat_limit_used = GaugeFamily("How much of such a limit is taken", "group", "limit")
+    mufakat_limit_used = GaugeFamily("Current usage of a replicated limit", "group", "limit")
     mufakat_withdrawals_waiting = GaugeFamily(
-        "What is to be taken back for clients that have gone, and is not yet", "group"
+        "Pending cancellations for clients that have disconnected", "group"
     )
-    mufakat_idempotency_bytes = GaugeFamily("Bytes of the kept answers, their overhead included", "group")
-    mufakat_idempotency_keys = GaugeFamily("Idempotency keys whose answers are kept", "group")
+    mufakat_idempotency_bytes = GaugeFamily("Bytes of stored responses, including overhead", "group")
+    mufakat_idempotency_keys = GaugeFamily("Idempotency keys with a stored response", "group")
     mufakat_idempotency_forgotten_early_total = CounterFamily(
-        "Kept answers that went before their ten minutes were over, for want of room", "group"
+        "Stored responses evicted before their ten minutes ended, for lack of space", "group"
     )
 
-    redis_commands_total = CounterFamily("Commands of Redis's clients", "command", "outcome")
-    redis_connections = GaugeFamily("Connections of Redis's clients")
+    redis_commands_total = CounterFamily("Commands from Redis clients", "command", "outcome")
+    redis_connections = GaugeFamily("Open connections of Redis clients")
 
-    mufakat_streams = GaugeFamily("Streams that are open")
-    mufakat_stream_request_seconds = HistogramFamily("Time to answer a request of a stream", "operation", "status")
+    mufakat_streams = GaugeFamily("Open streams")
+    mufakat_stream_request_seconds = HistogramFamily("Time to respond to a stream request", "operation", "status")
 
-    locks_held = GaugeFamily("Locks that somebody holds")
+    locks_held = GaugeFamily("Locks that are currently held")
     lock_waiters = GaugeFamily("Requests that wait for a lock")
-    lock_deadlocks_total = CounterFamily("Requests refused because they would close a cycle")
+    lock_deadlocks_total = CounterFamily("Lock requests rejected because they would cause a deadlock")
 
     queue_depth = GaugeFamily("Messages ready for delivery", "queue")
     queue_in_flight = GaugeFamily("Messages delivered and not yet acknowledged", "queue")
     queue_dead = GaugeFamily("Dead letters", "queue")
-    mufakat_queue_oldest_seconds = GaugeFamily("How long ago the oldest ready message was put in", "queue")
+    mufakat_queue_oldest_seconds = GaugeFamily("Time since the oldest ready message was enqueued", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
-    mufakat_queue_delivered_total = CounterFamily("Messages that this node handed to consumers", "queue")
+    mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")
     queue_redelivered_total = CounterFamily("Deliveries of messages that had been delivered before")
 
-    cache_hit_total = CounterFamily("Reads of the cache that found the key")
-    cache_miss_total = CounterFamily("Reads of the cache that did not")
+    cache_hit_total = CounterFamily("Cache reads that found the key")
+    cache_miss_total = CounterFamily("Cache reads that did not find the key")
     cache_filled_total = CounterFamily(
-        "Reads of the cache that found the key in the log and not in this node's memory"
+        "Cache reads that found the key through the Raft log instead of in local memory"
     )
-    cache_lines = GaugeFamily("Lines of this node by MESI state", "state")
-    cache_transitions_total = CounterFamily("Changes of a line's MESI state at this node", "from", "to")
-    cache_invalidation_wait_seconds = HistogramFamily("How long a write waited for invalidations")
-    cache_fill_leases = GaugeFamily("Absent keys that somebody has the lease to fill")
+    cache_lines = GaugeFamily("Cache lines on this node by MESI state", "state")
+    cache_transitions_total = CounterFamily("MESI state transitions of cache lines on this node", "from", "to")
+    cache_invalidation_wait_seconds = HistogramFamily("Time that a write waited for invalidations")
+    cache_fill_leases = GaugeFamily("Missing keys for which a client holds a fill lease")
     cache_fill_waiting = GaugeFamily("Reads at this node that wait for a fill")
-    cache_leases_granted_total = CounterFamily("Leases to fill a key that this node gave to clients")
-    cache_leases_lost_total = CounterFamily("Fills refused by this node because their lease had ended")
-    cache_tags = GaugeFamily("Different tags that lines carry")
-    cache_invalidated_total = CounterFamily("Lines that this node saw invalidated by a tag")
+    cache_leases_granted_total = CounterFamily("Fill leases that this node granted to clients")
+    cache_leases_lost_total = CounterFamily("Fills that this node rejected because their lease had ended")
+    cache_tags = GaugeFamily("Distinct tags on cache lines")
+    cache_invalidated_total = CounterFamily("Cache lines invalidated by tag, as seen by this node")
     cache_watching = GaugeFamily("Clients that watch changes at this node")
-    cache_watch_gaps_total = CounterFamily("Times that a watcher was told that it missed changes")
+    cache_watch_gaps_total = CounterFamily("Times that a watcher was notified of missed changes")
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
         #: Held while a scrape response is being written.
         self.scraping = asyncio.Lock()
-        self.served = Served()
+        self.served = ServedCounts()
         #: Number of `"ok": false` responses per operation.
         self.declined: Counter[str] = Counter()
         declared = [each for each in vars(Metrics).values() if isinstance(each, Family)]
-        self._families = tuple(each.anew() for each in declared)
+        self._families = tuple(each.empty_copy() for each in declared)
         # The class attributes are only templates. Each node gets its own copies.
         vars(self).update((each.name, each) for each in self._families)
         for operation in RPC_OPERATIONS:

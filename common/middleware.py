@@ -100,10 +100,10 @@ def _error_response(request: web.Request, error: Exception, translate: Translate
     if request.writer.output_size > 0:
         # Part of the response was already sent. Closing the connection is the only way to signal the failure.
         route = _template(request)
-        log.error("answer cut short", f"{route} {type(error).__name__}", route=route, exc_info=error)
-        raise ConnectionResetError("the answer was cut short") from error
+        log.error("response cut short", f"{route} {type(error).__name__}", route=route, exc_info=error)
+        raise ConnectionResetError("the response was cut short") from error
     if known is None and isinstance(error, web.RequestPayloadError):
-        known = bad_request("The body ended early or is not encoded as its headers say; send it again whole.")
+        known = bad_request("The body ended early or does not match its headers; send it again.")
     return error_response(known or unforeseen(error, _template(request)))
 
 
@@ -138,7 +138,7 @@ def _refusal(request: web.Request, error: web.HTTPException) -> ApiError:
         return ApiError(
             405,
             "method_not_allowed",
-            f"{shown_path(request)} is asked with {allowed}, not with {request.method[:HINT_PATH_LENGTH_MAX]}; "
+            f"{shown_path(request)} accepts {allowed}, not {request.method[:HINT_PATH_LENGTH_MAX]}; "
             f"the nearest route is `{allowed.partition(',')[0]} {request.path[:HINT_PATH_LENGTH_MAX]}`.",
             headers={hdrs.ALLOW: allowed},
         )
@@ -146,7 +146,7 @@ def _refusal(request: web.Request, error: web.HTTPException) -> ApiError:
         return ApiError(
             413, "too_large", f"The body is over the limit of {request.client_max_size} bytes; send less at a time."
         )
-    return ApiError(error.status, "bad_request", f"{error.reason}; see the API's description.")
+    return ApiError(error.status, "bad_request", f"{error.reason}; see the API documentation.")
 
 
 def shown_path(request: web.Request) -> str:

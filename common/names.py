@@ -21,13 +21,13 @@ NAME_BYTES_MAX = 256
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 #: The dogpile.cache adapter builds lock names from function arguments, so these names may end with a space.
-_MADE_OF_DATA = "dogpile:"
+_DOGPILE_PREFIX = "dogpile:"
 
-_UNSEEN = r"\u0000-\u001f\u007f-\u009f\ufeff"
+_HIDDEN = r"\u0000-\u001f\u007f-\u009f\ufeff"
 #: Field types that document the rules of `check_name` and `check_spelling` in the schema. They validate nothing.
-Name = Annotated[str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^{_UNSEEN}]*$"})]
+Name = Annotated[str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^{_HIDDEN}]*$"})]
 NewName = Annotated[
-    str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^\s{_UNSEEN}]([^{_UNSEEN}]*[^\s{_UNSEEN}])?$"})
+    str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^\s{_HIDDEN}]([^{_HIDDEN}]*[^\s{_HIDDEN}])?$"})
 ]
 
 #: Maps a field to its alias. If a struct has both, a request must set exactly one of them.
@@ -56,20 +56,20 @@ def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_ne
         raise bad_request(f"The field `{field}` has {size} bytes as UTF-8; at most {bytes_max} are allowed.")
     if not value.isprintable():
         if _CONTROL.search(value):
-            raise bad_request(f"The field `{field}` holds a control character; leave it out.")
+            raise bad_request(f"The field `{field}` contains a control character; remove it.")
         if is_new and "\ufeff" in value:
             # A name read from a file with a byte order mark looks the same, but refers to a different lock.
-            raise bad_request(f"The field `{field}` holds a byte order mark (U+FEFF), unseen; leave it out.")
+            raise bad_request(f"The field `{field}` contains an invisible byte order mark (U+FEFF); remove it.")
     return value
 
 
 def check_spelling(name: str, field: str) -> None:
     """Checks the name of a new lock or queue. Raises a 400 `ApiError` if it starts or ends with a space."""
-    if name != name.strip() and not name.startswith(_MADE_OF_DATA):
-        raise bad_request(f"The field `{field}` begins or ends with a space; leave it out.")
+    if name != name.strip() and not name.startswith(_DOGPILE_PREFIX):
+        raise bad_request(f"The field `{field}` begins or ends with a space; remove it.")
     if not name.isascii() and not (name.isprintable() and unicodedata.is_normalized("NFC", name)):
         # Only warn: the name is harmless if all clients spell it the same way.
-        log.warning("name looks like another one; write it in NFC, without what cannot be seen", name=ascii(name))
+        log.warning("name looks like another one; use NFC and no invisible characters", name=ascii(name))
 
 
 def is_exclusive(mode: Mode) -> bool:

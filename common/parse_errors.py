@@ -25,7 +25,7 @@ _LENGTH = re.compile(r"Expected `(?P<kind>[^`]*)` of length (?P<relation>[<>]=)?
 _BOUND = re.compile(r"Expected `[^`]*` (?P<relation>[<>]=?) (?P<bound>\S+)")
 _MALFORMED = re.compile(r"JSON is malformed: (?P<what>.*) \(byte (?P<at>\d+)\)", re.DOTALL)
 #: Magic numbers of gzip and zstd.
-_PACKED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")
+_COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")
 _FORM = re.compile(rb"[\w.%+-]+=")
 _WORD = re.compile(rb"[A-Za-z_]+")
 _WORD_LENGTH_MAX = 16
@@ -37,11 +37,11 @@ _LITERALS = {
     **dict.fromkeys((b"True", b"TRUE"), "`true` is"),
     **dict.fromkeys((b"False", b"FALSE"), "`false` is"),
     **dict.fromkeys((b"None", b"undefined", b"nil", b"NULL", b"Null"), "`null` is"),
-    **dict.fromkeys((b"NaN", b"nan", b"Infinity", b"inf", b"Inf"), "which has no such number; send null or a text"),
+    **dict.fromkeys((b"NaN", b"nan", b"Infinity", b"inf", b"Inf"), "which has no such number; send null or a string"),
 }
 
 _TYPES = {
-    "str": "a text in quotes",
+    "str": "a string in quotes",
     "int": "a whole number",
     "float": "a number",
     "bool": "true or false",
@@ -49,18 +49,18 @@ _TYPES = {
     "object": "an object",
     "null": "null",
 }
-_GOT_TYPES = {**_TYPES, "str": "a text", "float": "a decimal number"}
+_GOT_TYPES = {**_TYPES, "str": "a string", "float": "a decimal number"}
 _RELATIONS = {">=": "at least", "<=": "at most", ">": "above", "<": "below", None: "exactly"}
 _UNITS = {"str": "character", "array": "item", "object": "field"}
 #: Maps the start of an aiohttp parser error to the message for the client.
-_NO_HTTP = (
+_HTTP_ERRORS = (
     ("Missing 'Host'", "The header `Host` is missing; HTTP/1.1 needs it"),
     ("Too many headers", "The request has too many headers; send fewer"),
     ("Transfer-Encoding can't be present", "`Content-Length` and `Transfer-Encoding` exclude each other; send one"),
     ("Content-Length can't be present", "`Content-Length` and `Transfer-Encoding` exclude each other; send one"),
-    ("Invalid character in chunk size", "The body is not chunked as HTTP asks"),
+    ("Invalid character in chunk size", "The body has invalid chunked encoding"),
     ("Received HTTPS traffic", "This port speaks HTTP, not HTTPS; use http://"),
-    ("Invalid method", "This is not a method that HTTP knows"),
+    ("Invalid method", "The HTTP method is invalid"),
     ("Pause on PRI", "This port speaks HTTP/1.1, not HTTP/2"),
 )
 
@@ -99,8 +99,8 @@ def _not_json(message: str, text: bytes) -> str:
 
 def _encoding(text: bytes) -> str:
     """Returns a hint if `text` looks compressed or encoded as UTF-16 or UTF-32, and otherwise an empty string."""
-    if text.startswith(_PACKED):
-        return "it is compressed; send it as it is"
+    if text.startswith(_COMPRESSED):
+        return "it is compressed; send it uncompressed"
     if text.startswith((b"\xff\xfe", b"\xfe\xff")) or b"\x00" in text[:4]:
         return "it is encoded as UTF-16 or UTF-32; send UTF-8"
     return ""
@@ -109,18 +109,18 @@ def _encoding(text: bytes) -> str:
 def _advice(what: str, text: bytes, at: int) -> str:
     """Returns a hint based on the byte at which parsing failed."""
     if what.startswith("trailing comma"):
-        return "; leave out the comma behind the last item"
+        return "; remove the comma after the last item"
     if what == "trailing characters":
-        return "; send one value, and nothing behind it"
+        return "; send one value, and nothing after it"
     if what == "invalid escape character in string":
-        return "; a backslash in a text is written as \\\\"
+        return "; a backslash in a string is written as \\\\"
     if what == "invalid number":
         return "; numbers are like 5, -0.5 or 1e9"
     word = _word_at(text, at)
     if word in _LITERALS:
         return f"; `{word.decode()}` is not JSON, {_LITERALS[word]}"
     if text[at : at + 1] in (b"\n", b"\r", b"\t"):
-        return "; line ends and tabs in a text are written as \\n, \\r and \\t"
+        return "; line breaks and tabs in a string are written as \\n, \\r and \\t"
     if text[at : at + 1] in (b",", b"}", b"]"):
         return "; a name or a value is missing before it"
     if text[at : at + 1] == b"/":
@@ -128,7 +128,7 @@ def _advice(what: str, text: bytes, at: int) -> str:
     if text[at : at + 1] in (b"+", b"."):
         return "; numbers are like 5, -0.5 or 1e9"
     if text[at : at + 1] in (b"'", b"`", b"\xe2") or (what == "object keys must be strings" or word):
-        return "; names and texts stand in double quotes"
+        return "; names and strings need double quotes"
     return ""
 
 
@@ -164,7 +164,7 @@ def _invalid(what: str, path: str, kind: type[msgspec.Struct], noun: str, whole:
         return f"{subject} cannot be {_clip(match['value'])}; use {allowed or 'a listed value'}."
     if what.lower().endswith("out of range"):
         return f"{subject} is a number out of range; give a smaller one."
-    return f"{subject} is refused: {what[:200]}."
+    return f"{subject} is invalid: {what[:200]}."
 
 
 def _unknown(name: str, path: str, kind: type[msgspec.Struct], noun: str) -> str:
@@ -178,9 +178,9 @@ def _unknown(name: str, path: str, kind: type[msgspec.Struct], noun: str) -> str
     if near:
         hint = f"did you mean `{near[0]}`?"
     elif known:
-        hint = f"known here are {', '.join(f'`{each}`' for each in known)}."
+        hint = f"valid names are {', '.join(f'`{each}`' for each in known)}."
     else:
-        hint = f"no {noun} is taken here."
+        hint = f"no {noun} is accepted here."
     return f"There is no {noun} `{_join(path, name)}`; {hint}"
 
 
@@ -231,15 +231,15 @@ def _choices(found: inspect.Type | None) -> list[Any]:
     return choices
 
 
-def sentence_for(error: http_exceptions.HttpProcessingError) -> str:
+def describe_http_error(error: http_exceptions.HttpProcessingError) -> str:
     """Explains why a request is not valid HTTP."""
     if isinstance(error, http_exceptions.LineTooLong):
         return f"The request line or a header is over {error.args[1]} bytes; send less in it."
-    for beginning, words in _NO_HTTP:
+    for beginning, words in _HTTP_ERRORS:
         if error.message.removeprefix("Bad status line:").lstrip().startswith(beginning):
             return f"{words}."
     if isinstance(error, http_exceptions.InvalidURLError):
-        return "The address is not one that HTTP knows; check what stands between the method and the version."
+        return "The URL is invalid; check the text between the method and the HTTP version."
     if isinstance(error, http_exceptions.BadStatusLine):
-        return "The first line is not one of HTTP; it is like `GET /health HTTP/1.1`."
-    return "The request is not as HTTP asks; check its headers, and how its body is sent."
+        return "The request line is invalid; it must look like `GET /health HTTP/1.1`."
+    return "The request is not valid HTTP; check its headers, and how its body is sent."

@@ -86,9 +86,9 @@ def read(row: Setting, value: Any) -> Any:
         except ValueError as error:
             raise SettingsError(row.variable, str(error)) from error
     if row.minimum is not None and value < row.minimum:
-        raise SettingsError(row.variable, f"{value} is below the least allowed, {row.minimum}")
+        raise SettingsError(row.variable, f"{value} is below the minimum, {row.minimum}")
     if row.maximum is not None and value > row.maximum:
-        raise SettingsError(row.variable, f"{value} is above the most allowed, {row.maximum}")
+        raise SettingsError(row.variable, f"{value} is above the maximum, {row.maximum}")
     return value
 
 
@@ -109,7 +109,7 @@ def parse_flag(text: str) -> bool:
 def parse_file(text: str) -> str:
     """Parses a file path, which must be absolute."""
     if text and not text.startswith("/") and text[1:2] != ":":
-        raise ValueError(f"{text!r} is no whole path; begin it with /, since nodes may run in another folder")
+        raise ValueError(f"{text!r} is not an absolute path; begin it with /, since nodes may run in another folder")
     return text
 
 
@@ -119,14 +119,14 @@ def parse_list(text: str) -> tuple[str, ...]:
 
 def parse_node_id(text: str) -> str:
     if not _NODE_ID.fullmatch(text):
-        raise ValueError(f"{text!r} is no node id: use 1-64 letters, digits, '-', '_' and '.', such as node1")
+        raise ValueError(f"{text!r} is not a node id: use 1-64 letters, digits, '-', '_' and '.', such as node1")
     return text
 
 
 def parse_cluster_id(text: str) -> str:
     if not _CLUSTER_ID.fullmatch(text):
         raise ValueError(
-            f"{text[:100]!r} is no id of a cluster: use 1-{CLUSTER_ID_LENGTH_MAX} letters, digits, '-', '_' and '.'"
+            f"{text[:100]!r} is not a cluster id: use 1-{CLUSTER_ID_LENGTH_MAX} letters, digits, '-', '_' and '.'"
         )
     return text
 
@@ -144,7 +144,7 @@ def parse_groups(text: str) -> tuple[str, ...]:
     groups = parse_list(text)
     unknown = [group for group in groups if group not in GROUPS]
     if unknown or not groups or len(set(groups)) != len(groups):
-        raise ValueError(f"{text!r} must list each at most once, and at least one, of {', '.join(GROUPS)}")
+        raise ValueError(f"{text!r} must list one or more of {', '.join(GROUPS)}, each at most once")
     return groups
 
 
@@ -189,7 +189,7 @@ def parse_site(text: str) -> dict[str, tuple[str, ...]]:
 def parse_tokens(text: str) -> tuple[tuple[str, str], ...]:
     # The text is secret, so error messages may quote only the role.
     if found := _RUN_TOGETHER.search(text):
-        raise ValueError(f"a comma must stand between two tokens, not a semicolon as before {found[1]}:")
+        raise ValueError(f"separate tokens with a comma; there is a semicolon before {found[1]}:")
     tokens = []
     for number, part in enumerate(parse_list(text), 1):
         role, colon, token = part.partition(":")

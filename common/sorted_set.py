@@ -18,7 +18,7 @@ Item = TypeVar("Item", bound=Ordered)
 #: A chunk that grows beyond this size is split.
 CHUNK_MAX = 1024
 #: Fewer items than this are removed one by one, which is faster than filtering the whole chunk.
-FEW = 32
+BULK_REMOVE_MIN = 32
 
 
 class SortedSet(Generic[Item]):
@@ -42,10 +42,10 @@ class SortedSet(Generic[Item]):
             yield from chunk
 
     def __contains__(self, item: Item) -> bool:
-        place = bisect_left(self._lasts, item)
-        if place == len(self._lasts):
+        index = bisect_left(self._lasts, item)
+        if index == len(self._lasts):
             return False
-        chunk = self._chunks[place]
+        chunk = self._chunks[index]
         return chunk[bisect_left(chunk, item)] == item
 
     def clear(self) -> None:
@@ -67,17 +67,17 @@ class SortedSet(Generic[Item]):
             self._chunks.append([item])
             lasts.append(item)
             return
-        place = bisect_left(lasts, item)
-        if place == len(lasts):
-            place -= 1
-            chunk = self._chunks[place]
+        index = bisect_left(lasts, item)
+        if index == len(lasts):
+            index -= 1
+            chunk = self._chunks[index]
             chunk.append(item)
-            lasts[place] = item
+            lasts[index] = item
         else:
-            chunk = self._chunks[place]
+            chunk = self._chunks[index]
             insort(chunk, item)
         if len(chunk) > CHUNK_MAX:
-            self._split(place)
+            self._split(index)
 
     def add_all(self, items: Sequence[Item]) -> None:
         """Adds sorted, unique, new items. Appends them in bulk if they are greater than all current items."""
@@ -99,38 +99,38 @@ class SortedSet(Generic[Item]):
 
     def remove(self, item: Item) -> None:
         """Removes an item. Raises KeyError if it is missing."""
-        place = bisect_left(self._lasts, item)
-        if place == len(self._lasts):
+        index = bisect_left(self._lasts, item)
+        if index == len(self._lasts):
             raise KeyError(item)
-        chunk = self._chunks[place]
+        chunk = self._chunks[index]
         offset = bisect_left(chunk, item)
         if chunk[offset] != item:
             raise KeyError(item)
-        self._take(place, offset)
+        self._take(index, offset)
 
     def remove_all(self, items: Sequence[Item]) -> None:
         """Removes sorted items, which must all be in the set. Many items in one chunk are removed in a single pass.
         """
         start = 0
         while start < len(items):
-            place = bisect_left(self._lasts, items[start])
-            end = start + 1 if place == len(self._lasts) else bisect_right(items, self._lasts[place], start)
-            if end - start < FEW:
+            index = bisect_left(self._lasts, items[start])
+            end = start + 1 if index == len(self._lasts) else bisect_right(items, self._lasts[index], start)
+            if end - start < BULK_REMOVE_MIN:
                 for item in items[start:end]:
                     self.remove(item)
             else:
-                self._filter(place, set(items[start:end]))
+                self._filter(index, set(items[start:end]))
             start = end
 
-    def _filter(self, place: int, gone: set[Item]) -> None:
+    def _filter(self, index: int, removed: set[Item]) -> None:
         """Removes the given items from one chunk, which must contain all of them."""
-        kept = [item for item in self._chunks[place] if item not in gone]
-        assert len(kept) == len(self._chunks[place]) - len(gone), "only what is there is removed"
-        self._length -= len(gone)
+        kept = [item for item in self._chunks[index] if item not in removed]
+        assert len(kept) == len(self._chunks[index]) - len(removed), "all items must be in the chunk"
+        self._length -= len(removed)
         if kept:
-            self._chunks[place], self._lasts[place] = kept, kept[-1]
+            self._chunks[index], self._lasts[index] = kept, kept[-1]
         else:
-            del self._chunks[place], self._lasts[place]
+            del self._chunks[index], self._lasts[index]
 
     def discard(self, item: Item) -> None:
         if item in self:
@@ -148,11 +148,11 @@ class SortedSet(Generic[Item]):
 
     def after(self, item: Item) -> Iterator[Item]:
         """Yields the items greater than `item`, in order. The set must not change during the iteration."""
-        place = bisect_right(self._lasts, item)
-        if place < len(self._lasts):
-            chunk = self._chunks[place]
+        index = bisect_right(self._lasts, item)
+        if index < len(self._lasts):
+            chunk = self._chunks[index]
             yield from chunk[bisect_right(chunk, item) :]
-        for number in range(place + 1, len(self._chunks)):
+        for number in range(index + 1, len(self._chunks)):
             yield from self._chunks[number]
 
     def begins_with(self: "SortedSet[str]", prefix: str, after: str = "") -> Iterator[str]:
@@ -167,18 +167,18 @@ class SortedSet(Generic[Item]):
                 return
             yield item
 
-    def _take(self, place: int, offset: int) -> None:
-        chunk = self._chunks[place]
+    def _take(self, index: int, offset: int) -> None:
+        chunk = self._chunks[index]
         del chunk[offset]
         self._length -= 1
         if not chunk:
-            del self._chunks[place], self._lasts[place]
+            del self._chunks[index], self._lasts[index]
         elif offset == len(chunk):
-            self._lasts[place] = chunk[-1]
+            self._lasts[index] = chunk[-1]
 
-    def _split(self, place: int) -> None:
-        chunk = self._chunks[place]
+    def _split(self, index: int) -> None:
+        chunk = self._chunks[index]
         # Split the last chunk at its end, so that items added in ascending order fill their chunks completely.
-        half = CHUNK_MAX if place == len(self._chunks) - 1 else CHUNK_MAX // 2
-        self._chunks[place : place + 1] = [chunk[:half], chunk[half:]]
-        self._lasts[place : place + 1] = [chunk[half - 1], chunk[-1]]
+        half = CHUNK_MAX if index == len(self._chunks) - 1 else CHUNK_MAX // 2
+        self._chunks[index : index + 1] = [chunk[:half], chunk[half:]]
+        self._lasts[index : index + 1] = [chunk[half - 1], chunk[-1]]

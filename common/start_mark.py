@@ -41,8 +41,8 @@ def _from_proc(pid: int) -> str | None:
 
 def mark_from_ps(pid: int, environ: Mapping[str, str] = _PS_ENVIRON) -> str | None:
     """Returns the start mark on a system without /proc (macOS)."""
-    told = subprocess.run(
+    result = subprocess.run(
         ["ps", "-o", "stat=,lstart=", "-p", str(pid)], capture_output=True, text=True, check=False, env=environ
     )
-    state, _, started = told.stdout.strip().partition(" ")
-    return None if told.returncode or not state or state.startswith("Z") else started.strip()
+    state, _, started = result.stdout.strip().partition(" ")
+    return None if result.returncode or not state or state.startswith("Z") else started.strip()

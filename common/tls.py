@@ -16,9 +16,9 @@ from typing import Any
 from mufakat_server.common.logs import get_logger
 
 #: Interval between checks for changed files.
-LOOK_SECONDS = 5.0
+CHECK_SECONDS = 5.0
 #: Number of rounds that is enough to complete the test handshake.
-HANDSHAKE_TURNS_MAX = 8
+HANDSHAKE_ROUNDS_MAX = 8
 #: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the `ssl` module does not define.
 _IGNORE_TIME = ssl.VerifyFlags(0x200000)
 _NOTHING = ssl.VerifyFlags(0)
@@ -74,7 +74,7 @@ class Tls:
     def __init__(self, files: TlsFiles, *, mutual_name: str = "") -> None:
         self._files = files
         self._mutual_name = mutual_name
-        self._marks = self._seen()
+        self._marks = self._read_marks()
         #: The error of the last reload, or an empty string if the current files are in use.
         self._problem = ""
         # Start even with an expired certificate. The node loads a new certificate as soon as it appears.
@@ -97,7 +97,7 @@ class Tls:
 
     def renew(self) -> bool:
         """Reloads the files if they have changed. Returns whether new contexts were installed."""
-        marks = self._seen()
+        marks = self._read_marks()
         # After a failure, retry even if nothing changed. The certificate may not have been valid yet.
         if marks == self._marks and not self._problem:
             return False
@@ -107,7 +107,7 @@ class Tls:
             self._contexts = _load(self._files, self._mutual_name)
         except TlsError as error:
             if str(error) != self._problem:
-                logger.warning("new certificate cannot be used; the one before stays", problem=str(error))
+                logger.warning("new certificate cannot be used; keeping the previous one", problem=str(error))
             self._problem = str(error)
             return False
         self._problem = ""
@@ -117,10 +117,10 @@ class Tls:
     async def keep_renewed(self) -> None:
         """Periodically reloads changed files until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(CHECK_SECONDS)
             await asyncio.to_thread(self.renew)
 
-    def _seen(self) -> tuple[tuple[int, ...], ...] | None:
+    def _read_marks(self) -> tuple[tuple[int, ...], ...] | None:
         with suppress(OSError):
             return self._files.marks()
         return None
@@ -142,7 +142,7 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
     if files.ca:
         _check_text("ca", files.ca, "CERTIFICATE")
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    with _told_of("ca", files.ca):
+    with _as_tls_error("ca", files.ca):
         client = ssl.create_default_context(cafile=files.ca or None)
     # Debian's Python leaves the minimum version to the system configuration, and Debian 13 sets none.
     server.minimum_version = client.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -154,84 +154,84 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
     if not mutual_name:
         # Clients may trust any CA. So the test client trusts the certificate itself, which is enough to read its
         # expiry.
-        trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        trusting.check_hostname = False
-        with _told_of("cert", files.cert):
-            trusting.load_verify_locations(files.cert)
-        trusting.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | ignored
-        return _Contexts(server, client, _shake_hands(files, server, trusting, None))
+        test_client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        test_client.check_hostname = False
+        with _as_tls_error("cert", files.cert):
+            test_client.load_verify_locations(files.cert)
+        test_client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | ignored
+        return _Contexts(server, client, _test_handshake(files, server, test_client, None))
     server.verify_mode = ssl.CERT_REQUIRED
-    with _told_of("ca", files.ca):
+    with _as_tls_error("ca", files.ca):
         server.load_verify_locations(files.ca)
     _load_chain(client, files)
     flags = server.verify_flags, client.verify_flags
     server.verify_flags |= ignored
     client.verify_flags |= ignored
-    expires_s = _shake_hands(files, server, client, mutual_name)
+    expires_s = _test_handshake(files, server, client, mutual_name)
     server.verify_flags, client.verify_flags = flags
     return _Contexts(server, client, expires_s)
 
 
 @contextmanager
-def _told_of(file: str, path: str) -> Iterator[None]:
+def _as_tls_error(file: str, path: str) -> Iterator[None]:
     """Converts OpenSSL and OS errors about a file to a `TlsError` with a readable message."""
     try:
         yield
     except ssl.SSLError as error:
-        raise TlsError(file, f"{path} cannot be used: {_words(error)}") from error
+        raise TlsError(file, f"{path} cannot be used: {_describe(error)}") from error
     except OSError as error:
         raise TlsError(file, f"{path}: {error.strerror}") from error
 
 
 def _check_text(file: str, path: str, kind: str) -> None:
     """Raises TlsError if the file is unreadable, is encrypted, or has no PEM block of this kind."""
-    with _told_of(file, path):
+    with _as_tls_error(file, path):
         text = Path(path).read_bytes()
     if b"-----BEGIN ENCRYPTED" in text or b"Proc-Type: 4,ENCRYPTED" in text:
-        raise TlsError(file, f"{path} needs a password, and a node has nobody to ask; write the key without one")
+        raise TlsError(file, f"{path} needs a password, which a node cannot prompt for; use an unencrypted key")
     if f"{kind}-----".encode() not in text:
         raise TlsError(file, f"{path} has no {kind.lower()} in PEM form")
 
 
 def _load_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
     """Loads the certificate and the key into `context`. Raises TlsError."""
-    with _told_of("cert", f"{files.cert} with {files.key}"):
+    with _as_tls_error("cert", f"{files.cert} with {files.key}"):
         try:
             context.load_cert_chain(files.cert, files.key, password="")
         except ssl.SSLError as error:
             if error.reason != "KEY_VALUES_MISMATCH":
                 raise
-            raise TlsError("key", f"{files.key} is the key of another certificate than {files.cert}") from error
+            raise TlsError("key", f"{files.key} does not match the certificate {files.cert}") from error
 
 
-def _shake_hands(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext, name: str | None) -> int:
+def _test_handshake(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext, name: str | None) -> int:
     """Performs a handshake in memory. Returns the expiry of the certificate, in Unix seconds.
 
     Raises:
         TlsError: one side rejects the certificate of the other side.
     """
-    asked, answered = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
         sides = (
-            client.wrap_bio(answered, asked, server_hostname=name),
-            server.wrap_bio(asked, answered, server_side=True),
+            client.wrap_bio(to_client, to_server, server_hostname=name),
+            server.wrap_bio(to_server, to_client, server_side=True),
         )
-        for _ in range(HANDSHAKE_TURNS_MAX):
+        for _ in range(HANDSHAKE_ROUNDS_MAX):
             for side in sides:
                 with suppress(ssl.SSLWantReadError):
                     side.do_handshake()
     except ssl.SSLCertVerificationError as error:
-        raise TlsError("cert", f"{files.cert} does not do: {error.verify_message.rstrip('.')}") from error
+        raise TlsError("cert", f"{files.cert} failed verification: {error.verify_message.rstrip('.')}") from error
     except ssl.SSLError as error:
-        raise TlsError("cert", f"{files.cert} cannot be used: {_words(error)}") from error
+        raise TlsError("cert", f"{files.cert} cannot be used: {_describe(error)}") from error
     except ValueError as error:
         raise TlsError("cert", f"no certificate can name {name}: {error}") from error
-    shown = sides[0].getpeercert()
-    assert shown is not None, "it was verified"
-    if name and name.lower() not in names_of(shown):
-        raise TlsError("cert", f"{files.cert} has to name {name} itself; a pattern does not do")
-    return int(ssl.cert_time_to_seconds(str(shown["notAfter"])))
+    certificate = sides[0].getpeercert()
+    assert certificate is not None, "it was verified"
+    if name and name.lower() not in names_of(certificate):
+        raise TlsError("cert", f"{files.cert} must contain the exact name {name}; a wildcard is not enough")
+    return int(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
 
 
-def _words(error: ssl.SSLError) -> str:
+def _describe(error: ssl.SSLError) -> str:
     return error.reason.lower().replace("_", " ") if error.reason else error.strerror or str(error)

@@ -32,7 +32,7 @@ HANDSHAKE_RECORD = b"\x16"
 log = SparseLog(get_logger("common.tls_site"))
 
 
-class Patience(Protocol):
+class PortLimits(Protocol):
     """The part of a listener's limits that a port needs."""
 
     @property
@@ -44,7 +44,7 @@ class PortListener(Protocol):
     """Serves the connections of a port, in any protocol."""
 
     @property
-    def limits(self) -> Patience: ...
+    def limits(self) -> PortLimits: ...
 
     @property
     def count_refused(self) -> Callable[[str], None]:
@@ -70,7 +70,7 @@ class TlsPort:
         self._make_plain = listener if is_plain_served else listener.unencrypted
         self._backlog = backlog
         #: Maps each pending handshake to the client's address, oldest first.
-        self._arriving: dict[asyncio.Task[None], str] = {}
+        self._handshakes: dict[asyncio.Task[None], str] = {}
         # Each task closes its listening socket when it ends.
         self._accepting = [asyncio.create_task(self._accept(each), name="accept by TLS") for each in sockets]
 
@@ -92,7 +92,7 @@ class TlsPort:
 
     def close(self) -> None:
         """Stops accepting connections and cancels pending handshakes. Established connections stay open."""
-        for task in (*self._accepting, *self._arriving):
+        for task in (*self._accepting, *self._handshakes):
             task.cancel()
 
     async def _accept(self, listening: socket.socket) -> None:
@@ -106,22 +106,22 @@ class TlsPort:
                     await asyncio.sleep(ACCEPT_PAUSE_SECONDS)
                     continue
                 address = counted_address(peername)
-                if len(self._arriving) >= self._backlog:
-                    self._make_room(address)
-                arriving = asyncio.create_task(self._let_in(connection), name="shake hands")
-                self._arriving[arriving] = address
-                arriving.add_done_callback(lambda task: self._arriving.pop(task, None))
+                if len(self._handshakes) >= self._backlog:
+                    self._drop_oldest(address)
+                handshake = asyncio.create_task(self._handshake(connection), name="TLS handshake")
+                self._handshakes[handshake] = address
+                handshake.add_done_callback(lambda task: self._handshakes.pop(task, None))
                 # Let the task start. A task that is cancelled before it starts would not close its connection.
                 await asyncio.sleep(0)
 
-    def _make_room(self, address: str) -> None:
+    def _drop_oldest(self, address: str) -> None:
         """Drops the oldest handshake of the busiest address, so that a flooding client displaces only itself."""
-        busiest = Counter([*self._arriving.values(), address]).most_common(1)[0][0]
-        oldest = next(task for task, its in self._arriving.items() if its == busiest)
-        del self._arriving[oldest]
+        busiest = Counter([*self._handshakes.values(), address]).most_common(1)[0][0]
+        oldest = next(task for task, source in self._handshakes.items() if source == busiest)
+        del self._handshakes[oldest]
         oldest.cancel()
 
-    async def _let_in(self, connection: socket.socket) -> None:
+    async def _handshake(self, connection: socket.socket) -> None:
         """Performs the handshake and passes the connection to the listener."""
         loop = asyncio.get_running_loop()
         try:
@@ -170,7 +170,7 @@ class TlsSite(web.BaseSite):
         """Opens the port. Raises OSError."""
         await super().start()
         listener = self._runner.server
-        assert isinstance(listener, Listener), "it is set up"
+        assert isinstance(listener, Listener), "the runner must be set up"
         # The runner also reads `_server.sockets`.
         self._server: Any = await TlsPort.open(
             listener, self._host, self._port, self._tls, backlog=self._backlog, is_plain_served=self._is_plain_served

@@ -62,7 +62,7 @@ def encoded_response(body: bytes) -> web.Response:
     return web.Response(body=body + JSON_END, headers=_JSON_HEADERS)
 
 
-async def read_body(request: web.Request, kind: type[Body], turns: Turns) -> Body:
+async def read_body(request: web.Request, kind: type[Body], budget: Turns) -> Body:
     """Reads the JSON body and decodes it as the struct `kind`. A large body first waits for `budget`.
 
     An empty body counts as `{}`, and a byte order mark is ignored. `msgspec.Raw` fields are valid JSON and UTF-8.
@@ -72,10 +72,10 @@ async def read_body(request: web.Request, kind: type[Body], turns: Turns) -> Bod
     """
     query = request.rel_url.raw_query_string
     if query and (pairs := _query_pairs(query)):
-        raise bad_request(f"The parameter `{pairs[0][0][:60]}` stands in the address; send it in the body, as JSON.")
+        raise bad_request(f"The parameter `{pairs[0][0][:60]}` is in the URL; send it in the JSON body instead.")
     body = await request.read()
     if len(body) > SHORT_BODY_BYTES_MAX:
-        await turns.wait(len(body))
+        await budget.wait(len(body))
     return body_as(kind, body, request.headers)
 
 
@@ -192,7 +192,7 @@ def _empty(kind: type[Body]) -> Body:
 
 def _check_content_type(content_type: str | None) -> None:
     if content_type is None or content_type.partition(";")[0].strip().lower() != "application/json":
-        named = f"not {content_type[:60]}" if content_type else "and this request names none"
+        named = f"not {content_type[:60]}" if content_type else "but the request has no content type"
         raise ApiError(
             415,
             "unsupported_media_type",

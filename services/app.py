@@ -1,10 +1,10 @@
 """Assembles and runs a node. This is the only module that knows all concrete classes.
 
-    create_app(settings)   builds the client application, whose startup opens the Raft groups and the peer port
+    create_app(settings)   builds the client application; its startup opens the Raft groups and the peer port
     serve(...)             serves the application until a stop request or a fatal error
     run_node(settings)     runs `serve` as a process until SIGTERM or SIGINT; this is `mufakat serve`
 
-Clocks, randomness, files and threads come from one `Environment`, which a simulation replaces. A stopping node
+One `Environment` provides clocks, randomness, files and threads, and a simulation replaces it. A stopping node
 first transfers leadership and responds to waiting requests, and then closes its listeners.
 """
 
@@ -42,7 +42,7 @@ from mufakat_server.raft.transport.peers import HttpTransport, JoinClient, Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
 from mufakat_server.services.api.replicas import GroupNodes
-from mufakat_server.services.http.listeners import client_runner, listen, peer_runner, share_descriptors
+from mufakat_server.services.http.listeners import client_runner, connection_quotas, listen, peer_runner
 from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup
@@ -75,15 +75,15 @@ SPARE_PATHS = OPERATIONS.paths("public") | {"/metrics"}
 #: Paths that are served without TLS on a TLS port, because container health checks have no certificates.
 PLAIN_PATHS = OPERATIONS.paths("public")
 #: Interval between checks that the data directory still exists.
-DIRECTORY_LOOK_SECONDS = 0.5
+DIRECTORY_CHECK_SECONDS = 0.5
 #: The node's background tasks. Their `failed` future completes on a fatal error.
 TASKS: web.AppKey[Tasks] = web.AppKey("tasks", Tasks)
 #: The node's connection quotas.
-SHARES: web.AppKey[Shares] = web.AppKey("shares", Shares)
+SHARES: web.AppKey[Shares] = web.AppKey("quotas", Shares)
 
 OnFatal = Callable[[BaseException], None]
 #: Extra tasks that run as long as the node, by name. Each receives a callback for reporting a fatal error.
-Beside = Mapping[str, Callable[[OnFatal], Coroutine[Any, Any, None]]]
+ExtraTasks = Mapping[str, Callable[[OnFatal], Coroutine[Any, Any, None]]]
 
 logger = get_logger("services.app")
 
@@ -104,9 +104,9 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
         environment=environment,
         encryption=encryption(settings),
     )
-    shares = share_descriptors(settings, environment.open_files_max())
-    app = application(context, OPERATIONS, relays_max=shares.relays)
-    app[SHARES] = shares
+    quotas = connection_quotas(settings, environment.open_files_max())
+    app = application(context, OPERATIONS, relays_max=quotas.relays)
+    app[SHARES] = quotas
     app.cleanup_ctx.append(_groups)
     app.cleanup_ctx.append(_redis_port)
     app.on_shutdown.append(_stop_nodes)
@@ -128,7 +128,7 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
         logger.critical(
             "ended: the log file cannot be written",
             error=describe(error),
-            advice="name a file in a folder that is there and that this node may write (MUFAKAT_LOG_FILE), or none",
+            advice="set MUFAKAT_LOG_FILE to a file in an existing, writable folder, or unset it",
         )
         return 1
     stop = asyncio.Event()
@@ -147,7 +147,7 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
     if failure is None:
         return 0
     # Log the cause last, because operators read the end of the log first.
-    logger.critical("ended, because going on was not safe", error=describe(failure), advice=advice_for(failure))
+    logger.critical("ended, because it was not safe to continue", error=describe(failure), advice=advice_for(failure))
     return CANNOT_LISTEN_CODE if isinstance(failure, CannotListen) else 1
 
 
@@ -160,15 +160,15 @@ async def _run(settings: Settings, process: ProcessFile, stop: asyncio.Event) ->
             start.close()
             freeze_garbage()
 
-        beside: Beside = {"watch the data directory": partial(_watch_directory, process)}
+        beside: ExtraTasks = {"watch the data directory": partial(_watch_directory, process)}
         return await serve(settings, SYSTEM, stop, beside=beside, on_serving=on_serving)
 
 
 async def _watch_directory(process: ProcessFile, on_fatal: OnFatal) -> None:
     """Stops the node if its data directory is deleted or replaced. Otherwise its writes would be lost, and a second
     process could use the new directory with the same node id."""
-    while await asyncio.to_thread(process.is_in_place):  # noqa: ASYNC110 - no event tells of it
-        await asyncio.sleep(DIRECTORY_LOOK_SECONDS)
+    while await asyncio.to_thread(process.is_in_place):  # noqa: ASYNC110 - there is no event to wait for
+        await asyncio.sleep(DIRECTORY_CHECK_SECONDS)
     on_fatal(DataDirectoryGone(f"data directory {process.path.parent} was deleted or replaced while the node ran"))
 
 
@@ -187,7 +187,7 @@ async def serve(
     environment: Environment,
     stop: asyncio.Event,
     *,
-    beside: Beside = MappingProxyType({}),
+    beside: ExtraTasks = MappingProxyType({}),
     on_made: Callable[[NodeContext], None] = lambda context: None,
     on_serving: Callable[[], None] = lambda: None,
 ) -> BaseException | None:
@@ -289,11 +289,11 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
         if (chore := SERVICES[group].chore) is not None:
             tasks.start(f"chore of {group}", context.starting[group].run_when_open(partial(chore, context, node)))
     if settings.peers:
-        tell = partial(setattr, context, "namesake")
-        tasks.start("look for a namesake", look_for_namesake(peers.identity, peers.tls, tell))
+        on_duplicate = partial(setattr, context, "namesake")
+        tasks.start("look for a duplicate node id", look_for_namesake(peers.identity, peers.tls, on_duplicate))
     elif is_alone(context):
         logger.warning(
-            "this node is a cluster of one: if its disk is lost, all is lost",
+            "this node is a cluster of one: if its disk is lost, all data is lost",
             advice="if there are other nodes, name all of them in MUFAKAT_CLUSTER",
         )
     tasks.start("keep the cluster's id", context.cluster.keep_learned())
@@ -473,16 +473,16 @@ async def _listen_to_peers(
     """Returns the runner for the peer port. Without a cluster secret there are no peers, and the port stays closed.
     """
     settings = app[CONTEXT].settings
-    shares = app[SHARES]
+    quotas = app[SHARES]
     listener = PeerListener(nodes, peers, settings.cluster_secret)
-    runner = peer_runner(app, listener.application(), shares, shutdown_timeout=0.1)
+    runner = peer_runner(app, listener.application(), quotas, shutdown_timeout=0.1)
     await runner.setup()
     if settings.cluster_secret:
         await listen(
             runner,
             settings.peer_listen_host,
             settings.peer_port,
-            backlog=shares.backlog,
+            backlog=quotas.backlog,
             tls=app[CONTEXT].encryption.peers,
             is_plain_served=settings.tls_optional,
         )

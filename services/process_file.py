@@ -31,7 +31,7 @@ PROCESS_NAME = "PROCESS"
 INHERITED_VARIABLE = "MUFAKAT_PROCESS_LOCK"
 RECORD_BYTES = 1_024
 #: Special values of `pid`: the last process exited cleanly; a process is starting and has not recorded its id yet.
-NOBODY, TO_COME = 0, -1
+PID_EXITED, PID_STARTING = 0, -1
 #: How long to retry taking the lock, because `look` holds it briefly.
 TAKE_SECONDS_MAX = 1.0
 POLL_SECONDS = 0.01
@@ -49,7 +49,7 @@ class ProcessRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class LockState:
     """The state of a data directory's lock file."""
 
     #: A process holds the lock.
@@ -58,12 +58,12 @@ class Seen:
     #: unreadable, a process is just starting, or the last process exited cleanly.
     record: ProcessRecord | None
     #: A process was started but has not recorded its id.
-    was_to_come: bool = False
+    was_starting: bool = False
 
     @property
     def is_left_behind(self) -> bool:
         """Whether the last process ended without a clean shutdown."""
-        return not self.is_held and (self.record is not None or self.was_to_come)
+        return not self.is_held and (self.record is not None or self.was_starting)
 
 
 class ProcessFile:
@@ -81,11 +81,11 @@ class ProcessFile:
 
     def leave(self) -> None:
         """Records a clean exit, and keeps the node id in the record. Raises OSError."""
-        self._note_instead(NOBODY)
+        self._note_instead(PID_EXITED)
 
     def expect(self) -> None:
         """Records that a process is about to start. Raises OSError."""
-        self._note_instead(TO_COME)
+        self._note_instead(PID_STARTING)
 
     def is_in_place(self) -> bool:
         """Returns whether the path still refers to the locked file. False if the directory was deleted or replaced.
@@ -163,7 +163,7 @@ def take_process(data_dir: str, inherited: str = "") -> ProcessFile:
     return reserve(directory)
 
 
-def look(directory: Path) -> Seen:
+def look(directory: Path) -> LockState:
     """Returns the state of the lock file in a data directory.
 
     Raises:
@@ -172,21 +172,21 @@ def look(directory: Path) -> Seen:
     try:
         descriptor = os.open(directory / PROCESS_NAME, os.O_RDONLY | getattr(os, "O_CLOEXEC", 0))
     except (FileNotFoundError, NotADirectoryError):
-        return Seen(False, None)
+        return LockState(False, None)
     try:
         content = os.pread(descriptor, RECORD_BYTES, 0)
-        return Seen(not _is_free(descriptor), _decode(content), _field(content, "pid") == TO_COME)
+        return LockState(not _is_free(descriptor), _decode(content), _field(content, "pid") == PID_STARTING)
     finally:
         os.close(descriptor)
 
 
-def look_any_release(data_dir: Path) -> Seen:
+def look_any_release(data_dir: Path) -> LockState:
     """Like `look`, but also finds a node of release `fc3f489`, which does not lock the file. Raises OSError."""
     seen = look(data_dir)
     if seen.is_held or (recorded := recorded_process(data_dir)) is None:
         return seen
     pid, started, is_alive = recorded
-    return Seen(is_alive, ProcessRecord("", pid, started))
+    return LockState(is_alive, ProcessRecord("", pid, started))
 
 
 def runs_version0(data_dir: Path) -> bool:
@@ -220,4 +220,4 @@ def _decode(content: bytes) -> ProcessRecord | None:
     except (ValueError, TypeError, RecursionError):
         return None
     fits = (type(record.node), type(record.pid), type(record.started)) == (str, int, str)
-    return record if fits and record.pid > NOBODY else None
+    return record if fits and record.pid > PID_EXITED else None

@@ -26,7 +26,7 @@ STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
 def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_MAX) -> web.Application:
     """Returns the application for the operations that this node hosts. `relays_max` limits the relayed streams."""
     settings = context.settings
-    guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), asking=sqs.ROUTES)
+    guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), self_checking=sqs.ROUTES)
     middleware = request_middleware(
         context.metrics,
         guard=guard,

@@ -37,16 +37,16 @@ async def stream_events(request: web.Request, events: AsyncIterator[list[Event]]
     Raises:
         ApiError: the operation failed before its first batch of events.
     """
-    told = await anext(events)
+    batch = await anext(events)
     response = web.StreamResponse(headers=_HEADERS)
     try:
         await response.prepare(request)
-        await _send(response, b"retry: %d\n" % RETRY_MS + _encoded(told))
+        await _send(response, b"retry: %d\n" % RETRY_MS + _encoded(batch))
         # The status was already sent, so a later error only ends the stream. The last event explains why, and a
         # browser reconnects automatically.
         with suppress(ApiError):
-            async for told in events:
-                await _send(response, _encoded(told) or b": heartbeat\n\n")
+            async for batch in events:
+                await _send(response, _encoded(batch) or b": heartbeat\n\n")
         await response.write_eof()
     except ConnectionError:
         # The client disconnected or stopped reading. This is not a node error, so do not raise or log it.
@@ -57,11 +57,11 @@ async def stream_events(request: web.Request, events: AsyncIterator[list[Event]]
 
 def _encoded(events: list[Event]) -> bytes:
     """Encodes the events. The JSON has no raw newlines, so each event needs only one `data` line."""
-    told = bytearray()
+    data = bytearray()
     for event in events:
         position = f"id: {event.position}\n" if event.position else ""
-        told += f"{position}event: {event.name}\ndata: ".encode() + encode(event.data) + b"\n\n"
-    return bytes(told)
+        data += f"{position}event: {event.name}\ndata: ".encode() + encode(event.data) + b"\n\n"
+    return bytes(data)
 
 
 async def _send(response: web.StreamResponse, data: bytes) -> None:
@@ -69,4 +69,4 @@ async def _send(response: web.StreamResponse, data: bytes) -> None:
         async with asyncio.timeout(STALL_SECONDS_MAX):
             await response.write(data)
     except TimeoutError:
-        raise ConnectionResetError("the client takes nothing any more") from None
+        raise ConnectionResetError("the client stopped reading") from None

@@ -1,7 +1,7 @@
 """Checks access tokens and their roles, and blocks requests from foreign web pages.
 
-Each operation declares the role that it requires. A path without an operation also requires a token, so that
-nothing is public by accident. Tokens are compared by digest, so timing reveals nothing about them.
+Each operation declares the role that it requires. A path without an operation also requires a token, so that no
+route is public by accident. Tokens are compared by digest, so timing reveals nothing about them.
 
 A foreign page must not reach a node through a visitor's browser, even if authentication is off. Three headers are
 checked: `Origin` blocks cross-origin requests, `Host` blocks DNS rebinding, and `Sec-Fetch-Site` blocks cross-site
@@ -61,11 +61,11 @@ class Guard:
     """
 
     def __init__(
-        self, settings: Settings, table: Table, pages: Collection[str] = (), asking: Collection[str] = ()
+        self, settings: Settings, table: Table, pages: Collection[str] = (), self_checking: Collection[str] = ()
     ) -> None:
         self._table = table
         self._pages = frozenset(pages)
-        self._asking = frozenset(asking)
+        self._self_checking = frozenset(self_checking)
         self._role_by_digest = {_digest(token): role for role, token in settings.auth_tokens}
         self._names = frozenset(
             name.lower()
@@ -84,8 +84,8 @@ class Guard:
         resource = request.match_info.route.resource
         if resource is not None and resource.canonical in self._pages:
             self._check_names(request.headers)
-        elif resource is None or resource.canonical not in self._asking:
-            self.check(request.headers, self._right_needed(request))
+        elif resource is None or resource.canonical not in self._self_checking:
+            self.check(request.headers, self._required_role(request))
 
     def check(self, headers: CIMultiDictProxy[str], needed: Right) -> None:
         """Checks the headers of an API request that requires the role `needed`. Raises a 401 or 403 `ApiError`."""
@@ -135,7 +135,7 @@ class Guard:
             raise error
         check_right(role, needed)
 
-    def _right_needed(self, request: web.Request) -> Right:
+    def _required_role(self, request: web.Request) -> Right:
         """Returns the lowest role that may send this request."""
         if request.method == hdrs.METH_OPTIONS and request.path in WHOLE_SERVER_PATHS:
             return "public"
@@ -215,7 +215,7 @@ def _foreign(header: str, value: str) -> ApiError:
 
 
 def _foreign_page() -> ApiError:
-    detail = "A page of another site asks this (Sec-Fetch-Site); only this node's own pages may."
+    detail = "This request comes from a page of another site (Sec-Fetch-Site); use this node's own pages."
     return refused("forbidden", detail)
 
 

@@ -21,18 +21,18 @@ from mufakat_server.services.node.exit_reasons import CannotListen
 logger = get_logger("services.http.listeners")
 
 
-def share_descriptors(settings: Settings, open_files_max: int) -> descriptors.Shares:
+def connection_quotas(settings: Settings, open_files_max: int) -> descriptors.Shares:
     """Returns the connection quotas. Logs a warning if they allow fewer clients than `connections_max`."""
-    shares = descriptors.share(open_files_max, settings.connections_max, ports=2 if settings.redis_port else 1)
-    if shares.clients < settings.connections_max:
+    quotas = descriptors.share(open_files_max, settings.connections_max, ports=2 if settings.redis_port else 1)
+    if quotas.clients < settings.connections_max:
         logger.warning(
-            "the limit of open files is low: fewer clients are served than are set",
+            "the limit of open files is low: fewer connections are allowed than configured",
             open_files=open_files_max,
-            connections=shares.clients,
+            connections=quotas.clients,
             connections_max=settings.connections_max,
             advice="raise it (ulimit -Hn, LimitNOFILE, nofile), or set MUFAKAT_CONNECTIONS_MAX lower",
         )
-    return shares
+    return quotas
 
 
 class OpenPort(Protocol):
@@ -47,7 +47,7 @@ class OpenPort(Protocol):
 
 def client_runner(
     app: web.Application,
-    shares: descriptors.Shares,
+    quotas: descriptors.Shares,
     *,
     spare_paths: frozenset[str] = frozenset(),
     plain_paths: frozenset[str] = frozenset(),
@@ -58,9 +58,9 @@ def client_runner(
     """
     settings = app[CONTEXT].settings
     limits = Limits(
-        connections_max=shares.clients,
+        connections_max=quotas.clients,
         connections_per_address_max=settings.connections_per_address_max,
-        spare_connections=shares.spare,
+        spare_connections=quotas.spare,
         spare_paths=spare_paths,
         plain_paths=plain_paths,
         header_timeout_s=settings.header_timeout_ms / 1000,
@@ -72,10 +72,10 @@ def client_runner(
 
 
 def peer_runner(
-    app: web.Application, peers_app: web.Application, shares: descriptors.Shares, **options: Any
+    app: web.Application, peers_app: web.Application, quotas: descriptors.Shares, **options: Any
 ) -> ListenerRunner:
     """Returns the runner for the peer port. There is no lower per-address limit, as all peers may share a host."""
-    limits = Limits(connections_max=shares.peers, connections_per_address_max=shares.peers)
+    limits = Limits(connections_max=quotas.peers, connections_per_address_max=quotas.peers)
     return _runner(app, peers_app, "peers", limits, **options)
 
 

@@ -46,7 +46,7 @@ HEADERS = {
 
 def routes(settings: Settings) -> Iterator[web.RouteDef]:
     """Yields the routes of all pages and files."""
-    headers = {**HEADERS, "Content-Security-Policy": POLICY.format(others=_streams_of_others(settings))}
+    headers = {**HEADERS, "Content-Security-Policy": POLICY.format(others=_stream_origins(settings))}
     files = {
         str(path.relative_to(FOLDER).as_posix()): path
         for path in FOLDER.rglob("*")
@@ -67,7 +67,7 @@ def routes(settings: Settings) -> Iterator[web.RouteDef]:
     yield web.get(FILES.replace("name", "name:.+"), file)
 
 
-def _streams_of_others(settings: Settings) -> str:
+def _stream_origins(settings: Settings) -> str:
     """Returns the WebSocket origins of all nodes, so that a page can fail over. CSP cannot list IPv6 addresses."""
     addresses = {address for group in site_of(settings).values() for address in group if "[" not in address}
     scheme = "wss" if settings.tls_cert else "ws"

@@ -74,8 +74,9 @@ class HttpCall(Call):
     __slots__ = ("_connection", "_headers", "_method")
 
     def __init__(
-        self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str], connection: RequestHandler
-    ) -> None:
+        self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str],
+        connection: RequestHandler,
+    ) -> None:  # fmt: skip
         super().__init__(context, group)
         self._method = method
         self._headers = headers
@@ -130,7 +131,7 @@ def _route(operation: Operation, path: str, handler: Handler) -> web.RouteDef:
 
 
 def _handler(operation: Operation, context: NodeContext) -> Handler:
-    answer = {Kind.ANSWER: _answer, Kind.EVENTS: _tell_events, Kind.FILE: _send_file}[operation.kind]
+    answer = {Kind.ANSWER: _answer, Kind.EVENTS: _send_events, Kind.FILE: _send_file}[operation.kind]
 
     async def handle(request: web.Request) -> web.StreamResponse:
         body = await _read(request, operation, context)
@@ -151,7 +152,7 @@ async def _read(request: web.Request, operation: Operation, context: NodeContext
 
 
 async def _answer(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
-    answer, content = await carry_out(operation, call, body)
+    answer, content = await execute(operation, call, body)
     if type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
     response = encoded_response(content)
@@ -162,7 +163,7 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     return response
 
 
-async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
+async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
     """Runs the operation and returns its result and the encoded body. On any failure, runs the undo hook."""
     if call.context.starting:
         await call.context.wait_started(operation.group)
@@ -177,17 +178,17 @@ async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[An
 
 async def tell(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
     """Sends the response with `write`, and runs the undo hook if the response did not reach the client."""
-    is_told = False
+    is_delivered = False
     # Check before writing, because a client may disconnect as soon as it has the response.
-    is_there = not call.has_gone()
+    was_connected = not call.has_gone()
     try:
         await write()
-        is_told = is_there and call.is_connected
+        is_delivered = was_connected and call.is_connected
     except ConnectionError:
         # aiohttp gets the same error when it finishes the response, and treats it as a normal disconnect.
         pass
     finally:
-        if not is_told and call.undo is not None:
+        if not is_delivered and call.undo is not None:
             call.undo()
 
 
@@ -203,7 +204,7 @@ def count_declined(operation: Operation, context: NodeContext, answer: Any) -> N
         context.metrics.declined[operation.name] += 1
 
 
-async def _tell_events(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
+async def _send_events(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
     since = request.headers.get(LAST_EVENT_ID)
     if since:
         body.since = since
@@ -266,7 +267,7 @@ class _Operation:
         self._path = path
         kind = operation.body
         #: The reusable request struct of an operation that has no parameters.
-        self._nothing = None if kind.__struct_fields__ else kind()
+        self._empty_request = None if kind.__struct_fields__ else kind()
         #: The latency observer for each response status.
         self._observe: dict[int, Callable[[float], None]] = {}
 
@@ -279,8 +280,8 @@ class _Operation:
                 await self._context.body_turns.wait(len(body))
             asked = self._read(message, body)
             call = HttpCall(context, operation.group, message.method, message.headers, connection)
-            done, content = await carry_out(operation, call, asked)
-            answer = _written(200, content)
+            done, content = await execute(operation, call, asked)
+            answer = _response_bytes(200, content)
             if call.undo is not None:
                 await tell(call, partial(connection.send, answer))
                 answer = b""
@@ -289,15 +290,15 @@ class _Operation:
         except Exception as error:
             refusal = error if isinstance(error, ApiError) else from_raft(error)
             refusal = refusal or unforeseen(error, self._path)
-            status, answer = refusal.status, _written(refusal.status, encode(refusal.body), refusal.headers)
+            status, answer = refusal.status, _response_bytes(refusal.status, encode(refusal.body), refusal.headers)
         finally:
             self._count(status, perf_counter() - started)
         if answer:
             await connection.send(answer)
 
     def _read(self, message: RawRequestMessage, body: bytes) -> Any:
-        if self._nothing is not None:
-            return self._nothing
+        if self._empty_request is not None:
+            return self._empty_request
         if message.method == GET:
             return query_as(self._operation.body, message.path.partition("?")[2])
         return body_as(self._operation.body, body, message.headers)
@@ -310,7 +311,7 @@ class _Operation:
         observe(seconds)
 
 
-def _written(status: int, content: bytes, headers: Mapping[str, str] = MappingProxyType({})) -> bytes:
+def _response_bytes(status: int, content: bytes, headers: Mapping[str, str] = MappingProxyType({})) -> bytes:
     """Returns the bytes of a JSON response, exactly as aiohttp would write them."""
     further = "".join([f"{name}: {value}\r\n" for name, value in headers.items()]) if headers else ""
     length = len(content) + len(JSON_END)

@@ -20,29 +20,29 @@ from mufakat_server.services.version import VERSION
 PATH = "/openapi.json"
 
 _ABOUT = (
-    "Locks, queues and a cache, replicated by Raft. Every node of a group takes every operation of that group. An "
-    'answer of `"ok": true` means that a majority of them has the change on disk.\n\n'
-    "`GET /stream` is a WebSocket over which each of these operations can be asked by its `operationId`."
+    "Locks, queues and a cache, replicated by Raft. Every node of a group accepts all its operations. A "
+    'response with `"ok": true` means that a majority of the nodes has the change on disk.\n\n'
+    "`GET /stream` is a WebSocket that accepts each of these operations by its `operationId`."
 )
 #: Descriptions of the operation tags, in display order.
 _TAGS = {
-    "lock": "Shared and exclusive locks, with waiting in order, time limits and fencing tokens.",
-    "queue": "Messages, each delivered at least once, until it is acknowledged.",
-    "cache": "Values of which no read returns an old one.",
-    "node": "What a node tells of itself.",
+    "lock": "Shared and exclusive locks, with ordered waiting, expiry and fencing tokens.",
+    "queue": "Queues that deliver each message at least once, until it is acknowledged.",
+    "cache": "A cache that never returns a stale value.",
+    "node": "Health, status and metrics of a node.",
     "admin": "Members, limits and backups.",
 }
 _TOKEN = {
     "type": "http",
     "scheme": "bearer",
-    "description": "A token of the cluster, where it has some. `x-role` says which role an operation needs.",
+    "description": "An access token, if authentication is on. `x-role` is the role that an operation requires.",
 }
 
 
 def document(table: Table) -> dict[str, Any]:
     """Returns the OpenAPI document for the operations in `table`."""
-    told = {kind for each in table for kind in (*each.answers, *each.events.values()) if kind is not Text}
-    schemas = Schemas({each.body for each in table}, {*told, *map(refusal_as, REFUSALS)})
+    responses = {kind for each in table for kind in (*each.answers, *each.events.values()) if kind is not Text}
+    schemas = Schemas({each.body for each in table}, {*responses, *map(refusal_as, REFUSALS)})
     paths: dict[str, Any] = {}
     for each in table:
         for path, described in http_operations(each, schemas, table):

@@ -1,6 +1,6 @@
 """Builds the OpenAPI description of each operation: its request, responses, errors and links.
 
-All details come from the operation table. Only `NEXT` refers to specific operations.
+The operation table provides all details. Only `NEXT` refers to specific operations.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -40,13 +40,13 @@ NEXT: Mapping[str, tuple[str, ...]] = {
     "cache.incr": ("cache.get", "cache.line"),
 }
 #: Identifier fields, which a link passes on to the next operation.
-_NAMING = ("key", "client_id", "token", "queue", "msg_id", "receipt")
+_ID_FIELDS = ("key", "client_id", "token", "queue", "msg_id", "receipt")
 
 
 def http_operations(operation: Operation, schemas: Schemas, table: Table) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yields each HTTP path of the operation with its description. A stream-only operation has no paths."""
     for path in operation.paths:
-        described = _about(operation) | _asked(operation, schemas) | _answered(operation, schemas, table)
+        described = _about(operation) | _request(operation, schemas) | _responses(operation, schemas, table)
         if path != operation.at.path:
             described["operationId"] = path.strip("/").replace("/", ".")
             described["description"] = f"The same as `{operation.at.method} {operation.at.path}`."
@@ -82,7 +82,7 @@ def _about(operation: Operation) -> dict[str, Any]:
 # Requests
 
 
-def _asked(operation: Operation, schemas: Schemas) -> dict[str, Any]:
+def _request(operation: Operation, schemas: Schemas) -> dict[str, Any]:
     headers = list(_headers(operation))
     if operation.at.method == GET:
         return {"parameters": [*_query(operation, schemas), *headers]}
@@ -95,23 +95,23 @@ def _asked(operation: Operation, schemas: Schemas) -> dict[str, Any]:
 def _query(operation: Operation, schemas: Schemas) -> Iterator[dict[str, Any]]:
     """Yields the query parameters. A schema cannot relate parameters to each other, so the descriptions do."""
     kind = operation.body
-    words = {word: alias for alias, word in aliases_in(kind).items()}
+    aliases = {word: alias for alias, word in aliases_in(kind).items()}
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
     for name, schema in schemas.parameters(kind).items():
-        said = [schema.pop("description", "")]
-        if name in words:
-            said.append(f"`{words[name]}` means the same.")
-        said += _beside(kind, name)
+        text = [schema.pop("description", "")]
+        if name in aliases:
+            text.append(f"`{aliases[name]}` means the same.")
+        text += _constraints(kind, name)
         parameter: dict[str, Any] = {"name": name, "in": "query", "schema": schema}
-        if any(said):
-            parameter["description"] = " ".join(filter(None, said))
-        parameter["required"] = fields[name].required or (name in words and not may_be_left_out(fields[name]))
+        if any(text):
+            parameter["description"] = " ".join(filter(None, text))
+        parameter["required"] = fields[name].required or (name in aliases and not may_be_left_out(fields[name]))
         if name in operation.example:
             parameter["example"] = operation.example[name]
         yield parameter
 
 
-def _beside(kind: type[Struct], name: str) -> Iterator[str]:
+def _constraints(kind: type[Struct], name: str) -> Iterator[str]:
     """Yields sentences that name the alternatives to this parameter and the parameters that it excludes."""
     others = [other for choice in getattr(kind, "ONE_OF", ()) if name in choice for other in choice if other != name]
     if others:
@@ -123,17 +123,17 @@ def _beside(kind: type[Struct], name: str) -> Iterator[str]:
 
 def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
     if NotKept in operation.answers:
-        said = "A text of your own for this request. Sent again with it, it is carried out once."
-        yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": said, "schema": _IDEMPOTENCY_KEY}
+        text = "A unique string for this request. A retry with the same key is not executed again."
+        yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": _IDEMPOTENCY_KEY}
     elif "idempotency_key_reused" in operation.refuses:
         # Only some requests of this operation use the key, so its format is not always checked.
-        said = "As with a write, where this takes a lease."
-        yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": said, "schema": {"type": "string"}}
+        text = "Works as for a write, but only if the request takes a fill lease."
+        yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": {"type": "string"}}
     if operation.kind is Kind.EVENTS:
         yield {
             "name": LAST_EVENT_ID,
             "in": "header",
-            "description": "As `since`; browsers send it when they connect again.",
+            "description": "The same as `since`. Browsers send it when they reconnect.",
             "schema": {"type": "string"},
         }
 
@@ -141,14 +141,14 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
 # Successful responses
 
 
-def _answered(operation: Operation, schemas: Schemas, table: Table) -> dict[str, Any]:
-    done: dict[str, Any] = {"description": "Done, or not done for a reason that is no trouble."}
+def _responses(operation: Operation, schemas: Schemas, table: Table) -> dict[str, Any]:
+    done: dict[str, Any] = {"description": "Success, or `ok: false` with an expected reason."}
     links = links_of(operation, table)
     if links:
         done["links"] = links
     if operation.kind is Kind.EVENTS:
         content = {"text/event-stream": {"schema": {"oneOf": list(_server_sent(operation))}}}
-        done |= {"description": "Server-sent events, each like this.", "content": content}
+        done |= {"description": "Server-sent events. The schema describes one event.", "content": content}
     elif operation.kind is Kind.FILE:
         done |= {"description": "A file.", "content": _bytes(operation.media_types)}
     else:
@@ -169,7 +169,7 @@ def _server_sent(operation: Operation) -> Iterator[Schema]:
     for kind in dict.fromkeys(operation.events.values()):
         names = [name for name, data in operation.events.items() if data is kind]
         properties = {
-            "id": {"type": "string", "description": "Where to go on behind."},
+            "id": {"type": "string", "description": "The position from which to resume after this event."},
             "event": {"type": "string", "enum": names},
             "data": {"type": "string", "contentMediaType": "application/json", "contentSchema": ref_to(kind)},
         }
@@ -216,7 +216,7 @@ def _response(reasons: Sequence[str]) -> dict[str, Any]:
     }
     if any(REFUSALS[reason].retry_after_s for reason in reasons):
         schema = {"type": "integer", "minimum": 1}
-        found["headers"] = {"Retry-After": {"description": "Seconds to wait before the next try.", "schema": schema}}
+        found["headers"] = {"Retry-After": {"description": "Seconds to wait before retrying.", "schema": schema}}
     return found
 
 
@@ -230,19 +230,19 @@ def links_of(operation: Operation, table: Table) -> dict[str, Any]:
 
 
 def _link(before: Operation, after: Operation) -> dict[str, Any]:
-    """Builds the link from `before` to `after`. Identifiers come from the response, or else from the request.
-    Other required fields come from the example of `after`.
+    """Builds the link from `before` to `after`. It takes identifiers from the response, or else from the request.
+    Other required fields get their values from the example of `after`.
     """
-    answered = {field.encode_name for field in msgspec.structs.fields(before.answers[0])}
-    asked = before.body.__struct_fields__
+    response_fields = {field.encode_name for field in msgspec.structs.fields(before.answers[0])}
+    request_fields = before.body.__struct_fields__
     fields = [field for field in msgspec.structs.fields(after.body) if not is_ignored(after.body, field)]
-    handed_on = {
-        name: f"$response.body#/{name}" if name in answered else f"$request.body#/{name}"
+    ids = {
+        name: f"$response.body#/{name}" if name in response_fields else f"$request.body#/{name}"
         for name in (field.encode_name for field in fields)
-        if name in _NAMING and (name in answered or name in asked)
+        if name in _ID_FIELDS and (name in response_fields or name in request_fields)
     }
     if after.at.method == GET:
-        return {"operationId": after.name, "parameters": handed_on}
+        return {"operationId": after.name, "parameters": ids}
     needed = {field.encode_name for field in fields if field.required}
     body = {name: value for name, value in after.example.items() if name in needed}
-    return {"operationId": after.name, "requestBody": body | handed_on}
+    return {"operationId": after.name, "requestBody": body | ids}

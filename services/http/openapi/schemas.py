@@ -24,53 +24,53 @@ _LINK = re.compile(r"\[([^]]+)\]\([^)]+\)")
 
 #: Descriptions of request fields, keyed by `field` or `service.field`. A struct's own description of a field is
 #: appended, and contains only the details that are specific to the struct.
-_WORDS = {
-    "add": "A server that is to become a member",
-    "address": "Where clients reach the server, as `host:port`",
-    "after": "The last name of the page before",
-    "by": "What is added; it may be below 0",
-    "cache.key": "What the value is stored under",
-    "client_id": "Who holds the lock, or wants to",
+_FIELD_DOCS = {
+    "add": "The server to add as a member",
+    "address": "The client address of the server, as `host:port`",
+    "after": "The pagination cursor: the last name on the previous page",
+    "by": "The amount to add, which may be negative",
+    "cache.key": "The cache key",
+    "client_id": "The owner that holds or requests the lock",
     "dead_ttl": "Seconds after which a dead letter is dropped; 0: never",
     "delay": "Seconds before the message can be delivered",
-    "format": "The form of the answer; else the `Accept` header decides",
+    "format": "The response format; by default, the `Accept` header selects it",
     "group": "`lock`, `queue` or `cache`",
     "id": "The id of the server",
     "if_version": "Only if the value has this version",
-    "keys": "What the values are stored under",
-    "lease": "The lease to fill the key",
-    "lease_ttl": "Seconds for which the lease to fill the key is held",
-    "limit": "How much one answer has at most",
-    "limits": "What is changed",
-    "lock.key": "What is locked",
-    "max": "How many messages at most",
-    "max_bytes": "Bytes that the queue may hold",
-    "max_dead": "Dead letters that are kept",
-    "max_dead_bytes": "Bytes of dead letters that are kept",
+    "keys": "The cache keys",
+    "lease": "The fill lease for the key",
+    "lease_ttl": "The duration of the fill lease, in seconds",
+    "limit": "The maximum number of items in the response",
+    "limits": "The limits to change",
+    "lock.key": "The name of the lock",
+    "max": "The maximum number of messages",
+    "max_bytes": "The maximum size of the queue, in bytes",
+    "max_dead": "The maximum number of dead letters",
+    "max_dead_bytes": "The maximum total size of dead letters, in bytes",
     "max_deliveries": "Deliveries after which a message becomes a dead letter; 0: never",
-    "max_messages": "Messages that the queue may hold",
-    "message_ttl": "Seconds that a message lives where it says nothing itself; 0: for ever",
-    "mode": "How the lock is held",
+    "max_messages": "The maximum number of messages in the queue",
+    "message_ttl": "The default time to live of a message, in seconds; 0: unlimited",
+    "mode": "The lock mode: exclusive or shared",
     "msg_id": "The id of the message",
     "msg_ids": "The ids of the messages",
-    "paused": "Whether deliveries are held up",
-    "payload": "What is delivered, as it is: any JSON",
-    "prefix": "How the names begin",
-    "priority": "What goes before what",
+    "paused": "Whether deliveries are paused",
+    "payload": "The message content, which is delivered unchanged: any JSON",
+    "prefix": "Only names that start with this prefix",
+    "priority": "The delivery priority",
     "queue": "The name of the queue",
-    "queue.key": "A name that is delivered beside the value",
-    "receipt": "Only this very delivery",
-    "remove": "A member that is to go",
-    "since": "Where to go on",
-    "state": "Where the messages are",
-    "tag": "The name on the values that are removed",
-    "tags": "Names by which the value can be removed with others",
+    "queue.key": "A name that is delivered together with the value",
+    "receipt": "Restricts the request to the delivery with this receipt",
+    "remove": "The member to remove",
+    "since": "The position from which to resume",
+    "state": "The state of the messages",
+    "tag": "The tag of the values to remove",
+    "tags": "Tags for removing several values together",
     "token": "The fencing token of a hold",
-    "ttl": "Seconds until it ends by itself",
+    "ttl": "The time to live, in seconds",
     "val": "The value: any JSON",
     "value": "The value: any JSON",
-    "visibility": "Seconds for which a delivered message is hidden from others",
-    "wait": "Seconds to wait, where it cannot be done at once",
+    "visibility": "Seconds for which a delivered message is hidden from other consumers",
+    "wait": "Seconds to wait if the request cannot complete immediately",
 }
 
 
@@ -78,17 +78,18 @@ class Schemas:
     """The named schemas of the given structs and of all structs nested in them."""
 
     def __init__(self, bodies: Iterable[type[Struct]], answers: Iterable[type[Struct]]) -> None:
-        asked, told = _within(bodies), _within(answers)
-        assert not asked & told, "what is asked and what is told follow different rules"
-        kinds = sorted(asked | told, key=name_of)
+        requests, responses = _with_nested(bodies), _with_nested(answers)
+        assert not requests & responses, "a struct cannot be part of both a request and a response"
+        kinds = sorted(requests | responses, key=name_of)
         refs, found = msgspec.json.schema_components(kinds, ref_template="{name}")
         names = {ref["$ref"]: name_of(kind) for ref, kind in zip(refs, kinds, strict=True)}
         assert len(set(names.values())) == len(names) == len(found), "two structs have one name"
         self.components: dict[str, Schema] = {}
         for kind, ref in zip(kinds, refs, strict=True):
-            schema = _worded(found[ref["$ref"]], names)
+            schema = _normalized(found[ref["$ref"]], names)
             schema["title"] = name_of(kind)
-            self.components[name_of(kind)] = _asked(kind, schema) if kind in asked else _told(kind, schema)
+            complete = _request_schema if kind in requests else _response_schema
+            self.components[name_of(kind)] = complete(kind, schema)
 
     def parameters(self, kind: type[Struct]) -> dict[str, Schema]:
         """Returns the schemas of the struct's fields as query parameters, without null values and aliases."""
@@ -98,7 +99,7 @@ class Schemas:
 
 
 def name_of(kind: type[Struct]) -> str:
-    """Returns the struct's name in the document, such as `LockAcquireBody`. Generated clients depend on these names."""
+    """Returns the struct's name in the document, such as `LockAcquireBody`. Generated clients use these names."""
     service = _service(kind)
     family = "" if service == "api" else service.capitalize()
     return kind.__name__ if kind.__name__.startswith(family) else f"{family}{kind.__name__}"
@@ -119,7 +120,7 @@ def plain(text: str) -> str:
     return _LINK.sub(r"\1", " ".join(text.split()))
 
 
-def _within(kinds: Iterable[type[Struct]]) -> set[type[Struct]]:
+def _with_nested(kinds: Iterable[type[Struct]]) -> set[type[Struct]]:
     """Returns the given structs and all structs nested in them."""
     todo, found = [*kinds], set()
     while todo:
@@ -133,13 +134,13 @@ def _within(kinds: Iterable[type[Struct]]) -> set[type[Struct]]:
     return found
 
 
-def _worded(schema: Any, names: Mapping[str, str]) -> Any:
+def _normalized(schema: Any, names: Mapping[str, str]) -> Any:
     """Returns a copy of a msgspec schema with the public names in references, and with explicit types and formats."""
     if isinstance(schema, list):
-        return [_worded(each, names) for each in schema]
+        return [_normalized(each, names) for each in schema]
     if not isinstance(schema, dict):
         return schema
-    copy = {name: _worded(value, names) for name, value in schema.items()}
+    copy = {name: _normalized(value, names) for name, value in schema.items()}
     if isinstance(copy.get("$ref"), str):
         copy["$ref"] = REF.format(name=names[copy["$ref"]])
     if isinstance(copy.get("description"), str):
@@ -158,16 +159,16 @@ def _worded(schema: Any, names: Mapping[str, str]) -> Any:
     return copy
 
 
-def _asked(kind: type[Struct], schema: Schema) -> Schema:
+def _request_schema(kind: type[Struct], schema: Schema) -> Schema:
     """Returns the schema of a request body, including the rules that handlers check themselves."""
-    properties, words = schema["properties"], aliases_in(kind)
+    properties, aliases = schema["properties"], aliases_in(kind)
     for field in msgspec.structs.fields(kind):
         name = field.encode_name
         shown = properties[name]
-        if name in words:
-            shown |= {"description": f"The same as `{words[name]}`.", "x-same-as": words[name]}
+        if name in aliases:
+            shown |= {"description": f"The same as `{aliases[name]}`.", "x-same-as": aliases[name]}
         elif is_ignored(kind, field):
-            shown |= {"description": "Means nothing here.", "x-ignored": True}
+            shown |= {"description": "Accepted but ignored.", "x-ignored": True}
         else:
             shown["description"] = _description(_service(kind), name, shown.get("description", ""))
     if not schema["required"]:
@@ -178,7 +179,7 @@ def _asked(kind: type[Struct], schema: Schema) -> Schema:
 
 def _description(service: str, name: str, special: str) -> str:
     """Returns the description of a request field. `special` is the struct's own description of the field."""
-    text = "; ".join(filter(None, (_WORDS.get(f"{service}.{name}") or _WORDS.get(name), special)))
+    text = "; ".join(filter(None, (_FIELD_DOCS.get(f"{service}.{name}") or _FIELD_DOCS.get(name), special)))
     return f"{text[:1].upper()}{text[1:]}." if text else ""
 
 
@@ -204,7 +205,7 @@ def _given(properties: Mapping[str, Schema], name: str) -> Schema:
     return {"required": [name]}
 
 
-def _told(kind: type[Struct], schema: Schema) -> Schema:
+def _response_schema(kind: type[Struct], schema: Schema) -> Schema:
     """Returns the schema of a response. Fields with a default are required, too, unless the default is UNSET."""
     schema["required"] = []
     for field in msgspec.structs.fields(kind):

@@ -37,17 +37,17 @@ class Options(Struct, forbid_unknown_fields=True):
     credit: Credit = 0
 
 
-class Asked(Struct, array_like=True, forbid_unknown_fields=True):
+class StreamRequest(Struct, array_like=True, forbid_unknown_fields=True):
     id: Annotated[int, Meta(ge=1, le=ID_MAX)]
     operation: str
     body: Raw = Raw(b"{}")
     options: Options = msgspec.field(default_factory=Options)
 
 
-_decode = msgspec.json.Decoder(list[Asked]).decode
+_decode = msgspec.json.Decoder(list[StreamRequest]).decode
 
 
-def requests_in(frame: bytes) -> list[Asked]:
+def requests_in(frame: bytes) -> list[StreamRequest]:
     """Returns the requests in a frame. Their bodies are valid JSON and valid UTF-8.
 
     Raises:
@@ -59,16 +59,16 @@ def requests_in(frame: bytes) -> list[Asked]:
             frame.decode()
         return _decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        problem = refusal_of(error, Asked, text=frame, whole="frame")
+        problem = refusal_of(error, StreamRequest, text=frame, whole="frame")
         raise bad_request(f"{problem} A frame is a list of requests `[id, operation, body, options]`.") from error
 
 
-def answer_to(id: int, status: int, body: Any) -> bytes:
+def encode_response(id: int, status: int, body: Any) -> bytes:
     """Encodes one response."""
     return encode((id, status, body))
 
 
-def refusal_to(id: int, error: ApiError) -> bytes:
+def encode_error(id: int, error: ApiError) -> bytes:
     """Encodes an error response. The `Retry-After` header becomes the field `retry_after_s`."""
     after = error.headers.get(hdrs.RETRY_AFTER)
     return encode((id, error.status, error.body if after is None else {**error.body, "retry_after_s": int(after)}))

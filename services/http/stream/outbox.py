@@ -16,11 +16,11 @@ from mufakat_server.services.http.stream.frames import frame_of
 #: Maximum size of the buffered responses. The last response may exceed the limit.
 UNREAD_BYTES_MAX = 8 * 1024 * 1024
 #: Streaming operations pause while more than this many bytes are buffered.
-ROOM_BYTES = 64 * 1024
+HIGH_WATER_BYTES = 64 * 1024
 #: Maximum total size of the responses in one frame. A larger response gets its own frame.
 FRAME_BYTES_MAX = 256 * 1024
 
-TakeBack = Callable[[], None]
+Undo = Callable[[], None]
 
 
 class Outbox:
@@ -32,27 +32,27 @@ class Outbox:
         on_overflow: called when the buffer exceeds its limit.
     """
 
-    __slots__ = ("_answers", "_bytes", "_has_gone", "_has_room", "_let_go", "_socket", "_writing")
+    __slots__ = ("_answers", "_bytes", "_drained", "_has_gone", "_on_overflow", "_socket", "_writing")
 
     def __init__(
-        self, socket: web.WebSocketResponse, has_gone: Callable[[], bool], let_go: Callable[[], None]
+        self, socket: web.WebSocketResponse, has_gone: Callable[[], bool], on_overflow: Callable[[], None]
     ) -> None:
         self._socket = socket
         self._has_gone = has_gone
-        self._let_go = let_go
+        self._on_overflow = on_overflow
         #: Unsent responses with their undo hooks, oldest first. This is a list because most streams are idle, and
         #: an empty deque takes ten times as much memory.
-        self._answers: list[tuple[bytes, TakeBack | None]] = []
+        self._answers: list[tuple[bytes, Undo | None]] = []
         self._bytes = 0
         #: The writer task. It exists only while there is data to write.
         self._writing: asyncio.Task[None] | None = None
         #: Completes when the buffer has drained enough for `wait_capacity` to return.
-        self._has_room: asyncio.Future[None] | None = None
+        self._drained: asyncio.Future[None] | None = None
 
-    def tell(self, answer: bytes, undo: TakeBack | None = None) -> None:
+    def send(self, answer: bytes, undo: Undo | None = None) -> None:
         """Queues a response. It is sent together with the other responses of this loop iteration."""
         if self._bytes > UNREAD_BYTES_MAX:
-            self._let_go()
+            self._on_overflow()
         self._answers.append((answer, undo))
         self._bytes += len(answer)
         if self._writing is None:
@@ -63,12 +63,12 @@ class Outbox:
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(first=self._socket.ping), name="ping a stream")
 
-    async def wait_room(self) -> None:
+    async def wait_capacity(self) -> None:
         """Waits until the buffer has drained. Streaming operations call this between batches of events."""
-        while self._bytes > ROOM_BYTES:
-            if self._has_room is None or self._has_room.done():
-                self._has_room = asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._has_room)
+        while self._bytes > HIGH_WATER_BYTES:
+            if self._drained is None or self._drained.done():
+                self._drained = asyncio.get_running_loop().create_future()
+            await asyncio.shield(self._drained)
 
     async def flush(self) -> None:
         """Waits until all responses are written or the connection fails."""
@@ -103,20 +103,20 @@ class Outbox:
                 break
             answers.append(answer)
             size += len(answer)
-        take_backs = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
+        undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
         is_told = False
         # Check before writing, because a client may disconnect as soon as it has the responses.
-        is_there = not take_backs or not self._has_gone()
+        was_connected = not undos or not self._has_gone()
         try:
             await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)
-            is_told = is_there
+            is_told = was_connected
         finally:
             self._bytes -= size
-            if self._has_room is not None and not self._has_room.done() and self._bytes <= ROOM_BYTES:
-                self._has_room.set_result(None)
+            if self._drained is not None and not self._drained.done() and self._bytes <= HIGH_WATER_BYTES:
+                self._drained.set_result(None)
             if not is_told:
-                for undo in take_backs:
+                for undo in undos:
                     undo()
 
 

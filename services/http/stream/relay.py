@@ -20,7 +20,7 @@ from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.keepalive import break_on_silence
 from mufakat_server.common.tls import Tls
 from mufakat_server.services.api.errors import refused
-from mufakat_server.services.http.stream.frames import SOCKET_ID, refusal_to
+from mufakat_server.services.http.stream.frames import SOCKET_ID, encode_error
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, SILENCE_MS
 
 #: Timeout for connecting to the target node.
@@ -31,7 +31,7 @@ VOUCHED_HEADER = "Mufakat-Asked-From"
 
 #: Maps the statuses with which the target node may reject the client to error reasons.
 _REFUSALS = {401: "unauthenticated", 403: "forbidden", 429: "overloaded"}
-_PASSED = frozenset({WSMsgType.TEXT, WSMsgType.BINARY, WSMsgType.PING, WSMsgType.PONG})
+_FORWARDED = frozenset({WSMsgType.TEXT, WSMsgType.BINARY, WSMsgType.PING, WSMsgType.PONG})
 
 
 class Relays:
@@ -54,7 +54,7 @@ class Relays:
             ApiError: 429 if this node relays too many streams.
         """
         if self._count >= self._count_max:
-            raise refused("overloaded", f"{self._count} streams pass through this node; ask `{node_id}` itself.")
+            raise refused("overloaded", f"This node relays {self._count} streams; connect to `{node_id}` directly.")
         self._count += 1
         try:
             await socket.prepare(request)
@@ -63,7 +63,7 @@ class Relays:
                 try:
                     other = await self._connect(session, request, node_id, address)
                 except ApiError as error:
-                    await socket.send_frame(b"[%b]" % refusal_to(SOCKET_ID, error), WSMsgType.TEXT)
+                    await socket.send_frame(b"[%b]" % encode_error(SOCKET_ID, error), WSMsgType.TEXT)
                     await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
                     return
                 break_on_silence(other.get_extra_info("socket"), SILENCE_MS)
@@ -75,7 +75,7 @@ class Relays:
         self, session: aiohttp.ClientSession, request: web.Request, node_id: str, address: str
     ) -> aiohttp.ClientWebSocketResponse[bool]:
         """Opens the stream of the target node. Raises `ApiError` if the node is unreachable or rejects the client."""
-        trouble: Exception | None = None
+        failure: Exception | None = None
         for scheme in self._schemes:
             try:
                 async with asyncio.timeout(CONNECT_SECONDS_MAX):
@@ -83,12 +83,12 @@ class Relays:
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError) and error.status in _REFUSALS:
                     raise refused(_REFUSALS[error.status]) from error
-                trouble = error
-        if isinstance(trouble, aiohttp.ClientConnectorCertificateError):
+                failure = error
+        if isinstance(failure, aiohttp.ClientConnectorCertificateError):
             detail = f"The certificate of the node `{node_id}` is not trusted here: see MUFAKAT_TLS_CA."
-            raise refused("unreachable", detail) from trouble
-        detail = f"The node `{node_id}` cannot be reached from here; ask another one."
-        raise refused("unreachable", detail) from trouble
+            raise refused("unreachable", detail) from failure
+        detail = f"The node `{node_id}` cannot be reached from here; use another node."
+        raise refused("unreachable", detail) from failure
 
     async def _open(
         self, session: aiohttp.ClientSession, request: web.Request, url: str
@@ -111,17 +111,17 @@ class Relays:
 
     async def _join(self, socket: Any, other: Any) -> None:
         """Forwards frames in both directions until one socket closes or this node stops."""
-        ways = (
-            asyncio.create_task(_pass_on(socket, other), name="relay a client's frames"),
-            asyncio.create_task(_pass_on(other, socket), name="relay a node's frames"),
+        tasks = (
+            asyncio.create_task(_forward(socket, other), name="relay a client's frames"),
+            asyncio.create_task(_forward(other, socket), name="relay a node's frames"),
             asyncio.create_task(self._leaving.wait(), name="wait for the end of relays"),
         )
         try:
-            await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for way in ways:
-                way.cancel()
-            await asyncio.gather(*ways, return_exceptions=True)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
             await other.close()
         await socket.close(code=WSCloseCode.GOING_AWAY, message=b"the other node has ended this stream")
 
@@ -130,9 +130,9 @@ class Relays:
         self._leaving.set()
 
 
-async def _pass_on(source: Any, target: Any) -> None:
+async def _forward(source: Any, target: Any) -> None:
     """Forwards frames until the source closes or a write to the target fails."""
-    while (message := await source.receive()).type in _PASSED:
+    while (message := await source.receive()).type in _FORWARDED:
         await target.send_frame(message.data, message.type)
 
 
@@ -143,6 +143,6 @@ def vouched(address: str, secret: str) -> str:
 
 def vouched_for(request: web.Request, secret: str) -> str | None:
     """Returns the client address that a relaying node sent, or None if the signature is missing or invalid."""
-    said = request.headers.get(VOUCHED_HEADER, "")
-    address = said.partition(" ")[0]
-    return address if secret and hmac.compare_digest(said.encode(), vouched(address, secret).encode()) else None
+    header = request.headers.get(VOUCHED_HEADER, "")
+    address = header.partition(" ")[0]
+    return address if secret and hmac.compare_digest(header.encode(), vouched(address, secret).encode()) else None

@@ -62,7 +62,7 @@ class Streams:
     def __init__(self, context: NodeContext, table: Table, relays_max: int) -> None:
         self._context = context
         self._table = table
-        self._carried = {each.name: each for each in table.carried(context.settings.groups)}
+        self._hosted = {each.name: each for each in table.carried(context.settings.groups)}
         #: A dict keeps the insertion order, which makes the shutdown deterministic.
         self._streams: dict[Stream, None] = {}
         settings = context.settings
@@ -79,7 +79,7 @@ class Streams:
         if node_id != self._context.node_id:
             address = nodes_of(self._context).get(node_id)
             if address is None:
-                raise refused("no_such_route", f"This node knows no node `{node_id[:60]}`; it is told of others by "
+                raise refused("no_such_route", f"This node knows no node `{node_id[:60]}`; list other nodes in "
                               "MUFAKAT_SITE_NODES.")
             socket = self._socket(request, autoping=False)
             await self._relays.serve(request, socket, node_id, address)
@@ -107,7 +107,7 @@ class Streams:
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL)
         if offered is not None and SUBPROTOCOL not in (each.strip() for each in offered.split(",")):
             # Reject it here, because aiohttp would log the offered subprotocols, including the token.
-            raise bad_request(f"Offer the subprotocol `{SUBPROTOCOL}`, beside others or alone, or none at all.")
+            raise bad_request(f"Offer the subprotocol `{SUBPROTOCOL}`, or offer no subprotocols at all.")
         socket = web.WebSocketResponse(
             timeout=CLOSE_SECONDS_MAX,
             protocols=(SUBPROTOCOL,),
@@ -130,21 +130,21 @@ class Streams:
 
     def _find(self, name: str, role: str | None) -> Operation:
         """Returns the named operation. Raises `ApiError` if the role may not use it on this node's streams."""
-        operation = self._carried.get(name)
+        operation = self._hosted.get(name)
         if operation is None:
-            raise self._not_carried(name)
+            raise self._not_hosted(name)
         if self._context.settings.auth_tokens:
             check_right(role or "", operation.right)
         if operation.kind is Kind.FILE:
             where = f"{operation.at.method} {operation.at.path}"
-            raise bad_request(f"`{name}` sends a file; ask for it by HTTP: `{where}`.")
+            raise bad_request(f"`{name}` returns a file; request it over HTTP: `{where}`.")
         return operation
 
-    def _not_carried(self, name: str) -> ApiError:
+    def _not_hosted(self, name: str) -> ApiError:
         """Returns the error for an operation that is unknown or belongs to a group that this node does not host."""
         names = self._table.by_name
         if name in names:
             return elsewhere(self._context, names[name], f"`{name}` is an operation")
         family = name.partition(".")[0]
         known = [each for each in names if each.startswith(f"{family}.")] or ["lock.acquire", "queue.enq"]
-        return refused("no_such_route", f"There is no operation `{name[:60]}`; there is {', '.join(known)}.")
+        return refused("no_such_route", f"There is no operation `{name[:60]}`; try {', '.join(known)}.")

@@ -35,9 +35,9 @@ from mufakat_server.services.http.stream.frames import (
     GOES_ON,
     ID_MAX,
     SOCKET_ID,
-    Asked,
-    answer_to,
-    refusal_to,
+    StreamRequest,
+    encode_error,
+    encode_response,
     requests_in,
 )
 from mufakat_server.services.http.stream.outbox import Credit, Outbox
@@ -67,13 +67,13 @@ Find = Callable[[str, str | None], Operation]
 log = SparseLog(get_logger("services.http.stream"))
 
 
-class Of(Struct, forbid_unknown_fields=True):
+class CancelBody(Struct, forbid_unknown_fields=True):
     """The body of `$cancel`. `of` is the id of the target request."""
 
     of: Annotated[int, Meta(ge=1, le=ID_MAX)]
 
 
-class More(Of, forbid_unknown_fields=True):
+class CreditBody(CancelBody, forbid_unknown_fields=True):
     """The body of `$credit`."""
 
     count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
@@ -86,7 +86,7 @@ class StreamCall(Call):
 
     stays_connected: ClassVar[bool] = True
 
-    def __init__(self, stream: "Stream", group: str, asked: Asked) -> None:
+    def __init__(self, stream: "Stream", group: str, asked: StreamRequest) -> None:
         super().__init__(stream.context, group)
         self._stream = stream
         self._asked = asked
@@ -114,19 +114,19 @@ class StreamCall(Call):
     def replicate_at(
         self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        return self._in_turn(lambda: super(StreamCall, self).replicate_at(node, command, asked, step=step))
+        return self._with_flow_control(lambda: super(StreamCall, self).replicate_at(node, command, asked, step=step))
 
     def replicate_anew(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
-        return self._in_turn(lambda: super(StreamCall, self).replicate_anew(command))
+        return self._with_flow_control(lambda: super(StreamCall, self).replicate_anew(command))
 
     def has_gone(self) -> bool:
         return self._stream.has_gone()
 
     def is_behind_others(self) -> bool:
-        return self._stream.share_of(self.group).has_waiting
+        return self._stream.quota_of(self.group).has_waiting
 
     async def wait_credit(self) -> int:
-        assert self.credit is not None, "one answer needs no credit"
+        assert self.credit is not None, "only streaming operations have credit"
         count = await self.credit.wait()
         if not count:
             raise refused("stopping")
@@ -139,21 +139,21 @@ class StreamCall(Call):
     def when_gone(self, do: Callable[[], None]) -> None:
         self._stream.when_gone(do)
 
-    async def _in_turn(self, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
+    async def _with_flow_control(self, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
         """Runs `propose` once flow control allows this stream to propose another command."""
-        share = self._stream.share_of(self.group)
-        if not share.may_begin():
-            await share.wait_turn(memoryview(self._asked.body).nbytes)
+        quota = self._stream.quota_of(self.group)
+        if not quota.may_begin():
+            await quota.wait_turn(memoryview(self._asked.body).nbytes)
         try:
             if self.is_over:
                 # Some operations continue after a cancellation, but this command was not proposed yet, so drop it.
                 raise refused("cancelled")
             return await propose()
         except (NoLeader, NoQuorum) as error:
-            share.refuse_waiting(error)
+            quota.refuse_waiting(error)
             raise
         finally:
-            share.leave()
+            quota.leave()
 
 
 class Stream:
@@ -176,17 +176,17 @@ class Stream:
         self._request = request
         self._socket = socket
         self._find = find
-        self._outbox = Outbox(socket, self.has_gone, self._let_go)
+        self._outbox = Outbox(socket, self.has_gone, self._on_overflow)
         self._asker = Asker()
         #: This stream's flow control quota for each Raft group.
-        self._shares: dict[str, Share] = {}
-        self._under_way: dict[int, asyncio.Task[None]] = {}
+        self._quotas: dict[str, Share] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}
         #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
         #: Per-connection state of operations.
         self.kept: dict[type, Any] = {}
         #: Callbacks to run after the client disconnects.
-        self._when_gone: list[Callable[[], None]] = []
+        self._on_disconnect: list[Callable[[], None]] = []
         #: Set while frames are being read. `leave` expires this timeout to stop the reading.
         self._listening: asyncio.Timeout | None = None
         self._pinging: asyncio.TimerHandle
@@ -195,17 +195,17 @@ class Stream:
         return has_hung_up(self._request, self.context.environment.is_hung_up)
 
     def when_gone(self, do: Callable[[], None]) -> None:
-        self._when_gone.append(do)
+        self._on_disconnect.append(do)
 
-    def share_of(self, group: str) -> Share:
-        share = self._shares.get(group)
-        if share is None:
-            share = self._shares[group] = Share(self.context.sharing, self._asker)
-        return share
+    def quota_of(self, group: str) -> Share:
+        quota = self._quotas.get(group)
+        if quota is None:
+            quota = self._quotas[group] = Share(self.context.sharing, self._asker)
+        return quota
 
     async def run(self, greeting: Any) -> None:
         """Serves requests until the client disconnects or `leave` is called."""
-        self._outbox.tell(answer_to(SOCKET_ID, GOES_ON, greeting))
+        self._outbox.send(encode_response(SOCKET_ID, GOES_ON, greeting))
         if (connection := self._socket.get_extra_info("socket")) is not None:
             set_tcp_options(connection, {"TCP_USER_TIMEOUT": SILENCE_MS})
         self._ping_later()
@@ -215,7 +215,7 @@ class Stream:
             await self._close(WSCloseCode.GOING_AWAY, b"this node stops; use another")
         except ApiError as error:
             # Stop reading after a protocol error, because later frames could be misinterpreted.
-            self._outbox.tell(refusal_to(SOCKET_ID, error))
+            self._outbox.send(encode_error(SOCKET_ID, error))
             await self._close(WSCloseCode.POLICY_VIOLATION)
         finally:
             self._pinging.cancel()
@@ -246,9 +246,9 @@ class Stream:
         for credit in self._credits.values():
             credit.end()
         # Skip the disconnect callbacks. The client is still alive and can finish its work on another node.
-        self._when_gone.clear()
-        if self._under_way:
-            await asyncio.wait(tuple(self._under_way.values()), timeout=LEAVE_SECONDS_MAX)
+        self._on_disconnect.clear()
+        if self._tasks:
+            await asyncio.wait(tuple(self._tasks.values()), timeout=LEAVE_SECONDS_MAX)
         # Let the reading task close the socket. If another task closes it, aiohttp does not wait for the client's
         # close frame, and a client that is still sending would lose the last responses.
         if self._listening is not None:
@@ -265,17 +265,17 @@ class Stream:
 
     async def _end(self) -> None:
         """Cleans up a closed stream. Cancels its requests, then runs the undo hooks and the disconnect callbacks."""
-        tasks = tuple(self._under_way.values())
+        tasks = tuple(self._tasks.values())
         async for task in in_turns(tasks):
             task.cancel()
         if left := [task for task in tasks if not task.done()]:
             await asyncio.wait(left)
         self._outbox.drop()
-        for do in self._when_gone:
+        for do in self._on_disconnect:
             do()
 
-    def _let_go(self) -> None:
-        log.warning("a client takes no answers", "let go", address=self.asked_from)
+    def _on_overflow(self) -> None:
+        log.warning("a client does not read its responses", "disconnected", address=self.asked_from)
         self._abort()
 
     def _abort(self) -> None:
@@ -284,54 +284,54 @@ class Stream:
 
     # Requests
 
-    async def _begin_all(self, requests: list[Asked]) -> None:
+    async def _begin_all(self, requests: list[StreamRequest]) -> None:
         """Starts the requests of a frame. Raises `ApiError` before it starts any if a request id is not unique."""
         ids = {asked.id for asked in requests}
-        if len(ids) < len(requests) or not self._under_way.keys().isdisjoint(ids):
-            ((twice, _),) = Counter([*self._under_way, *(asked.id for asked in requests)]).most_common(1)
-            raise bad_request(f"The id {twice} is under way already; number the requests of a stream.")
+        if len(ids) < len(requests) or not self._tasks.keys().isdisjoint(ids):
+            ((twice, _),) = Counter([*self._tasks, *(asked.id for asked in requests)]).most_common(1)
+            raise bad_request(f"The id {twice} is already in use; give each request a unique id.")
         async for asked in in_turns(requests):
             self._begin(asked)
 
-    def _begin(self, asked: Asked) -> None:
+    def _begin(self, asked: StreamRequest) -> None:
         try:
             if asked.operation.startswith("$"):
-                self._steer(asked)
+                self._handle_control(asked)
                 return
-            if len(self._under_way) >= REQUESTS_MAX:
-                raise refused("overloaded", f"{REQUESTS_MAX} requests of this stream are under way. Not done.")
+            if len(self._tasks) >= REQUESTS_MAX:
+                raise refused("overloaded", f"{REQUESTS_MAX} requests of this stream are in progress. Not done.")
             operation = self._find(asked.operation, self.role)
         except ApiError as error:
-            self._outbox.tell(refusal_to(asked.id, error))
+            self._outbox.send(encode_error(asked.id, error))
             return
-        work = self._go_on if operation.kind is Kind.EVENTS else self._carry_out
-        self._under_way[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
+        work = self._stream_events if operation.kind is Kind.EVENTS else self._execute
+        self._tasks[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
 
-    def _steer(self, asked: Asked) -> None:
+    def _handle_control(self, asked: StreamRequest) -> None:
         """Handles `$cancel` and `$credit`. Raises `ApiError` for an invalid request."""
         if asked.operation == CANCEL:
-            of = decode_body(bytes(asked.body), Of).of
+            of = decode_body(bytes(asked.body), CancelBody).of
             # Defer the cancellation. A task created in this loop iteration must start first, or it sends no 499.
             asyncio.get_running_loop().call_soon(self._cancel, of)
-            is_there = of in self._under_way
+            exists = of in self._tasks
         elif asked.operation == CREDIT:
-            more = decode_body(bytes(asked.body), More)
-            credit = self._credits.get(more.of)
-            is_there = credit is not None
+            grant = decode_body(bytes(asked.body), CreditBody)
+            credit = self._credits.get(grant.of)
+            exists = credit is not None
             if credit is not None:
-                credit.add(more.count)
+                credit.add(grant.count)
         else:
-            raise refused("no_such_route", f"A stream knows `{CANCEL}` and `{CREDIT}`, and the names of operations.")
-        answer = {"ok": True} if is_there else {"ok": False, "reason": "not_under_way"}
-        self._outbox.tell(answer_to(asked.id, 200, answer))
+            raise refused("no_such_route", f"A stream accepts only `{CANCEL}`, `{CREDIT}` and operation names.")
+        answer = {"ok": True} if exists else {"ok": False, "reason": "not_under_way"}
+        self._outbox.send(encode_response(asked.id, 200, answer))
 
     def _cancel(self, of: int) -> None:
-        task = self._under_way.get(of)
+        task = self._tasks.get(of)
         if task is not None:
             task.cancel()
 
     async def _answer(
-        self, asked: Asked, operation: Operation, work: Callable[[StreamCall, Operation, Asked], Any]
+        self, asked: StreamRequest, operation: Operation, work: Callable[[StreamCall, Operation, StreamRequest], Any]
     ) -> None:
         """Runs a request and queues its response or its error."""
         began = perf_counter()
@@ -339,7 +339,7 @@ class Stream:
         status = 200
         try:
             answer = await work(call, operation, asked)
-            told = answer_to(asked.id, status, answer)
+            encoded = encode_response(asked.id, status, answer)
             if not getattr(answer, "ok", True):
                 self.context.metrics.declined[operation.name] += 1
         except (Exception, asyncio.CancelledError) as error:
@@ -348,40 +348,40 @@ class Stream:
             if call.undo is not None:
                 call.undo()
                 call.undo = None
-            refusal = self._refusal(error, operation)
-            status, told = refusal.status, refusal_to(asked.id, refusal)
+            refusal = self._to_api_error(error, operation)
+            status, encoded = refusal.status, encode_error(asked.id, refusal)
         finally:
-            del self._under_way[asked.id]
-        self._outbox.tell(told, call.undo)
+            del self._tasks[asked.id]
+        self._outbox.send(encoded, call.undo)
         seconds = self.context.metrics.mufakat_stream_request_seconds.labels(operation.name, str(status))
         seconds.observe(perf_counter() - began)
 
-    async def _carry_out(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
+    async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
         body = decode_body(bytes(asked.body), operation.body)
         if self.context.starting:
             await self.context.wait_started(operation.group)
         answer = await operation.carry_out(call, body)
         return answer.body.decode() if type(answer) is Text else answer
 
-    async def _go_on(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
+    async def _stream_events(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
         """Sends the events of a streaming operation while the client grants credit."""
         body = decode_body(bytes(asked.body), operation.body)
         credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
         try:
             await self.context.wait_started(operation.group)
             async with aclosing(operation.carry_out(call, body)) as events:
-                async for told in events:
-                    for event in told:
+                async for batch in events:
+                    for event in batch:
                         if not await credit.take():
                             raise refused("stopping")
-                        told_as = {"event": event.name, "position": event.position, "data": event.data}
-                        self._outbox.tell(answer_to(asked.id, GOES_ON, told_as))
-                    await self._outbox.wait_room()
+                        payload = {"event": event.name, "position": event.position, "data": event.data}
+                        self._outbox.send(encode_response(asked.id, GOES_ON, payload))
+                    await self._outbox.wait_capacity()
             return {"ok": True}
         finally:
             del self._credits[asked.id]
 
-    def _refusal(self, error: BaseException, operation: Operation) -> ApiError:
+    def _to_api_error(self, error: BaseException, operation: Operation) -> ApiError:
         """Converts an exception to the error response for the client."""
         if isinstance(error, ApiError):
             return error
