@@ -84,7 +84,7 @@ class ClusterTime:
         #: Leader: the cluster time and the local time at its election.
         self.base_ms = 0
         self.since_ms = now_ms
-        #: The latest cluster time from the leader of `heard_term` (possibly this node), and its local arrival time.
+        #: The latest cluster time from the leader of `heard_term` (possibly this node), and when it arrived.
         self.heard_term: Term = 0
         self.heard_ms = 0
         self.received_at_ms = now_ms
