@@ -209,11 +209,11 @@ def read_answer_of(found: Found) -> Read | NotFound:
 
 
 def encoded_hit(
-    coherence: Coherence, held: HeldLine, kept: Literal["get_answer", "read_answer"], word: Callable[[Found], Any]
+    coherence: Coherence, held: HeldLine, slot: Literal["get_answer", "read_answer"], build: Callable[[Found], Any]
 ) -> bytes:
-    """Returns the encoded response to a local hit, and caches it in the given attribute of the line."""
-    answered: bytes = getattr(held, kept)
-    if answered:
-        return answered
+    """Returns the encoded response to a local hit, and caches it in the line's attribute named `slot`."""
+    cached: bytes = getattr(held, slot)
+    if cached:
+        return cached
     assert held.line is not None, "a hit has its line"
-    return held.keep(kept, encode(word(hit_of(coherence, held.line))))
+    return held.keep(slot, encode(build(hit_of(coherence, held.line))))

@@ -46,7 +46,7 @@ class ItemBody(Struct, forbid_unknown_fields=True):
 
 
 class PutBody(ItemBody, forbid_unknown_fields=True):
-    lease: Annotated[Token | None, Meta(description="under which the value was computed")] = None
+    lease: Annotated[Token | None, Meta(description="the fill lease under which the value was computed")] = None
 
 
 class PutManyBody(Struct, forbid_unknown_fields=True):
@@ -59,11 +59,11 @@ class PutManyBody(Struct, forbid_unknown_fields=True):
 class CommitBody(Struct, forbid_unknown_fields=True):
     """A commit may name up to 1,000 different keys in total."""
 
-    items: Annotated[list[ItemBody], Meta(max_length=KEYS_MAX, description="written, each as in an mput")] = []
+    items: Annotated[list[ItemBody], Meta(max_length=KEYS_MAX, description="values to write, as in an mput")] = []
     delete: Annotated[list[Name], Meta(max_length=KEYS_MAX, description="keys to remove")] = []
     if_versions: Annotated[
         dict[Name, Version],
-        Meta(max_length=KEYS_MAX, description="only if each of these keys has this version; 0: is absent"),
+        Meta(max_length=KEYS_MAX, description="required version of each key; 0: must be missing"),
     ] = {}
 
 
@@ -82,7 +82,7 @@ class ReadBody(Struct, forbid_unknown_fields=True):
     stale_ok: Annotated[
         bool,
         Meta(
-            description="answer at once from what this node has applied; what may be out of date has "
+            description="respond at once from this node's replica; a result that may be outdated has "
             '`"stale": true`'
         ),
     ] = False
@@ -90,7 +90,7 @@ class ReadBody(Struct, forbid_unknown_fields=True):
     lease_ttl: LeaseTtl | None = None
 
     @property
-    def is_guarded(self) -> bool:
+    def uses_fill_lease(self) -> bool:
         return self.wait is not None or self.lease_ttl is not None
 
 
@@ -101,13 +101,13 @@ class KeysBody(Struct, forbid_unknown_fields=True):
 class DeleteBody(Struct, forbid_unknown_fields=True):
     key: Name
     if_version: Version | None = None
-    lease: Annotated[Token | None, Meta(description="only give this lease back")] = None
+    lease: Annotated[Token | None, Meta(description="only return this fill lease")] = None
 
 
 class IncrBody(Struct, forbid_unknown_fields=True):
     key: Name
     by: Integer = 1
-    ttl: Annotated[Ttl | None, Meta(description="none: the line keeps its expiry")] = None
+    ttl: Annotated[Ttl | None, Meta(description="if omitted, the line keeps its expiry")] = None
 
 
 class InvalidateBody(Struct, forbid_unknown_fields=True):
@@ -127,7 +127,7 @@ class WatchQuery(Struct, forbid_unknown_fields=True):
 
     key: Name | None = None
     prefix: str | None = None
-    since: Annotated[str | None, Meta(description="from behind a version or an event's id on")] = None
+    since: Annotated[str | None, Meta(description="resume after this version or event id")] = None
 
 
 def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | None, int | None, tuple[str, ...]]:
@@ -135,7 +135,7 @@ def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | Non
     key = key_of(context, body.key, is_new=True)
     val, value = bytes(body.val), bytes(body.value)
     if bool(val) == bool(value):
-        raise bad_request("Give the value, as either `val` or `value`.")
+        raise bad_request("Provide exactly one of `val` and `value`.")
     value = val or value
     value_bytes_max = context.settings.value_bytes_max
     if len(value) > value_bytes_max:
@@ -151,7 +151,7 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
     for item in body.items:
         key, value, ttl_ms, if_version, tags = item_of(context, item)
         if if_version is not None and versions.setdefault(key, if_version) != if_version:
-            raise bad_request("The fields `if_versions` and `if_version` name two versions of a key; give one.")
+            raise bad_request("`if_versions` and `if_version` require different versions of one key; remove one.")
         changes.append((key, value, ttl_ms, tags, False))
     changes += [(key_of(context, key, "delete"), None, None, (), False) for key in body.delete]
     changed = {key for key, *_ in changes}
@@ -159,7 +159,7 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
         raise bad_request("The fields `items` and `delete` name a key twice; name each key once.")
     count = len(changed | versions.keys())
     if not count:
-        raise bad_request("Nothing is asked for; give `items`, `delete` or `if_versions`.")
+        raise bad_request("The commit is empty; provide `items`, `delete` or `if_versions`.")
     if count > KEYS_MAX:
         raise bad_request(f"The request names {count} keys; at most {KEYS_MAX} are allowed.")
     return Commit(tuple(versions.items()), tuple(changes), context.node_id)

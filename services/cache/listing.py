@@ -18,18 +18,17 @@ from mufakat_server.services.node.context import NodeContext
 
 
 async def row_of(call: Call, key: str) -> Row | None:
-    """Returns the row of `key`, or None if the key does not exist."""
     machine = await call.linearizable()
     rows = await _with_pending(call.context, _rows(call.context, machine, [key]))
     return rows[0] if rows else None
 
 
-async def page_of(call: Call, asked: LinesQuery) -> tuple[list[Row], str | None]:
+async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]:
     """Returns one page of rows, sorted by key, and the cursor of the next page."""
     machine = await call.linearizable()
-    page = machine.page(asked.prefix, asked.after, asked.limit + 1)
-    rows = _rows(call.context, machine, page[: asked.limit])
-    more = page[asked.limit - 1] if len(page) > asked.limit else None
+    page = machine.page(query.prefix, query.after, query.limit + 1)
+    rows = _rows(call.context, machine, page[: query.limit])
+    more = page[query.limit - 1] if len(page) > query.limit else None
     return await _with_pending(call.context, rows), more
 
 

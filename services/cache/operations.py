@@ -51,9 +51,9 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_held_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
     context.parts[WriteBatcher] = WriteBatcher(context)
-    account = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
-    node.withheld = account
-    node.leader_queries.answer = account.answer
+    invalidations = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
+    node.withheld = invalidations
+    node.leader_queries.answer = invalidations.answer
     _attach_parts(context, node, coherence)
 
 
@@ -179,8 +179,8 @@ async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | Not
 
     The request takes one log entry.
     """
-    asked = bodies.commit_of(call.context, body)
-    result = await write(call, asked)
+    command = bodies.commit_of(call.context, body)
+    result = await write(call, command)
     if "found" in result:
         result = {**result, "deleted": sum(result["found"][len(body.items) :])}
     return done_of(result, answers.Committed)
@@ -192,12 +192,12 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
 
     The request takes one log entry.
     """
-    asked = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
+    command = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
     node = call.node()
     call.context.parts[WriteBatcher].close()
     # Until all nodes support `exact`, the count includes dead lines that have not been swept yet.
     exact = machine_of(node).version >= Invalidate.FIELDS_SINCE["exact"]
-    return done_of(await call.replicate_at(node, replace(asked, exact=exact), asked), answers.Invalidated)
+    return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
 
 
 async def _write(call: Call, command: Any, done: type[Done]) -> Done | NotKept:
@@ -234,5 +234,5 @@ async def watch(call: Call, body: bodies.WatchQuery) -> AsyncIterator[list[Event
     This node sends each change when it applies the change.
     """
     async with aclosing(watch_changes(call, body)) as events:
-        async for told_now in events:
-            yield told_now
+        async for batch in events:
+            yield batch

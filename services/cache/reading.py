@@ -32,25 +32,21 @@ from mufakat_server.services.node.context import NodeContext
 #: Maximum total size of the values in one response of `/cache/mget`.
 MGET_BYTES_MAX = 16 * 1024 * 1024
 
-#: Maximum number of retries of a fill whose outcome is unknown.
-FILLED_AGAIN_MAX = 3
+#: Maximum number of retries of a fill after an unknown outcome.
+FILL_RETRIES_MAX = 3
 
 #: Upper limit of `retry_in_s` in a `filling` response.
 RETRY_S_MAX = 1.0
 
 _ABSENT = {"hit": False, "val": None, "state": "I"}
-#: A minimal result that stands in for a local hit in `_count_reads`.
+#: The minimal result that `_count_reads` counts as a local hit.
 _HELD = {"hit": True}
 
 
 def find(call: Call, asked: ReadBody) -> HeldLine | None:
-    """Returns the locally cached line if this node may serve it, otherwise None.
-
-    Raises:
-        ApiError: 400 or 403 if the request is invalid or not permitted.
-    """
+    """Returns the locally cached line if this node may serve it. Raises `ApiError` (400, 403) for a bad request."""
     context = call.context
-    _check_guard(call, asked)
+    _check_lease_read(call, asked)
     held: HeldLine | None = context.parts[Coherence].hit(asked.key)
     if held is not None:
         context.metrics.served.cache_reads += 1
@@ -63,10 +59,10 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     context = call.context
     key = key_of(context, asked.key)
     coherence = context.parts[Coherence]
-    if asked.is_guarded:
-        result = await _guarded(call, asked, key)
+    if asked.uses_fill_lease:
+        result = await _read_with_lease(call, asked, key)
     elif asked.stale_ok:
-        result = _as_known_here(coherence, key)
+        result = _read_stale(coherence, key)
     elif await _absent(call, coherence, [key]):
         result = dict(_ABSENT)
     else:
@@ -80,28 +76,24 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
 
 async def read_many(call: Call, asked: KeysBody) -> list[Item]:
     """Reads several keys with at most one log entry. Each read is linearizable, but they are not an atomic
-    snapshot.
-
-    Raises:
-        ApiError: 413 if the values are too large in total.
-    """
+    snapshot. Raises `ApiError` (413) if the values are too large in total."""
     context = call.context
     keys = [key_of(context, key, "keys") for key in asked.keys]
     coherence = context.parts[Coherence]
     held = {key: coherence.may_serve(key) for key in keys}
     found = {key: None if line is None else hit_of(coherence, line) for key, line in held.items()}
     unknown = [key for key, result in found.items() if result is None]
-    for key, result in (await _ask_log(call, coherence, unknown)).items():
+    for key, result in (await _read_through_log(call, coherence, unknown)).items():
         found[key] = _filled(coherence, key, result)
     results = {key: result for key, result in found.items() if result is not None}
     if sum(memoryview(result["val"]).nbytes for result in results.values() if result["hit"]) > MGET_BYTES_MAX:
-        detail = f"The values have over {MGET_BYTES_MAX} bytes together; ask for fewer keys."
+        detail = f"The values exceed {MGET_BYTES_MAX} bytes in total; request fewer keys."
         raise ApiError(413, "too_large", detail)
     _count_reads(context, list(results.values()))
     return [item_of(key, results[key]) for key in keys]
 
 
-class Passed(Struct, frozen=True):
+class SupersededLine(Struct, frozen=True):
     """The result of a read whose line has changed since. Its expiry time is no longer known."""
 
     value: bytes
@@ -109,25 +101,25 @@ class Passed(Struct, frozen=True):
     tags: tuple[str, ...] = ()
 
 
-Row = Line | Passed
+Row = Line | SupersededLine
 
 
 async def read_rows(call: Call, keys: Collection[str]) -> dict[str, Row | None]:
     """Reads each key linearizably, but not as an atomic snapshot. A missing key maps to None."""
     coherence = call.context.parts[Coherence]
     rows: dict[str, Row | None] = {key: coherence.may_serve(key) for key in keys}
-    results = await _ask_log(call, coherence, [key for key, row in rows.items() if row is None])
+    results = await _read_through_log(call, coherence, [key for key, row in rows.items() if row is None])
     for key, result in results.items():
         if result["hit"]:
             value, version = result["val"], result["version"]
             coherence.grant(key, version)
             line = coherence.machine.line(key)
-            rows[key] = line if line is not None and line.version == version else Passed(value, version)
+            rows[key] = line if line is not None and line.version == version else SupersededLine(value, version)
     _count_reads(call.context, [*results.values(), *repeat(_HELD, len(rows) - len(results))])
     return rows
 
 
-async def _ask_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[str, dict[str, Any]]:
+async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[str, dict[str, Any]]:
     """Reads keys that had no local hit. Takes at most one log entry per `KEYS_MAX` keys."""
     results = {key: dict(_ABSENT) for key in await _absent(call, coherence, keys)}
     missing = [key for key in keys if key not in results]
@@ -159,29 +151,25 @@ async def existing_keys(call: Call, keys: list[str]) -> list[str]:
 async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
     """Replicates a read command and returns its result. Retries if the outcome is unknown, which is safe for reads.
     """
-    for _ in range(FILLED_AGAIN_MAX):
+    for _ in range(FILL_RETRIES_MAX):
         with suppress(OutcomeUnknown):
             return await call.replicate_anew(command)
     return await call.replicate_anew(command)
 
 
-def _check_guard(call: Call, asked: ReadBody) -> None:
-    """Validates a read that may take a fill lease.
-
-    Raises:
-        ApiError: 400 or 403.
-    """
-    if not asked.is_guarded:
+def _check_lease_read(call: Call, asked: ReadBody) -> None:
+    """Validates a read that may take a fill lease. Raises `ApiError` (400, 403)."""
+    if not asked.uses_fill_lease:
         return
     call.check_own_hand()
     if asked.stale_ok:
-        raise bad_request("The field `stale_ok` asks for no wait at all; give either it or `wait` and `lease_ttl`.")
+        raise bad_request("The field `stale_ok` cannot be combined with `wait` or `lease_ttl`.")
     if call.role == "reader":
         # A reader cannot write the value, so its lease would only block other clients.
-        raise refused("forbidden", "A lease to fill a key needs a token of the role `client`; read without `wait`.")
+        raise refused("forbidden", "A fill lease requires a token with the role `client`; read without `wait`.")
 
 
-async def _guarded(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
+async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
     """Reads a key. If the key is missing, takes its fill lease or waits for the lease holder."""
     context = call.context
     lines = context.parts[FillLines]
@@ -196,7 +184,7 @@ async def _guarded(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
     return {**_ABSENT, "filling": True, "retry_in_s": min(left_s, RETRY_S_MAX)}
 
 
-def _as_known_here(coherence: Coherence, key: str) -> dict[str, Any]:
+def _read_stale(coherence: Coherence, key: str) -> dict[str, Any]:
     """Reads `key` from this node's replica and marks the result as stale. The node does not become a holder."""
     held = coherence.machine.line(key)
     if held is None:

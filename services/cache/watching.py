@@ -47,7 +47,7 @@ CAUSES = ("write", "fill", "delete", "expire", "evict", "invalidate")
 EVENTS: dict[str, type[Struct]] = {"ready": Ready, **dict.fromkeys(CAUSES, Changed), "gap": Missed, "end": End}
 
 
-async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Event], None]:
+async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Event], None]:
     """Yields batches of events. An empty batch is a heartbeat. See `services.api.operation`.
 
     Raises:
@@ -55,14 +55,14 @@ async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Ev
             if the node is stopping or has no leader.
     """
     context = call.context
-    if (asked.key is None) == (asked.prefix is None):
-        raise bad_request("Give what to watch, as either `key` or `prefix`.")
-    key = None if asked.key is None else key_of(context, asked.key)
-    since = position_of(asked.since)
+    if (query.key is None) == (query.prefix is None):
+        raise bad_request("Provide exactly one of `key` and `prefix`.")
+    key = None if query.key is None else key_of(context, query.key)
+    since = position_of(query.since)
     changes = context.parts[Changes]
     # Scanning the history takes about 1 ms, and many clients may reconnect at the same time.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
-    watcher = changes.watch(key=key, prefix=asked.prefix or "", since=since)
+    watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
     if changes.is_ahead(watcher):
         checking = asyncio.create_task(_check_position(call, watcher), name="check a watcher's position")
@@ -75,17 +75,17 @@ async def watch_changes(call: Call, asked: WatchQuery) -> AsyncGenerator[list[Ev
         yield [Event("ready", Ready(position=at, node=context.node_id), at)]
         while True:
             await changes.turns.wait(min(watcher.size, EVENTS_PER_WRITE_MAX))
-            told = watcher.take(EVENTS_PER_WRITE_MAX)
-            if told:
-                yield [event_of(each) for each in told]
+            items = watcher.take(EVENTS_PER_WRITE_MAX)
+            if items:
+                yield [event_of(each) for each in items]
             elif watcher.ended is not None:
                 break
             elif not await watcher.wait_news(HEARTBEAT_SECONDS):
                 yield []
-        refusal = from_raft(watcher.ended)
-        assert refusal is not None, "Raft says why"
-        yield [Event("end", msgspec.convert({"reason": refusal.reason}, End))]
-        raise refusal
+        error = from_raft(watcher.ended)
+        assert error is not None, "every Raft error maps to an API error"
+        yield [Event("end", msgspec.convert({"reason": error.reason}, End))]
+        raise error
     finally:
         changes.leave(watcher)
         if checking is not None:
@@ -116,11 +116,8 @@ async def _check_position(call: Call, watcher: Watcher) -> None:
 
 
 def position_of(text: str | None) -> Position | None:
-    """Parses `since`: an event id such as `124-0`, or a version, which means after all changes of that entry.
-
-    Raises:
-        ApiError: 400 if the text is invalid.
-    """
+    """Parses `since`, which is an event id such as `124-0` or a version. A version means after all changes of that
+    entry. Raises `ApiError` (400) if the text is invalid."""
     if text is None:
         return None
     found = _POSITION.fullmatch(text)
@@ -134,11 +131,11 @@ def position_text(position: Position) -> str:
     return f"{position[0]}-{position[1]}"
 
 
-def event_of(told: Change | Gap) -> Event:
-    at = position_text(told.position)
-    if isinstance(told, Gap):
-        return Event("gap", Missed(reason=told.reason, position=at), at)
-    transition = told.transition
+def event_of(items: Change | Gap) -> Event:
+    at = position_text(items.position)
+    if isinstance(items, Gap):
+        return Event("gap", Missed(reason=items.reason, position=at), at)
+    transition = items.transition
     changed = Changed(
         key=transition.key,
         version=transition.version_after,

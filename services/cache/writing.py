@@ -26,10 +26,8 @@ SHARED_BYTES_MAX = 32 << 10
 
 
 async def write(call: Call, command: Any) -> dict[str, Any]:
-    """Replicates a write command and returns its result. This node may then serve the written values locally.
-
-    Raises the errors of `Call.replicate`.
-    """
+    """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
+    serve the written values locally."""
     # This call raises if the group's data on this node is damaged. The parts used below do not exist then.
     call.node()
     write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
@@ -38,7 +36,7 @@ async def write(call: Call, command: Any) -> dict[str, Any]:
         item = (command.key, command.value, command.ttl_ms, None)
         return await asyncio.shield(write_batcher.write((*item, command.tags) if command.tags else item))
     write_batcher.close()
-    return _settled(call.context, command, await call.replicate(command))
+    return _on_result(call.context, command, await call.replicate(command))
 
 
 class WriteBatcher:
@@ -50,7 +48,7 @@ class WriteBatcher:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         #: The batch that accepts writes until the event loop has handled all requests that have arrived.
-        self._open: _Entry | None = None
+        self._open: _Batch | None = None
 
     def close(self) -> None:
         """Proposes the open batch now, so that earlier requests, for example of the same stream, come first in the
@@ -64,15 +62,15 @@ class WriteBatcher:
         All writers of the batch share the future, so await it through `asyncio.shield`.
         """
         entry = self._open
-        if entry is None or not entry.has_room(item):
+        if entry is None or not entry.fits(item):
             self.close()
-            entry = self._open = _Entry()
+            entry = self._open = _Batch()
             asyncio.get_running_loop().call_soon(self._propose, entry)
         entry.bytes += len(item[1])
         entry.items[item[0]] = item
         return entry.answer
 
-    def _propose(self, entry: "_Entry") -> None:
+    def _propose(self, entry: "_Batch") -> None:
         if self._open is not entry:
             return
         self._open = None
@@ -89,29 +87,28 @@ class WriteBatcher:
             self._context.background.start("write values", self._settle(entry, command, answer))
 
     async def _settle(
-        self, entry: "_Entry", command: Put | PutMany, answer: Coroutine[Any, Any, dict[str, Any]]
+        self, entry: "_Batch", command: Put | PutMany, answer: Coroutine[Any, Any, dict[str, Any]]
     ) -> None:
         try:
-            entry.answer.set_result(_settled(self._context, command, await answer))
+            entry.answer.set_result(_on_result(self._context, command, await answer))
         except asyncio.CancelledError:
-            entry.answer.set_exception(OutcomeUnknown("this node stopped meanwhile"))
+            entry.answer.set_exception(OutcomeUnknown("this node stopped before the outcome was known"))
             raise
         except Exception as error:
             entry.answer.set_exception(error)
 
 
-class _Entry:
+class _Batch:
     """A batch of writes and its result."""
 
     __slots__ = ("answer", "bytes", "items")
 
     def __init__(self) -> None:
         self.items: dict[str, PutItem] = {}
-        #: Total size of the values.
         self.bytes = 0
         self.answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
-    def has_room(self, item: PutItem) -> bool:
+    def fits(self, item: PutItem) -> bool:
         return (
             self.bytes + len(item[1]) <= SHARED_BYTES_MAX
             and len(self.items) < KEYS_MAX
@@ -119,7 +116,7 @@ class _Entry:
         )
 
 
-def _settled(context: NodeContext, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
+def _on_result(context: NodeContext, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
     """Updates the metrics and grants the written versions to this node. Call this as soon as the result arrives."""
     if answer["ok"]:
         # `keys_of` would include the keys that a commit only compares.

@@ -32,8 +32,8 @@ from mufakat_server.services.redis.late_replies import LateReplies
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.sender import Sender
-from mufakat_server.services.redis.staging import CHANGED, StagedChanges, Unread
-from mufakat_server.services.redis.turns import Turns
+from mufakat_server.services.redis.staging import CHANGED, RowNotRead, StagedChanges
+from mufakat_server.services.redis.turns import RetryPriority
 
 #: Maximum number of small commits in progress. A second commit keeps the nodes busy; more would only shrink
 #: batches.
@@ -49,8 +49,8 @@ CHANGED_BYTES_MAX = 32 << 10
 VALUES_BYTES_MAX = 512 << 10
 SCRIPT_STEPS_MAX = 100_000
 
-_TOO_MANY_KEYS = RedisError(f"ERR at most {KEYS_MAX} keys can be used together; take fewer at a time")
-_OVERTAKEN = RedisError("TRYAGAIN others changed these keys each time; nothing was done")
+_TOO_MANY_KEYS = RedisError(f"ERR at most {KEYS_MAX} keys can be used together; use fewer keys")
+_OVERTAKEN = RedisError("TRYAGAIN other clients kept changing these keys; the command had no effect")
 
 #: One command, transaction or script. It may run several times.
 Run = Callable[[StagedChanges], Any]
@@ -93,12 +93,11 @@ class Batches:
         self._node = context.nodes[GROUP]
         self._coherence: Coherence = context.parts[Coherence]
         self._call = RedisCall(context, "")
-        self._turns = Turns(self._node, context.waiter_prefix)
+        self._priority = RetryPriority(self._node, context.waiter_prefix)
         self._senders = [Sender(context, self._call) for _ in range(COMMITS_MAX + LARGE_COMMITS_MAX)]
         self._idle = list(self._senders)
         #: Number of large commits in progress.
         self._large = 0
-        #: In order of arrival.
         self._waiting: dict[_Request, None] = {}
         #: Requests that need a script which this node does not know. It may have been loaded at another node.
         self._behind: list[_Request] = []
@@ -121,17 +120,14 @@ class Batches:
 
     async def read(self, names: Sequence[str]) -> StagedChanges:
         """Reads each key linearizably, and returns a `StagedChanges` for a command that reads only these keys.
-
-        Raises:
-            RaftError: see `Call.replicate`.
-        """
+        Raises the errors of `Call.replicate`."""
         if self._context.starting:
             await self._context.wait_started(GROUP)
         rows = await read_rows(self._call, names)
 
         def find(name: str) -> Row | None:
             if name not in rows:
-                raise Unread
+                raise RowNotRead
             return rows[name]
 
         return self._stage(find)
@@ -152,7 +148,7 @@ class Batches:
     def _start(self) -> None:
         """Starts an idle sender. Its task runs after all commands of this event loop iteration have arrived."""
         if self._idle and self._small < COMMITS_MAX:
-            self._context.background.start("run commands of Redis's clients", self._work(self._idle.pop()))
+            self._context.background.start("run Redis commands", self._work(self._idle.pop()))
 
     @property
     def _small(self) -> int:
@@ -196,7 +192,7 @@ class Batches:
         except BaseException:
             # The node is stopping, or there is a bug.
             for request in (*batch, *self._waiting):
-                settle(request.answered, [OutcomeUnknown("this node stopped meanwhile")] * len(request.runs))
+                settle(request.answered, [OutcomeUnknown("this node stopped")] * len(request.runs))
             self._waiting.clear()
             raise
         finally:
@@ -290,7 +286,7 @@ class Batches:
         Raises:
             ApiError, RaftError: the commands have failed.
         """
-        if await self._turns.wait(staged.names):
+        if await self._priority.wait(staged.names):
             return None
         read = [versions for request in batch for versions in request.versions]
         versions = {name: version for each in read for name, version in each.items() if version != CHANGED}

@@ -56,7 +56,7 @@ class RedisCall(Call):
         """
         node = self.node()
         is_raised = asyncio.Event()
-        leave = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())
+        unsubscribe = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.context.settings.leader_wait_ms / 1000):
@@ -64,5 +64,5 @@ class RedisCall(Call):
                         is_raised.clear()
                         await is_raised.wait()
         finally:
-            leave()
+            unsubscribe()
         return await super().replicate(command)

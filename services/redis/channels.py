@@ -7,7 +7,7 @@ from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.replies import Push, RedisError
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments
-from mufakat_server.services.redis.unsupported import sentence_for
+from mufakat_server.services.redis.unsupported import unsupported_message
 
 #: Maximum number of patterns per client, and maximum length of a pattern.
 PATTERNS_MAX = 100
@@ -27,7 +27,7 @@ CHANNELS = frozenset(
 def check_channels(channels: Arguments) -> None:
     """Raises `RedisError` if a channel is not a Sentinel channel."""
     if not CHANNELS.issuperset(channels):
-        raise RedisError(f"ERR {sentence_for('PUBSUB')}")
+        raise RedisError(f"ERR {unsupported_message('PUBSUB')}")
 
 
 def check_patterns(patterns: Arguments) -> None:
@@ -36,29 +36,27 @@ def check_patterns(patterns: Arguments) -> None:
         raise RedisError(f"ERR at most {PATTERNS_MAX} patterns can be subscribed to")
     for pattern in patterns:
         if len(pattern) > PATTERN_BYTES_MAX or not any(map(glob(pattern).fullmatch, CHANNELS)):
-            raise RedisError(f"ERR {sentence_for('PUBSUB')}")
+            raise RedisError(f"ERR {unsupported_message('PUBSUB')}")
 
 
 class Channels:
-    """The subscribers at one node."""
-
     def __init__(self) -> None:
-        self._listening: set[Session] = set()
+        self._subscribers: set[Session] = set()
 
     def join(self, session: Session) -> None:
         """Starts sending the messages for `session.channels` and `session.patterns` to the client."""
-        self._listening.add(session)
+        self._subscribers.add(session)
 
     def leave(self, session: Session) -> None:
         """Removes all subscriptions of the client."""
         session.channels.clear()
         session.patterns.clear()
-        self._listening.discard(session)
+        self._subscribers.discard(session)
 
-    def tell(self, channel: bytes, text: bytes) -> None:
-        for session in tuple(self._listening):
+    def publish(self, channel: bytes, text: bytes) -> None:
+        for session in tuple(self._subscribers):
             if channel in session.channels:
-                session.connection.tell(Push([b"message", channel, text]))
+                session.connection.push(Push([b"message", channel, text]))
             for pattern in sorted(session.patterns):
                 if glob(pattern).fullmatch(channel):
-                    session.connection.tell(Push([b"pmessage", pattern, channel, text]))
+                    session.connection.push(Push([b"pmessage", pattern, channel, text]))

@@ -22,15 +22,9 @@ from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.errors import code_of, from_api
 from mufakat_server.services.redis.replies import RedisError, encode
-from mufakat_server.services.redis.requests import (
-    READ_BYTES_MAX,
-    SHORT_BEGINNING,
-    ProtocolError,
-    Requests,
-    key_of_read,
-)
+from mufakat_server.services.redis.requests import GET_PREFIX, READ_BYTES_MAX, ProtocolError, Requests, key_of_read
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, title_of
+from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, metric_name_of
 from mufakat_server.services.redis.values import from_json
 
 #: Maximum number of reply bytes that are buffered before they are written.
@@ -46,31 +40,33 @@ log = SparseLog(get_logger("services.redis"))
 
 
 #: A command and its arguments.
-Asked = tuple[Command, Arguments]
+ClientCommand = tuple[Command, Arguments]
 
 
 class RedisConnection(asyncio.Protocol):
     """The asyncio protocol of one Redis client connection.
 
     Args:
-        welcome: creates the session. Raises `RedisError` if there are too many connections.
-        farewell: called when the connection has ended.
+        on_open: creates the session. Raises `RedisError` if there are too many connections.
+        on_close: called when the connection has ended.
     """
 
     def __init__(
-        self, welcome: "Callable[[RedisConnection, asyncio.Transport], Session]", farewell: "Callable[[RedisConnection], None]"
+        self,
+        on_open: "Callable[[RedisConnection, asyncio.Transport], Session]",
+        on_close: "Callable[[RedisConnection], None]",
     ) -> None:
-        self._welcome = welcome
-        self._farewell = farewell
+        self._on_open = on_open
+        self._on_close = on_close
         self.session: Session | None = None
         self.transport: asyncio.Transport | None = None
         #: True if the next `GET` may take the fast path.
-        self._is_free = False
+        self._is_fast_path_open = False
         #: True while a command runs. `task` is set if it runs in a task.
         self._is_serving = False
         self.task: asyncio.Task[None] | None = None
         #: End of input. Connection lost.
-        self._is_heard_out = self._is_lost = False
+        self._is_eof = self._is_lost = False
         self._replies: list[bytes] = []
         self._reply_bytes = 0
         #: Commands and reply bytes since this connection last yielded to the event loop.
@@ -80,12 +76,12 @@ class RedisConnection(asyncio.Protocol):
         #: Set while writing is paused. Completes when the client has read enough of its replies.
         self._taking: asyncio.Future[None] | None = None
         #: Returns the next push message.
-        self._saying: Callable[[], Any] | None = None
+        self._next_push: Callable[[], Any] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         try:
-            session = self._welcome(self, self.transport)
+            session = self._on_open(self, self.transport)
         except RedisError as error:
             self.transport.write(encode(error, 2))
             self.transport.close()
@@ -100,10 +96,10 @@ class RedisConnection(asyncio.Protocol):
         self._count_commands = context.metrics.redis_commands_total.labels
         self._gets = self._count_commands("get", "ok")
         self._served = context.metrics.served
-        self._rest(session)
+        self._update_fast_path(session)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._is_free = False
+        self._is_fast_path_open = False
         if self.session is not None:
             self.session.call.is_gone = True
         if self._taking is not None and not self._taking.done():
@@ -112,70 +108,70 @@ class RedisConnection(asyncio.Protocol):
             # As in Redis, the commands that were already received still run.
             self._is_lost = True
         else:
-            self._farewell(self)
+            self._on_close(self)
 
     def eof_received(self) -> bool:
         """Keeps a half-closed connection open for the pending replies. This is not possible with TLS."""
         assert self.transport is not None
-        self._is_heard_out = self._is_serving and self.transport.get_extra_info("ssl_object") is None
-        return self._is_heard_out
+        self._is_eof = self._is_serving and self.transport.get_extra_info("ssl_object") is None
+        return self._is_eof
 
     def pause_writing(self) -> None:
-        self._is_free = False
+        self._is_fast_path_open = False
         self._taking = asyncio.get_running_loop().create_future()
 
     def resume_writing(self) -> None:
         if self._taking is not None and not self._taking.done():
             self._taking.set_result(None)
         self._taking = None
-        self._say()
+        self._push_if_idle()
         if self.session is not None:
-            self._rest(self.session)
+            self._update_fast_path(self.session)
 
     def data_received(self, data: bytes) -> None:
-        if self._is_free and data.startswith(SHORT_BEGINNING) and len(data) <= READ_BYTES_MAX:
-            reply = self._read_held(key_of_read(data))
+        if self._is_fast_path_open and data.startswith(GET_PREFIX) and len(data) <= READ_BYTES_MAX:
+            reply = self._local_reply(key_of_read(data))
             if reply is not None:
                 self._send(reply)
                 return
         session, transport = self.session, self.transport
         if session is None or transport is None or session.is_ending:
             return
-        self._is_free = False
+        self._is_fast_path_open = False
         self._requests.feed(data)
         if self._is_serving:
             transport.pause_reading()
         else:
             self._begin(session, transport)
 
-    def tell(self, message: Any) -> None:
+    def push(self, message: Any) -> None:
         """Writes a push message after the replies to earlier commands."""
         if self.transport is not None and self.session is not None and not self.transport.is_closing():
             self._reply(self.session, message)
             self._write()
 
-    def tell_soon(self, saying: Callable[[], Any]) -> None:
+    def push_soon(self, build_message: Callable[[], Any]) -> None:
         """Schedules a push message. The callback builds it, or returns None to send nothing.
 
         The message is written after the reply to the current command, and only while writing is not paused.
         """
-        self._saying = saying
-        asyncio.get_running_loop().call_soon(self._say)
+        self._next_push = build_message
+        asyncio.get_running_loop().call_soon(self._push_if_idle)
 
-    def _say(self) -> None:
-        if self._saying is not None and not self._is_serving:
-            self._say_now()
+    def _push_if_idle(self) -> None:
+        if self._next_push is not None and not self._is_serving:
+            self._push_now()
 
-    def _say_now(self) -> None:
+    def _push_now(self) -> None:
         if self._taking is None:
-            saying, self._saying = self._saying, None
-            message = None if saying is None else saying()
+            build_message, self._next_push = self._next_push, None
+            message = None if build_message is None else build_message()
             if message is not None:
-                self.tell(message)
+                self.push(message)
 
     def leave(self) -> None:
         """Closes the connection after the reply to the current command."""
-        self._is_free = False
+        self._is_fast_path_open = False
         if self.session is not None:
             self.session.is_ending = True
         if not self._is_serving and self.transport is not None:
@@ -186,11 +182,8 @@ class RedisConnection(asyncio.Protocol):
             self.transport.abort()
 
     def progress(self) -> tuple[object, int] | None:
-        """Returns `(activity, progress counter)` for slow-client detection, or None unless the server waits for the
-        client.
-
-        The activity is sending a command or reading replies.
-        """
+        """Reports progress for slow-client detection. Returns the activity that the server waits for (sending a
+        command or reading replies) and a counter that rises with progress, or None if it waits for neither."""
         if self.transport is None or self.session is None:
             return None
         if self._taking is not None or self.transport.is_closing():
@@ -208,18 +201,18 @@ class RedisConnection(asyncio.Protocol):
                 self._broken = RedisError(f"ERR Protocol error: {error}")
         return None
 
-    def _rest(self, session: Session) -> None:
+    def _update_fast_path(self, session: Session) -> None:
         """Decides whether the next `GET` may take the fast path. Called when no command is left."""
-        self._is_free = (
+        self._is_fast_path_open = (
             not self._is_serving
             and self._taking is None
             and not self._requests.is_under_way
             and not session.is_ending
-            and session.reads_freely
+            and session.can_read_directly
         )
 
-    def _read_held(self, key: str) -> bytes | None:
-        """Returns the encoded reply to a `GET`, or None if there is no local hit."""
+    def _local_reply(self, key: str) -> bytes | None:
+        """Returns the encoded reply to a `GET` if it is a local hit."""
         held = self._hit(key)
         if held is None or held.line is None:
             return None
@@ -228,11 +221,9 @@ class RedisConnection(asyncio.Protocol):
         self._gets.value += 1
         return held.redis_answer or held.keep("redis_answer", encode(from_json(held.line.value), 2))
 
-    def _answer_held(self, session: Session, arguments: Arguments | None) -> Arguments | None:
-        """Replies to consecutive `GET`s that are local hits. Returns the first command that it did not handle.
-
-        It also stops when writing is paused or the client has reached `COMMANDS_PER_TURN`.
-        """
+    def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
+        """Replies to consecutive `GET`s that are local hits, until writing is paused or the client has reached
+        `COMMANDS_PER_TURN`. Returns the first command that it did not handle."""
         while arguments is not None and not session.is_ending:
             if (
                 len(arguments) != 2
@@ -242,7 +233,7 @@ class RedisConnection(asyncio.Protocol):
             ):
                 return arguments
             try:
-                reply = self._read_held(arguments[1].decode()) if session.reads_freely else None
+                reply = self._local_reply(arguments[1].decode()) if session.can_read_directly else None
             except UnicodeDecodeError:
                 return arguments
             if reply is None:
@@ -261,80 +252,78 @@ class RedisConnection(asyncio.Protocol):
     def _begin(self, session: Session, transport: asyncio.Transport) -> None:
         """Starts to run the received commands. Replies at once where possible."""
         self._turn_commands = self._turn_bytes = 0
-        arguments = self._answer_held(session, self._next(session))
+        arguments = self._reply_local_hits(session, self._next(session))
         self._write()
         if arguments is None:
             self._end(session, transport)
             return
         self._is_serving = True
-        together, following = self._together(session, arguments)
-        if together and following is None and self._taking is None and self._broken is None:
-            self._run_together(session, transport, together)
+        batch, following = self._collect_batch(session, arguments)
+        if batch and following is None and self._taking is None and self._broken is None:
+            self._run_batch(session, transport, batch)
         else:
-            self.task = asyncio.create_task(self._serve(session, transport, together, following), name=TASK_NAME)
+            self.task = asyncio.create_task(self._serve(session, transport, batch, following), name=TASK_NAME)
 
     def _end(self, session: Session, transport: asyncio.Transport) -> None:
         """Resumes reading or closes the connection, after all commands have their replies."""
         self._is_serving = False
         if self._is_lost:
-            self._farewell(self)
+            self._on_close(self)
             return
-        self._say()
-        if session.is_ending or self._is_heard_out:
+        self._push_if_idle()
+        if session.is_ending or self._is_eof:
             transport.close()
         else:
-            self._rest(session)
+            self._update_fast_path(session)
             transport.resume_reading()
 
-    def _together(self, session: Session, first: Arguments) -> tuple[list[Asked], Arguments | None]:
-        """Collects the commands from `first` on that can run in one batch. Returns them and the next command.
-
-        The list is empty if `first` must run by itself.
-        """
-        together: list[Asked] = []
-        if not session.writes_freely:
-            return together, first
+    def _collect_batch(self, session: Session, first: Arguments) -> tuple[list[ClientCommand], Arguments | None]:
+        """Collects the commands from `first` on that can run in one batch. Returns them and the next command. The
+        list is empty if `first` must run by itself."""
+        batch: list[ClientCommand] = []
+        if not session.can_write_directly:
+            return batch, first
         size = 0
         following: Arguments | None = first
-        while following and len(together) < COMMANDS_PER_TURN:
+        while following and len(batch) < COMMANDS_PER_TURN:
             command, count = COMMANDS.get(following[0].upper()), len(following)
             if command is None or command.on_staged is None or not command.takes(count) or count > KEYS_MAX:
                 break
             size += sum(map(len, following))
-            if size > BYTES_PER_TURN if together else command.is_read:
+            if size > BYTES_PER_TURN if batch else command.is_read:
                 break
-            together.append((command, following))
+            batch.append((command, following))
             following = self._next(session)
-        return together, following
+        return batch, following
 
-    def _run_together(self, session: Session, transport: asyncio.Transport, together: list[Asked]) -> None:
+    def _run_batch(self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand]) -> None:
         """Runs the commands in a batch, without a task. Used when no other command is buffered."""
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
-            rest = self._reply_all(session, together, answered.result())
+            rest = self._reply_all(session, batch, answered.result())
             if rest:
                 self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
             else:
                 self._begin(session, transport)
 
-        session.run(together).add_done_callback(on_answered)
+        session.run(batch).add_done_callback(on_answered)
 
     async def _serve(
-        self, session: Session, transport: asyncio.Transport, together: list[Asked], following: Arguments | None
+        self, session: Session, transport: asyncio.Transport, batch: list[ClientCommand], following: Arguments | None
     ) -> None:
-        """Runs `together`, then `following`, and then all other buffered commands."""
+        """Runs `batch`, then `following`, and then all other buffered commands."""
         try:
             while not session.is_ending:
                 if self._replies:
                     # Send the finished replies while the next command waits.
                     asyncio.get_running_loop().call_soon(self._write)
-                if together:
-                    together = self._reply_all(session, together, await session.run(together))
+                if batch:
+                    batch = self._reply_all(session, batch, await session.run(batch))
                 elif following is not None:
                     await self._answer(session, following)
                     following = None
-                if self._saying is not None:
-                    self._say_now()
+                if self._next_push is not None:
+                    self._push_now()
                 if self._reply_bytes > WRITTEN_BYTES_MAX:
                     self._write()
                 if self._taking is not None:
@@ -342,12 +331,12 @@ class RedisConnection(asyncio.Protocol):
                 if self._turn_commands >= COMMANDS_PER_TURN or self._turn_bytes >= BYTES_PER_TURN:
                     self._turn_commands = self._turn_bytes = 0
                     await asyncio.sleep(0)
-                if together:
+                if batch:
                     continue
-                further = self._answer_held(session, self._next(session) if following is None else following)
+                further = self._reply_local_hits(session, self._next(session) if following is None else following)
                 if further is None:
                     break
-                together, following = self._together(session, further)
+                batch, following = self._collect_batch(session, further)
             self._write()
         except Exception as error:
             # The replies may no longer match the commands, so the connection is unusable.
@@ -362,17 +351,17 @@ class RedisConnection(asyncio.Protocol):
         try:
             reply = await session.answer(arguments)
         except Exception as error:
-            self._refuse(session, title_of(arguments), error)
+            self._reply_error(session, metric_name_of(arguments), error)
         else:
-            self._count_commands(title_of(arguments), "ok").add()
+            self._count_commands(metric_name_of(arguments), "ok").add()
             self._reply(session, reply)
 
-    def _reply_all(self, session: Session, together: list[Asked], outcomes: list[Any]) -> list[Asked]:
+    def _reply_all(self, session: Session, batch: list[ClientCommand], outcomes: list[Any]) -> list[ClientCommand]:
         """Buffers the replies for `outcomes`. Returns the commands that have no outcome yet."""
         done: Counter[str] = Counter()
-        for (command, _), outcome in zip(together, outcomes, strict=False):
+        for (command, _), outcome in zip(batch, outcomes, strict=False):
             if isinstance(outcome, Exception):
-                self._refuse(session, command.name, outcome)
+                self._reply_error(session, command.name, outcome)
                 if session.is_ending:
                     break
             else:
@@ -380,26 +369,26 @@ class RedisConnection(asyncio.Protocol):
                 self._reply(session, outcome)
         for name, count in done.items():
             self._count_commands(name, "ok").add(count)
-        return [] if session.is_ending else together[len(outcomes) :]
+        return [] if session.is_ending else batch[len(outcomes) :]
 
-    def _refuse(self, session: Session, name: str, error: Exception) -> None:
+    def _reply_error(self, session: Session, name: str, error: Exception) -> None:
         """Buffers the error reply to a command.
 
         If the outcome is unknown, closes the connection instead. Redis clients assume that an error means no
         effect.
         """
-        refusal: Exception | None = error if isinstance(error, ApiError | RedisError) else from_raft(error)
-        if refusal is None:
+        rejection: Exception | None = error if isinstance(error, ApiError | RedisError) else from_raft(error)
+        if rejection is None:
             log.error("a command failed", repr(type(error)), command=name, exc_info=error)
-            refusal = refused("internal")
-        is_unknown = isinstance(refusal, ApiError) and refusal.reason == "outcome_unknown"
-        if isinstance(refusal, ApiError):
-            refusal = from_api(refusal)
-        self._count_commands(name, code_of(refusal)).add()
+            rejection = refused("internal")
+        is_unknown = isinstance(rejection, ApiError) and rejection.reason == "outcome_unknown"
+        if isinstance(rejection, ApiError):
+            rejection = from_api(rejection)
+        self._count_commands(name, code_of(rejection)).add()
         if is_unknown:
             session.is_ending = True
         else:
-            self._reply(session, refusal)
+            self._reply(session, rejection)
 
     def _reply(self, session: Session, reply: Any) -> None:
         encoded = encode(reply, session.protocol)

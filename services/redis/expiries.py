@@ -14,10 +14,7 @@ EXPIRIES = ("EX", "PX", "EXAT", "PXAT")
 
 def ttl_ms_of(given: Mapping[str, bytes], wall_ms: int, command: str) -> int | None:
     """Returns the time to live from the expiry option in `given`: 0 if it is in the past, None without an option.
-
-    Raises:
-        RedisError: the time is invalid.
-    """
+    Raises `RedisError` if the time is invalid."""
     for name in EXPIRIES:
         if name in given:
             number = integer(given[name])

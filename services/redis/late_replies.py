@@ -19,12 +19,8 @@ _EXPIRED = RedisError("ERR the command was carried out, but its key expired befo
 
 
 class LateReplies:
-    """Finds the keys of one commit that expired before its commands got their replies.
-
-    Args:
-        index: log index of the commit.
-        applied_ms: cluster time at which the commit was applied.
-    """
+    """Finds the keys of one commit that expired before its commands got their replies. `index` is the commit's log
+    index, and `applied_ms` is the cluster time at which it was applied."""
 
     def __init__(self, node: RaftNode, changes: Mapping[str, Change], index: int, applied_ms: int) -> None:
         self._node = node

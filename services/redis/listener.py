@@ -33,7 +33,7 @@ log = SparseLog(get_logger("services.redis"))
 
 
 class _Unencrypted(asyncio.Protocol):
-    """Tells a plaintext client that the port requires TLS, and closes the connection."""
+    """Replies to a plaintext client that the port requires TLS, and closes the connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -69,7 +69,7 @@ class RedisListener:
         context.metrics.redis_connections.watch(lambda: [((), len(self._open))])
 
     def __call__(self) -> RedisConnection:
-        return RedisConnection(self._welcome, self._farewell)
+        return RedisConnection(self._on_open, self._on_close)
 
     def unencrypted(self) -> asyncio.Protocol:
         return _Unencrypted()
@@ -101,7 +101,7 @@ class RedisListener:
                 connection.abort()
         await asyncio.wait(tasks)
 
-    def _welcome(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
+    def _on_open(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
         address = counted_address(transport.get_extra_info("peername"))
         self._open[connection] = address
         self._by_address[address] += 1
@@ -112,7 +112,7 @@ class RedisListener:
             raise RedisError("ERR max number of clients reached")
         if self._by_address[address] > self.limits.connections_per_address_max:
             self.count_refused("too_many_connections")
-            raise RedisError("ERR max number of clients reached, from your address")
+            raise RedisError("ERR max number of clients reached for your address")
         return Session(
             RedisCall(self.context, address),
             next(self._ids),
@@ -121,7 +121,7 @@ class RedisListener:
             reached=transport.get_extra_info("sockname")[:2],
         )
 
-    def _farewell(self, connection: RedisConnection) -> None:
+    def _on_close(self, connection: RedisConnection) -> None:
         if connection.session is not None:
             self._channels.leave(connection.session)
             forget(connection.session)
@@ -138,5 +138,5 @@ class RedisListener:
             self._progress[connection] = seen
         if is_too_slow:
             self.count_refused("too_slow")
-            log.warning("a client of Redis is too slow", address=self._open[connection])
+            log.warning("a Redis client is too slow", address=self._open[connection])
             connection.abort()

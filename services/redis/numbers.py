@@ -13,7 +13,6 @@ _SUM_DIGITS = Decimal(1).scaleb(-17)
 
 
 def integer(text: bytes) -> int:
-    """Parses a 64-bit integer. Raises `RedisError` if the text is invalid."""
     number = whole_number(text)
     if number is None:
         raise not_an_integer()
@@ -21,7 +20,6 @@ def integer(text: bytes) -> int:
 
 
 def decimal(text: bytes) -> Decimal:
-    """Parses a decimal number. Raises `RedisError` if the text is invalid."""
     try:
         number = Decimal(text.decode("ascii"))
     except (UnicodeDecodeError, InvalidOperation):
@@ -47,11 +45,8 @@ def sum_text(number: Decimal, by: Decimal) -> bytes:
 
 
 def options(words: list[bytes], *, flags: str = "", valued: str = "") -> dict[str, bytes]:
-    """Parses the options of a command into a dict by name. If an option appears twice, its last value wins.
-
-    Raises:
-        RedisError: an option is unknown or lacks its value.
-    """
+    """Parses the options of a command into a dict by name. If an option appears twice, its last value wins. Raises
+    `RedisError` if an option is unknown or lacks its value."""
     found: dict[str, bytes] = {}
     rest = iter(words)
     for word in rest:

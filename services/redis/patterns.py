@@ -11,13 +11,10 @@ PATTERN_BYTES_MAX = 1024
 
 @lru_cache(256)
 def glob(pattern: bytes) -> re.Pattern[bytes]:
-    """Compiles a glob pattern to a regular expression.
+    """Compiles a glob pattern to a regular expression. Raises `RedisError` if the pattern is too long.
 
     Matching takes O(key length * pattern length) time, because atomic groups prevent backtracking into earlier
     stars.
-
-    Raises:
-        RedisError: the pattern is too long.
     """
     if len(pattern) > PATTERN_BYTES_MAX:
         raise RedisError(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")
@@ -47,10 +44,8 @@ def glob(pattern: bytes) -> re.Pattern[bytes]:
 
 
 def _choice(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """Translates the character class that starts at `at`. Returns its expression and the position after it.
-
-    As in Redis, a class without a closing bracket extends to the end of the pattern.
-    """
+    """Translates the character class that starts at `at`. Returns its expression and the position after it. As in
+    Redis, a class without a closing bracket extends to the end of the pattern."""
     at += 1
     is_negated = pattern[at : at + 1] == b"^"
     at += is_negated

@@ -26,7 +26,7 @@ async def serve_redis(context: NodeContext, shares: Shares) -> AsyncIterator[Non
         yield
         return
     listener = RedisListener(context, shares.clients)
-    looking = asyncio.create_task(listener.look(), name="look at Redis's clients")
+    looking = asyncio.create_task(listener.look(), name="check Redis clients")
     port = None
     try:
         port = await listen_to(
@@ -40,9 +40,9 @@ async def serve_redis(context: NodeContext, shares: Shares) -> AsyncIterator[Non
         context.serves_redis = True
     except CannotListen as error:
         logger.warning(
-            "Redis's clients are not served",
+            "cannot open the Redis port",
             problem=str(error),
-            advice="end what has the port, or give another one or none (MUFAKAT_REDIS_PORT)",
+            advice="stop the process that uses the port, or set MUFAKAT_REDIS_PORT to another port or to 0",
         )
     yield
     if port is not None:

@@ -20,7 +20,7 @@ class Push(list[Any]):
     """A push message. RESP2 encodes it as an array."""
 
 
-class Several(list[Any]):
+class Replies(list[Any]):
     """Several separate replies to one command."""
 
 
@@ -60,7 +60,7 @@ def _write(parts: list[bytes], reply: Any, protocol: int) -> None:
     elif isinstance(reply, float):
         text = repr(reply).removesuffix(".0").encode()
         parts.append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
-    elif isinstance(reply, Several):
+    elif isinstance(reply, Replies):
         for each in reply:
             _write(parts, each, protocol)
     elif isinstance(reply, RedisError):
@@ -72,7 +72,7 @@ def _write(parts: list[bytes], reply: Any, protocol: int) -> None:
             for each in pair:
                 _write(parts, each, protocol)
     else:
-        assert isinstance(reply, list | tuple), f"no reply is a {type(reply)}"
+        assert isinstance(reply, list | tuple), f"cannot encode a {type(reply)}"
         parts.append(b"%b%d\r\n" % (b">" if protocol == 3 and isinstance(reply, Push) else b"*", len(reply)))
         for each in reply:
             _write(parts, each, protocol)

@@ -28,12 +28,12 @@ _ARRAY, _BULK = ord("*"), ord("$")
 _COUNTS = {b"*%d" % count: count for count in range(1, 16)}
 _LENGTHS = {b"$%d" % length: length for length in range(1024)}
 #: Input with at least this many lines probably contains several commands.
-ALIKE_LINES_MIN = 14
+PIPELINE_LINES_MIN = 14
 #: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
-_FOREIGN = (b"POST ", b"GET /", b"HOST:")
+_HTTP_PREFIXES = (b"POST ", b"GET /", b"HOST:")
 
 #: Prefix of a three-letter command with one argument, and maximum size of the input for `key_of_read`.
-SHORT_BEGINNING = b"*2\r\n$3\r\n"
+GET_PREFIX = b"*2\r\n$3\r\n"
 READ_BYTES_MAX = 512
 #: Cache size of `key_of_read`.
 READS_MAX = 16_384
@@ -44,16 +44,12 @@ class ProtocolError(Exception):
 
 
 class Requests:
-    """An incremental parser for the commands of one client.
-
-    Args:
-        bytes_max: maximum size of one command, including the overhead per argument.
-    """
+    """An incremental parser for the commands of one client. `bytes_max` limits a command, including its overhead."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         #: Commands that the fast path has parsed, in reverse order.
-        self._cut: list[list[bytes]] = []
+        self._parsed: list[list[bytes]] = []
         #: The unparsed input starts at `_at`.
         self._data = b""
         self._at = 0
@@ -73,13 +69,12 @@ class Requests:
     @property
     def is_under_way(self) -> bool:
         """True if the parser holds a partial command, or a command that `next` has not returned yet."""
-        return self._command is not None or bool(self._waiting or self._cut) or self._at < len(self._data)
+        return self._command is not None or bool(self._waiting or self._parsed) or self._at < len(self._data)
 
     def feed(self, data: bytes) -> None:
-        """Adds received bytes to the input."""
         self.total_bytes += len(data)
-        if not self.is_under_way and (cut := self._cut_at_once(data)):
-            self._cut = cut
+        if not self.is_under_way and (parsed := self._split_commands(data)):
+            self._parsed = parsed
             return
         if self._skipped:
             skipped = min(self._skipped, len(data))
@@ -99,29 +94,26 @@ class Requests:
             self._pieces, self._waiting, self._needed = [], 0, 0
 
     def next(self) -> list[bytes] | None:
-        """Returns the next command, or None if more input is needed. Only `TOO_LARGE` is an empty list.
-
-        Raises:
-            ProtocolError: the input is invalid.
-        """
-        if self._cut:
-            return self._cut.pop()
+        """Returns the next command, or None until more input arrives. Raises `ProtocolError` for invalid input. An
+        empty list is always `TOO_LARGE`."""
+        if self._parsed:
+            return self._parsed.pop()
         while self._command is None:
             if self._at == len(self._data):
                 return None
             if self._data[self._at] != _ARRAY:
-                typed = self._typed()
-                if typed or typed is None:
-                    return typed
+                inline = self._parse_inline()
+                if inline or inline is None:
+                    return inline
                 continue
             count = self._number("multibulk", ANNOUNCED_ARGUMENTS_MAX)
             if count is None:
                 return None
             if count > 0:
                 self._command, self._counted, self._missing = [], 0, count
-        return self._go_on(self._command)
+        return self._parse_arguments(self._command)
 
-    def _cut_at_once(self, data: bytes) -> list[list[bytes]]:
+    def _split_commands(self, data: bytes) -> list[list[bytes]]:
         """Fast path: parses `data` by splitting it into lines. Returns the commands in reverse order.
 
         Returns an empty list unless all commands are complete and short and contain no CRLF in an argument. An
@@ -130,7 +122,7 @@ class Requests:
         lines = data.split(b"\r\n")
         if lines.pop() or len(data) + ARGUMENT_OVERHEAD_BYTES * len(lines) > self.bytes_max:
             return []
-        if len(lines) >= ALIKE_LINES_MIN and (found := _cut_alike(lines)):
+        if len(lines) >= PIPELINE_LINES_MIN and (found := _split_uniform(lines)):
             return found
         found = []
         at = 0
@@ -144,7 +136,7 @@ class Requests:
         found.reverse()
         return found
 
-    def _go_on(self, command: list[bytes]) -> list[bytes] | None:
+    def _parse_arguments(self, command: list[bytes]) -> list[bytes] | None:
         """Parses more arguments of the current command. Returns the command if it is complete."""
         while self._missing and self._at < len(self._data):
             data, at = self._data, self._at
@@ -175,25 +167,25 @@ class Requests:
         self._command = None
         return command
 
-    def _number(self, name: str, most: int) -> int | None:
-        """Consumes a header line and returns its number. Returns None if the line is incomplete."""
+    def _number(self, name: str, maximum: int) -> int | None:
+        """Consumes a header line and returns its number, once the line is complete."""
         end = self._data.find(b"\r\n", self._at, self._at + HEAD_BYTES_MAX)
         if end < 0:
             if len(self._data) - self._at >= HEAD_BYTES_MAX:
                 raise ProtocolError(f"invalid {name} length")
             return None
         digits = self._data[self._at + 1 : end]
-        if not digits.removeprefix(b"-").isdigit() or int(digits) > most:
+        if not digits.removeprefix(b"-").isdigit() or int(digits) > maximum:
             raise ProtocolError(f"invalid {name} length")
         self._at = end + 2
         return int(digits)
 
-    def _typed(self) -> list[bytes] | None:
-        """Consumes an inline command and returns its words. Returns None if the line is incomplete."""
+    def _parse_inline(self) -> list[bytes] | None:
+        """Consumes an inline command and returns its words, once the line is complete."""
         end = self._data.find(b"\n", self._at, self._at + LINE_BYTES_MAX)
         begin = self._data[self._at : self._at + 5].upper()
-        if begin in _FOREIGN:
-            raise ProtocolError("this port speaks Redis's protocol, not HTTP")
+        if begin in _HTTP_PREFIXES:
+            raise ProtocolError("this port speaks the Redis protocol, not HTTP")
         if end < 0:
             if len(self._data) - self._at >= LINE_BYTES_MAX:
                 raise ProtocolError("too big inline request")
@@ -208,15 +200,15 @@ class Requests:
             raise ProtocolError("unbalanced quotes in request") from None
 
 
-def _cut_alike(lines: list[bytes]) -> list[list[bytes]]:
+def _split_uniform(lines: list[bytes]) -> list[list[bytes]]:
     """Faster path for the typical pipeline, in which all commands have the same number of arguments."""
     step = 1 + 2 * _COUNTS.get(lines[0], len(lines))
     if len(lines) % step or lines[::step].count(lines[0]) * step != len(lines):
         return []
     columns = []
-    for place in range(2, step, 2):
-        column = lines[place::step]
-        if list(map(_LENGTHS.get, lines[place - 1 :: step])) != list(map(len, column)):
+    for position in range(2, step, 2):
+        column = lines[position::step]
+        if list(map(_LENGTHS.get, lines[position - 1 :: step])) != list(map(len, column)):
             return []
         columns.append(column)
     found = list(map(list, zip(*columns, strict=True)))

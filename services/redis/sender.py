@@ -12,8 +12,8 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.replicated.machine import machine_of
 
-#: Maximum number of retries of a commit whose outcome is unknown.
-SENT_AGAIN_MAX = 3
+#: Maximum number of retries of a commit after an unknown outcome.
+RETRIES_MAX = 3
 
 
 class Sender:
@@ -33,11 +33,7 @@ class Sender:
         return machine_of(self._node).version >= Commit.FIELDS_SINCE["sender"]
 
     async def send(self, versions: Mapping[str, int], staged: StagedChanges) -> dict[str, Any]:
-        """Commits `staged` if the keys still have these `versions`. Returns the result of the state machine.
-
-        Raises:
-            RaftError: see `Call.replicate`.
-        """
+        """Commits `staged` if the keys still have these `versions`. Returns the result, or raises `RaftError`."""
         self.changing = staged.changes.keys()
         try:
             return await self._send(versions, staged)
@@ -51,7 +47,7 @@ class Sender:
         self._number += 1
         command = Commit(*values, self._id, self._number, tuple(staged.loaded.values()), staged.absent_since)
         unknown: OutcomeUnknown | None = None
-        for _ in range(1 + SENT_AGAIN_MAX):
+        for _ in range(1 + RETRIES_MAX):
             try:
                 return await write(self._call, command)
             except OutcomeUnknown as error:

@@ -29,7 +29,7 @@ Row = dict[bytes, bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class NodeAddress:
     """A node and the address at which clients reach it."""
 
     node: str
@@ -77,27 +77,24 @@ class Sentinel:
         before = self._serving
         self._serving = frozenset((*self._site.keys() & set(found.connected), *([self.node_id] if serves else [])))
         for node in sorted(before - self._serving):
-            self._tell(node, is_gone=True)
+            self._announce(node, is_gone=True)
         for node in sorted(self._serving - before):
-            self._tell(node, is_gone=False)
+            self._announce(node, is_gone=False)
 
-    def master(self, name: str, reached: Address) -> Place | None:
-        """Returns the node that `name` currently resolves to, or None if no node is available.
-
-        Args:
-            reached: the address at which the client reached this node.
-        """
+    def master(self, name: str, reached: Address) -> NodeAddress | None:
+        """Returns the available node that `name` resolves to, if any. `reached` is the address that the client
+        used."""
         nodes = sorted({self.node_id, *self._site})
         first = nodes.index(name if name in self._site else self.node_id)
         serving = [node for node in (*nodes[first:], *nodes[:first]) if node in self._serving]
-        return self._place(serving[0], reached) if serving else None
+        return self._address(serving[0], reached) if serving else None
 
     def master_row(self, name: str, reached: Address) -> Row:
         master = self.master(name, reached)
         others = len(self._others(self.node_id))
         return {
             b"name": name.encode(),
-            **self._row(master or self._place(self.node_id, reached), "master", is_down=master is None),
+            **self._row(master or self._address(self.node_id, reached), "master", is_down=master is None),
             b"num-slaves": b"%d" % others,
             b"num-other-sentinels": b"%d" % others,
             b"quorum": b"1",
@@ -105,60 +102,60 @@ class Sentinel:
 
     def replica_rows(self, name: str, reached: Address) -> list[Row]:
         """Returns a row for each node except the master of `name`. These nodes can serve all commands, too."""
-        master = self.master(name, reached) or self._place(self.node_id, reached)
+        master = self.master(name, reached) or self._address(self.node_id, reached)
         return [
             {
-                b"name": f"{place.host}:{place.port}".encode(),
-                **self._row(place, "slave", is_down=place.node not in self._serving),
-                b"master-link-status": b"ok" if place.node in self._serving else b"err",
+                b"name": f"{address.host}:{address.port}".encode(),
+                **self._row(address, "slave", is_down=address.node not in self._serving),
+                b"master-link-status": b"ok" if address.node in self._serving else b"err",
                 b"master-host": master.host.encode(),
                 b"master-port": b"%d" % master.port,
                 b"slave-priority": b"100",
             }
-            for place in (self._place(node, reached) for node in self._others(master.node))
+            for address in (self._address(node, reached) for node in self._others(master.node))
         ]
 
     def sentinel_rows(self, reached: Address) -> list[Row]:
         """Returns a row for each other node, because every node acts as a Sentinel."""
-        places = [self._place(node, reached) for node in self._others(self.node_id)]
+        addresses = [self._address(node, reached) for node in self._others(self.node_id)]
         return [
             {
-                b"name": run_id(place.node),
-                **self._row(place, "sentinel", is_down=place.node not in self._serving),
+                b"name": run_id(address.node),
+                **self._row(address, "sentinel", is_down=address.node not in self._serving),
             }
-            for place in places
+            for address in addresses
         ]
 
     def _others(self, node: str) -> list[str]:
         return sorted({self.node_id, *self._site} - {node})
 
-    def _place(self, node: str, reached: Address) -> Place:
-        return Place(node, *self._site.get(node, reached))
+    def _address(self, node: str, reached: Address) -> NodeAddress:
+        return NodeAddress(node, *self._site.get(node, reached))
 
-    def _row(self, place: Place, kind: str, *, is_down: bool) -> Row:
+    def _row(self, address: NodeAddress, kind: str, *, is_down: bool) -> Row:
         return {
-            b"ip": place.host.encode(),
-            b"port": b"%d" % place.port,
-            b"runid": run_id(place.node),
+            b"ip": address.host.encode(),
+            b"port": b"%d" % address.port,
+            b"runid": run_id(address.node),
             b"flags": f"s_down,{kind},disconnected".encode() if is_down else kind.encode(),
         }
 
-    def _tell(self, node: str, *, is_gone: bool) -> None:
+    def _announce(self, node: str, *, is_gone: bool) -> None:
         """Announces that `node` is down, together with the new master of each name, or that it is up again."""
-        place = self._site.get(node)
-        if place is None:
+        address = self._site.get(node)
+        if address is None:
             # Without an address in `redis_site`, there is nothing to announce.
             return
-        node_text = "{} {}".format(*place)
+        node_text = "{} {}".format(*address)
         for name in self.names:
-            master = self.master(name, place)
+            master = self.master(name, address)
             if master is None:
                 continue
             if is_gone:
-                self._channels.tell(SWITCHED, f"{name} {node_text} {master}".encode())
+                self._channels.publish(SWITCHED, f"{name} {node_text} {master}".encode())
             if master.node != node:
-                about = "slave {}:{} ".format(*place) + f"{node_text} @ {name} {master}"
-                self._channels.tell(DOWN if is_gone else UP, about.encode())
+                about = "slave {}:{} ".format(*address) + f"{node_text} @ {name} {master}"
+                self._channels.publish(DOWN if is_gone else UP, about.encode())
 
 
 def run_id(node: str) -> bytes:

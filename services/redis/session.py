@@ -17,7 +17,7 @@ from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
-from mufakat_server.services.redis.staging import StagedChanges, Unread, name_of
+from mufakat_server.services.redis.staging import RowNotRead, StagedChanges, name_of
 from mufakat_server.services.redis.table import Arguments, Command, find
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
 from mufakat_server.services.redis.watches import Watch, Watches
@@ -27,15 +27,15 @@ _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})
 #: Maximum number of keys in one `MGET`.
 READ_KEYS_MAX = 10_000
 #: The commands that a subscribed RESP2 client may send.
-_WHILE_LISTENING = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
+_WHILE_SUBSCRIBED = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
 
 
 class PushTarget(Protocol):
     """The part of a connection that sends push messages."""
 
-    def tell(self, message: Any) -> None: ...
+    def push(self, message: Any) -> None: ...
 
-    def tell_soon(self, saying: Callable[[], Any]) -> None: ...
+    def push_soon(self, build_message: Callable[[], Any]) -> None: ...
 
 
 @dataclass(slots=True)
@@ -47,8 +47,6 @@ class QueuedBytes:
 
 @dataclass(eq=False, slots=True)
 class Session:
-    """The state of one client connection."""
-
     call: RedisCall
     #: Number of this connection at this node.
     id: int
@@ -65,25 +63,23 @@ class Session:
     #: Commands queued since `MULTI`, or None outside a transaction.
     queue: list[tuple[Command, Arguments]] | None = None
     #: True if a command was rejected after `MULTI`, so that `EXEC` must fail.
-    is_spoiled: bool = False
+    is_aborted: bool = False
     queued_bytes: int = 0
-    #: The watched keys, or None.
     watch: Watch | None = None
     #: Subscriptions (`services.redis.channels`).
     channels: set[bytes] = field(default_factory=set)
     patterns: set[bytes] = field(default_factory=set)
-    #: State of `CLIENT TRACKING`, or None if it is off.
     tracked: TrackedClient | None = None
     #: True if the connection closes after the current reply.
     is_ending: bool = False
 
     @property
-    def is_listening(self) -> bool:
+    def is_subscribed(self) -> bool:
         """True in the subscribed mode of RESP2, which cannot distinguish push messages from replies."""
         return self.protocol == 2 and bool(self.channels or self.patterns)
 
     @property
-    def reads_freely(self) -> bool:
+    def can_read_directly(self) -> bool:
         """True if reads may skip the checks of the session state."""
         return (
             self.queue is None
@@ -94,9 +90,9 @@ class Session:
         )
 
     @property
-    def writes_freely(self) -> bool:
+    def can_write_directly(self) -> bool:
         """True if writes may skip the checks of the session state."""
-        return self.reads_freely and (not self.has_tokens or self.call.token_role in ("client", "admin"))
+        return self.can_read_directly and (not self.has_tokens or self.call.token_role in ("client", "admin"))
 
     async def answer(self, arguments: Arguments) -> Any:
         """Runs one command and returns its reply.
@@ -113,7 +109,7 @@ class Session:
                 raise RedisError(f"ERR the command is too large; at most {body_bytes_max} bytes are allowed")
             command = find(arguments)
             self.check_right(command.right)
-            if self.is_listening and command.name not in _WHILE_LISTENING:
+            if self.is_subscribed and command.name not in _WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
                     "RESET are allowed in this context"
@@ -121,7 +117,7 @@ class Session:
             if self.queue is not None and command.name not in _NOT_QUEUED:
                 return self._enqueue(self.queue, command, arguments)
         except RedisError:
-            self.is_spoiled = self.queue is not None
+            self.is_aborted = self.queue is not None
             raise
         if command.on_session is not None:
             reply = command.on_session(self, arguments)
@@ -130,7 +126,7 @@ class Session:
             # MGET reads each key separately. Other multi-key reads promise an atomic snapshot, which needs the log.
             try:
                 return await self._read(command, arguments, keys)
-            except Unread:
+            except RowNotRead:
                 pass
         replies = [
             await self.run_alone(partial(run_one, self, command, part), is_read=command.right == "reader")
@@ -139,10 +135,8 @@ class Session:
         return replies[0] if len(replies) == 1 else sum(replies)
 
     async def run_alone(self, run: Run, *, is_read: bool) -> Any:
-        """Runs one command or transaction, and returns its reply or raises its error.
-
-        With `is_read`, the keys that it reads are tracked for client-side caching.
-        """
+        """Runs one command or transaction, and returns its reply or raises its error. With `is_read`, the keys that
+        it reads are tracked for client-side caching."""
         on_done = None
         if self.tracked is not None:
             on_done = self._on_read if is_read else self._on_written
@@ -151,9 +145,9 @@ class Session:
             raise outcome
         return outcome
 
-    def run(self, together: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
+    def run(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
         """Runs the commands in order and returns a future with their outcomes. See `Batches.run`."""
-        return self.batches.run(*[partial(run_one, self, command, arguments) for command, arguments in together])
+        return self.batches.run(*[partial(run_one, self, command, arguments) for command, arguments in batch])
 
     @property
     def batches(self) -> Batches:
@@ -190,7 +184,6 @@ class Session:
             raise from_api(error) from None
 
     def reset(self) -> None:
-        """Restores the state of a new connection."""
         self.end_transaction()
         self.protocol, self.name = 2, b""
         self.call.token_role = None
@@ -198,7 +191,7 @@ class Session:
     def end_transaction(self) -> None:
         if self.queued_bytes:
             self.call.context.parts[QueuedBytes].count -= self.queued_bytes
-        self.queue, self.is_spoiled, self.queued_bytes = None, False, 0
+        self.queue, self.is_aborted, self.queued_bytes = None, False, 0
         self.unwatch()
 
     def unwatch(self) -> None:
@@ -208,12 +201,12 @@ class Session:
 
     def _enqueue(self, queue: list[tuple[Command, Arguments]], command: Command, arguments: Arguments) -> str:
         if not command.is_queued:
-            raise RedisError(f"ERR {command.name.upper()} is not taken in MULTI; send it by itself")
+            raise RedisError(f"ERR {command.name.upper()} is not allowed in MULTI; send it separately")
         size = ARGUMENT_OVERHEAD_BYTES * (1 + len(arguments)) + sum(map(len, arguments))
         context = self.call.context
         if self.queued_bytes + size > context.settings.body_bytes_max:
             bytes_max = context.settings.body_bytes_max
-            raise RedisError(f"ERR the commands in MULTI take over {bytes_max} bytes together; use several")
+            raise RedisError(f"ERR the commands in MULTI exceed {bytes_max} bytes; split the transaction")
         all_queued = context.parts[QueuedBytes]
         if all_queued.count + size > context.settings.proposals_bytes_max:
             raise RedisError("TRYAGAIN the transactions of all clients of this node take too much memory")
@@ -235,5 +228,5 @@ def run_one(session: Session, command: Command, arguments: Arguments, staged: St
     """Runs one command of a batch or transaction, and returns its reply."""
     if command.on_staged is not None:
         return command.on_staged(staged, arguments)
-    assert command.on_session is not None, "a command has one of the two"
+    assert command.on_session is not None, "a command has on_staged or on_session"
     return command.on_session(session, arguments)

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.names import check_name
-from mufakat_server.services.cache.reading import Passed, Row
+from mufakat_server.services.cache.reading import Row, SupersededLine
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, TRANSIENT, Change
 from mufakat_server.services.cache.replicated.scripts import FLUSH, digest_of
 from mufakat_server.services.redis.errors import from_api
@@ -29,7 +29,7 @@ NAMES_MAX = 16_384
 CHANGED = -1
 
 
-class Unread(Exception):
+class RowNotRead(Exception):
     """A command needs a row or an expiry time that was not read in advance."""
 
 
@@ -155,7 +155,7 @@ class StagedChanges:
         return self.versions[name]
 
     def stored(self, key: bytes) -> bytes | None:
-        """Returns the value as stored, in JSON, or None if the key is missing."""
+        """Returns the value as stored, in JSON. A missing key gives None."""
         name = self.name(key)
         change = self.changes.get(name)
         if change is not None and change[1] != KEEP_VALUE:
@@ -165,7 +165,7 @@ class StagedChanges:
         return None if row is None else row.value
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the value as Redis clients see it, or None if the key is missing."""
+        """Returns the value as Redis clients see it. A missing key gives None."""
         stored = self.stored(key)
         if stored is None:
             return None
@@ -173,22 +173,18 @@ class StagedChanges:
         return from_json(stored)
 
     def ttl_ms(self, key: bytes) -> int | None:
-        """Returns the remaining time to live of an existing key, or None if it has no expiry.
-
-        Raises:
-            Unread: the row was read without its expiry.
-        """
+        """Returns the remaining time to live of an existing key, or None without an expiry. Raises `RowNotRead` if
+        the row was read without its expiry."""
         name = self.name(key)
         change = self.changes.get(name)
         if change is not None and change[2] != KEEP_EXPIRY:
             return change[2]
         row = self._row(name)
-        if isinstance(row, Passed):
-            raise Unread
+        if isinstance(row, SupersededLine):
+            raise RowNotRead
         return None if row is None or row.expires_at is None else max(1, row.expires_at - self.now_ms)
 
     def set(self, key: bytes, value: bytes, ttl_ms: int | None = None, *, is_pinned: bool = False) -> None:
-        """Writes a value, whether or not the key exists."""
         self.store(key, to_json(value), ttl_ms, is_pinned=is_pinned)
 
     def store(
@@ -268,7 +264,7 @@ class StagedChanges:
     def _spend(self, stored: bytes) -> None:
         self.values_bytes += len(stored)
         if self.values_bytes > self._values_bytes_max:
-            raise RedisError(f"ERR the values have over {VALUES_BYTES_MAX} bytes together; take fewer at a time")
+            raise RedisError(f"ERR the values exceed {VALUES_BYTES_MAX} bytes in total; use fewer keys")
 
     def _change(self, change: Change) -> None:
         name, stored = change[0], change[1]
@@ -304,6 +300,6 @@ def name_of(key: bytes, bytes_max: int) -> str:
     try:
         return check_name(key.decode(), "key", bytes_max, is_new=False)
     except UnicodeDecodeError:
-        raise RedisError("ERR a key is text in UTF-8 here; encode other bytes, for instance as base64") from None
+        raise RedisError("ERR keys must be valid UTF-8; encode binary keys, for example as base64") from None
     except ApiError as error:
         raise from_api(error) from None

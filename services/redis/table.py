@@ -7,14 +7,14 @@ from typing import Any
 from mufakat_server.services.api.operation import Right
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.unsupported import sentence_for
+from mufakat_server.services.redis.unsupported import unsupported_message
 
 Arguments = list[bytes]
 #: Positions of the keys among the arguments: first, last (-1 means the end) and step, as in `COMMAND INFO`.
-Places = tuple[int, int, int]
-ONE_KEY: Places = (1, 1, 1)
-ALL_KEYS: Places = (1, -1, 1)
-NO_KEYS: Places = (0, 0, 0)
+KeyPositions = tuple[int, int, int]
+ONE_KEY: KeyPositions = (1, 1, 1)
+ALL_KEYS: KeyPositions = (1, -1, 1)
+NO_KEYS: KeyPositions = (0, 0, 0)
 
 OnStaged = Callable[[StagedChanges, Arguments], Any]
 #: The first argument is the client's `Session`. That module imports this one, so the type is `Any`.
@@ -23,17 +23,14 @@ OnSession = Callable[[Any, Arguments], Any]
 
 @dataclass(slots=True)
 class Command:
-    """One entry of the command table."""
-
     name: str
     #: Number of words, including the command name. -n means at least n.
     arity: int
     right: Right
-    keys: Places = NO_KEYS
+    keys: KeyPositions = NO_KEYS
     #: The implementation. Exactly one of the two is set.
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
-    #: True if the command is allowed in `MULTI`.
     is_queued: bool = True
     #: True for `EVAL` and its variants. Their second argument counts the keys, but a script may use other keys too.
     runs_script: bool = field(init=False)
@@ -47,16 +44,13 @@ class Command:
         return self.on_staged is not None and self.right == "reader" and not self.runs_script
 
     def takes(self, count: int) -> bool:
-        """Returns whether `count` words match the arity."""
         return count >= -self.arity if self.arity < 0 else count == self.arity
 
     def check(self, arguments: Arguments) -> None:
-        """Raises `RedisError` if the number of arguments is wrong."""
         if not self.takes(len(arguments)):
             raise RedisError(f"ERR wrong number of arguments for '{self.name}' command")
 
     def keys_of(self, arguments: Arguments) -> Arguments:
-        """Returns the arguments that are keys."""
         first, last, step = self.keys
         if self.runs_script:
             return arguments[3 : 3 + int(arguments[2])] if arguments[2].isdigit() else []
@@ -69,7 +63,9 @@ class Command:
 COMMANDS: dict[bytes, Command] = {}
 
 
-def data(name: str, arity: int, keys: Places = ONE_KEY, *, writes: bool = False) -> Callable[[OnStaged], OnStaged]:
+def data(
+    name: str, arity: int, keys: KeyPositions = ONE_KEY, *, writes: bool = False
+) -> Callable[[OnStaged], OnStaged]:
     """Registers a command on keys. It runs on a `StagedChanges`, so it also works in pipelines, `MULTI` and
     scripts."""
 
@@ -96,22 +92,22 @@ def find(arguments: Arguments) -> Command:
     """Looks up a command. Raises `RedisError` if it is unknown or has the wrong number of arguments."""
     command = COMMANDS.get(arguments[0].upper())
     if command is None:
-        raise RedisError(missing_text(arguments))
+        raise RedisError(unknown_command_text(arguments))
     command.check(arguments)
     return command
 
 
-def title_of(arguments: Arguments) -> str:
+def metric_name_of(arguments: Arguments) -> str:
     """Returns the command's name for metrics and logs."""
     command = COMMANDS.get(arguments[0].upper()) if arguments else None
     return "unknown" if command is None else command.name
 
 
-def missing_text(arguments: Arguments) -> str:
+def unknown_command_text(arguments: Arguments) -> str:
     """Returns the error text for an unsupported or unknown command."""
     name = arguments[0][:128].decode("utf-8", "replace")
-    told = sentence_for(name.upper())
-    if told:
-        return f"ERR {told}"
+    message = unsupported_message(name.upper())
+    if message:
+        return f"ERR {message}"
     beginning = " ".join(f"'{each[:128].decode('utf-8', 'replace')}'" for each in arguments[1:4])
     return f"ERR unknown command '{name}', with args beginning with: {beginning}"

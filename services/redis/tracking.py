@@ -23,7 +23,7 @@ from mufakat_server.services.replicated.limits import text_bytes
 #: Maximum memory of a node's tracking table, and overhead per key and client.
 NOTED_BYTES_MAX = 64 << 20
 NOTE_OVERHEAD_BYTES = 400
-#: Maximum memory of one client's unsent invalidations. Beyond it, the client is told to clear its whole cache.
+#: Maximum memory of one client's unsent invalidations. Beyond it, one message invalidates the client's whole cache.
 CHANGED_BYTES_MAX = 64 * 1024
 CHANGED_OVERHEAD_BYTES = 100
 #: Maximum number of `BCAST` clients per node. Every change is checked against each of them.
@@ -36,20 +36,19 @@ class TrackedClient:
     """The tracking mode, tracked keys and unsent invalidations of one client.
 
     Args:
-        tell_soon: schedules a push message for the client. Its argument builds the message.
+        push_soon: schedules a push message for the client. Its argument builds the message.
     """
 
-    def __init__(self, tell_soon: Callable[[Callable[[], Any]], None]) -> None:
-        self._tell_soon = tell_soon
+    def __init__(self, push_soon: Callable[[Callable[[], Any]], None]) -> None:
+        self._push_soon = push_soon
         #: `BCAST` prefixes. If empty, the client gets invalidations only for keys that it has read.
         self.prefixes: tuple[str, ...] = ()
         #: `optin`, `optout` or empty.
         self.choice = ""
         #: True if `CLIENT CACHING` reverses the default for the current command, and for the next command.
-        self._is_chosen = self.is_next_chosen = False
+        self._is_overridden = self.is_next_overridden = False
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
-        #: The keys that are tracked for this client.
         self.keys: set[str] = set()
         #: Unsent invalidations: key -> index of the entry that last changed it.
         self._changed: dict[str, int] = {}
@@ -59,19 +58,19 @@ class TrackedClient:
     @property
     def keeps(self) -> bool:
         """True if the client caches the reads of the current command."""
-        return not self.prefixes and self._is_chosen == (self.choice == "optin")
+        return not self.prefixes and self._is_overridden == (self.choice == "optin")
 
     def on_command(self, name: bytes) -> None:
         """Records that the client has started a command or a whole transaction."""
         if name.upper() != b"CLIENT":
-            self._is_chosen, self.is_next_chosen = self.is_next_chosen, False
+            self._is_overridden, self.is_next_overridden = self.is_next_overridden, False
 
     def on_changed(self, key: str, index: int) -> None:
         """Queues an invalidation of `key`."""
         if self._has_lost:
             return
         if not self._changed:
-            self._tell_soon(self.take_message)
+            self._push_soon(self.take_message)
         if key not in self._changed:
             self._changed_bytes += CHANGED_OVERHEAD_BYTES + text_bytes(key)
         self._changed[key] = index
@@ -81,7 +80,7 @@ class TrackedClient:
     def on_lost(self) -> None:
         """Queues an invalidation of the client's whole cache."""
         if not self._changed and not self._has_lost:
-            self._tell_soon(self.take_message)
+            self._push_soon(self.take_message)
         self._has_lost = True
         self._changed.clear()
         self._changed_bytes = 0
@@ -92,7 +91,7 @@ class TrackedClient:
             self._changed = {key: at for key, at in self._changed.items() if at != index or key not in keys}
 
     def take_message(self) -> Push | None:
-        """Removes the queued invalidations and returns them as one push message, or None if the queue is empty."""
+        """Removes the queued invalidations, if there are any, and returns them as one push message."""
         keys = None if self._has_lost else [key.encode() for key in self._changed]
         self._has_lost = False
         self._changed.clear()
@@ -101,8 +100,6 @@ class TrackedClient:
 
 
 class Tracking:
-    """The tracking table of one node."""
-
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._clients: set[TrackedClient] = set()
@@ -111,20 +108,16 @@ class Tracking:
         self._readers: dict[str, set[TrackedClient]] = {}
         self._bytes = 0
         #: Timers that invalidate keys when they expire. The state machine removes expired keys only later.
-        self._ends: dict[str, asyncio.TimerHandle] = {}
+        self._expiry_timers: dict[str, asyncio.TimerHandle] = {}
         #: Functions that cancel the event subscriptions, which exist only while there are tracked clients.
         self._listening: list[Callable[[], None]] = []
 
     def begin(self, client: TrackedClient, prefixes: tuple[str, ...]) -> None:
         """Starts tracking a client: all keys with one of the `prefixes`, or without prefixes the keys that it
-        reads.
-
-        Raises:
-            RedisError: there are too many `BCAST` clients.
-        """
+        reads. Raises `RedisError` if there are too many `BCAST` clients."""
         if prefixes and client not in self._broadcasts:
             if len(self._broadcasts) >= BROADCASTS_MAX:
-                raise RedisError(f"ERR {BROADCASTS_MAX} clients use BCAST at this node already; ask another node")
+                raise RedisError(f"ERR {BROADCASTS_MAX} clients already use BCAST at this node; try another node")
             self._broadcasts.add(client)
         client.prefixes = prefixes
         self._clients.add(client)
@@ -147,10 +140,8 @@ class Tracking:
         self._drop(client)
 
     def note(self, client: TrackedClient, versions: Mapping[str, int]) -> None:
-        """Tracks the keys that the client has read, with their versions (0 for a missing key).
-
-        The caller must send the reply next, with no `await` in between.
-        """
+        """Tracks the keys that the client has read, with their versions (0 for a missing key). The caller must send
+        the reply next, with no `await` in between."""
         machine = self._node.machine.inner
         for key, version in versions.items():
             line = machine.line(key)
@@ -161,16 +152,16 @@ class Tracking:
                 client.keys.add(key)
                 self._readers.setdefault(key, set()).add(client)
                 self._bytes += _note_bytes(key)
-                if line is not None and line.expires_at is not None and key not in self._ends:
+                if line is not None and line.expires_at is not None and key not in self._expiry_timers:
                     left_s = (line.expires_at - self._node.cluster_time_ms()) / 1000
-                    self._ends[key] = asyncio.get_running_loop().call_later(left_s, self._undo, key, 0)
+                    self._expiry_timers[key] = asyncio.get_running_loop().call_later(left_s, self._invalidate, key, 0)
         while self._bytes > NOTED_BYTES_MAX:
-            self._undo(next(iter(self._readers)), 0)
+            self._invalidate(next(iter(self._readers)), 0)
 
-    def _undo(self, key: str, index: int) -> None:
+    def _invalidate(self, key: str, index: int) -> None:
         """Invalidates `key` at all clients that have read it."""
         readers = self._readers.pop(key, ())
-        self._forget_end(key)
+        self._cancel_timer(key)
         self._bytes -= len(readers) * _note_bytes(key)
         for client in readers:
             client.keys.discard(key)
@@ -187,12 +178,12 @@ class Tracking:
                 self._bytes -= _note_bytes(key)
                 if not readers:
                     del self._readers[key]
-                    self._forget_end(key)
+                    self._cancel_timer(key)
         if client.keys:
             asyncio.get_running_loop().call_soon(self._drop, client)
 
-    def _forget_end(self, key: str) -> None:
-        end = self._ends.pop(key, None)
+    def _cancel_timer(self, key: str) -> None:
+        end = self._expiry_timers.pop(key, None)
         if end is not None:
             end.cancel()
 
@@ -202,7 +193,7 @@ class Tracking:
                 continue
             key = transition.key
             if key in self._readers:
-                self._undo(key, transition.index)
+                self._invalidate(key, transition.index)
             for client in self._broadcasts:
                 if key.startswith(client.prefixes):
                     client.on_changed(key, transition.index)
@@ -211,8 +202,8 @@ class Tracking:
         """Clears all client caches, because changes are unknown after a snapshot or without a leader."""
         self._readers.clear()
         self._bytes = 0
-        for key in tuple(self._ends):
-            self._forget_end(key)
+        for key in tuple(self._expiry_timers):
+            self._cancel_timer(key)
         for client in self._clients:
             client.keys.clear()
             client.on_lost()

@@ -13,10 +13,10 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 
 #: Maximum time that the other nodes wait. The failed node may have died, or may no longer need the key.
-TURN_SECONDS_MAX = 0.05
+PRIORITY_SECONDS_MAX = 0.05
 
 
-class Turns:
+class RetryPriority:
     """Tracks the senders that have priority for a key."""
 
     def __init__(self, node: RaftNode, own_prefix: str) -> None:
@@ -25,7 +25,7 @@ class Turns:
         #: Sender -> (key of its failed commit, end of its priority), in order of failure.
         self._failed: dict[str, tuple[str, float]] = {}
         #: Set when `_failed` changes.
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         node.subscribe(COMMITTED_TOPIC, self._on_committed)
 
     async def wait(self, names: Set[str]) -> bool:
@@ -35,7 +35,7 @@ class Turns:
             has_waited = True
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(until):
-                    await self._news.wait()
+                    await self._changed.wait()
         return has_waited
 
     def _ends(self, names: Set[str]) -> float | None:
@@ -51,9 +51,9 @@ class Turns:
 
     def _on_committed(self, committed: Committed) -> None:
         if committed.lost_key:
-            until = asyncio.get_running_loop().time() + TURN_SECONDS_MAX
+            until = asyncio.get_running_loop().time() + PRIORITY_SECONDS_MAX
             self._failed[committed.sender] = committed.lost_key, until
         elif self._failed.pop(committed.sender, None) is None:
             return
-        self._news.set()
-        self._news = asyncio.Event()
+        self._changed.set()
+        self._changed = asyncio.Event()

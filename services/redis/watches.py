@@ -18,8 +18,6 @@ from mufakat_server.services.redis.staging import StagedChanges
 
 @dataclass(eq=False, slots=True)
 class Watch:
-    """The keys that one client watches."""
-
     #: The version of each key when the client began to watch it; 0 if it did not exist.
     versions: dict[str, int] = field(default_factory=dict)
     #: True if a missing key was written after the watch began.
@@ -27,8 +25,6 @@ class Watch:
 
 
 class Watches:
-    """All watches of one node."""
-
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._by_missing_key: dict[str, set[Watch]] = {}

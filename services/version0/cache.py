@@ -35,10 +35,8 @@ class Version0CacheMachine(CacheMachine):
             super()._evict(context)
 
     def hand_over(self, context: ApplyContext, to: CacheMachine) -> None:
-        """Transfers all state to the current state machine `to`.
-
-        Lines count for more bytes by the current rules, so `bytes_max` is raised by the difference.
-        """
+        """Transfers all state to the current state machine `to`. Lines count for more bytes by the current rules,
+        so `bytes_max` is raised by the difference."""
         vars(to).update({name: value for name, value in vars(self).items() if name not in _OWN})
         to._bytes = sum(map(to._bytes_of, to._lines.values()))
         more = to.used()["bytes_max"] - self.used()["bytes_max"]

@@ -51,8 +51,6 @@ GapReason = Literal["slow", "history", "snapshot", "future"]
 
 
 class Change(Struct, frozen=True, gc=False):
-    """A transition of a line, and its position."""
-
     position: Position
     transition: Transition
 
@@ -108,8 +106,8 @@ class Watcher:
         self._gap = Gap(max(position, self.after), reason)
         self.wake()
 
-    def end(self, why: RaftError) -> None:
-        self.ended = why
+    def end(self, error: RaftError) -> None:
+        self.ended = error
         self.wake()
 
     def wake(self) -> None:
@@ -118,18 +116,17 @@ class Watcher:
 
     @property
     def size(self) -> int:
-        """The number of unread changes."""
         return len(self._waiting)
 
-    def take(self, most: int) -> list[Change | Gap]:
+    def take(self, limit: int) -> list[Change | Gap]:
         """Removes and returns the next unread items in order, up to the given number."""
-        told: list[Change | Gap] = []
+        items: list[Change | Gap] = []
         if self._gap is not None:
-            told.append(self._gap)
+            items.append(self._gap)
             self._gap = None
-        while self._waiting and len(told) < most:
-            told.append(self._waiting.popleft())
-        return told
+        while self._waiting and len(items) < limit:
+            items.append(self._waiting.popleft())
+        return items
 
     async def wait_news(self, timeout_s: float) -> bool:
         """Waits until an item is available or the watch has ended. Returns False on timeout."""
@@ -191,7 +188,7 @@ class Changes:
             ApiError: 429 if this node has too many watchers.
         """
         if len(self) >= WATCHERS_MAX:
-            raise refused("quota", f"{WATCHERS_MAX} clients watch at this node already; ask another node.")
+            raise refused("quota", f"This node already has {WATCHERS_MAX} watchers; try another node.")
         now = self.now()
         watcher = Watcher(key, prefix, now if since is None else since)
         if since is not None and since < self._kept_after:
@@ -208,11 +205,11 @@ class Changes:
 
     def _join(self, watcher: Watcher) -> None:
         self._count += 1
-        table, name = self._place_of(watcher)
+        table, name = self._slot_of(watcher)
         table.setdefault(name, []).append(watcher)
         self._prefix_lengths = frozenset(map(len, self._by_prefix))
 
-    def _place_of(self, watcher: Watcher) -> tuple[dict[str, list[Watcher]], str]:
+    def _slot_of(self, watcher: Watcher) -> tuple[dict[str, list[Watcher]], str]:
         return (self._by_prefix, watcher.prefix) if watcher.key is None else (self._by_key, watcher.key)
 
     def begin(self, watcher: Watcher) -> None:
@@ -241,7 +238,7 @@ class Changes:
 
     def leave(self, watcher: Watcher) -> None:
         self._count -= 1
-        table, name = self._place_of(watcher)
+        table, name = self._slot_of(watcher)
         table[name].remove(watcher)
         if not table[name]:
             del table[name]
@@ -251,7 +248,7 @@ class Changes:
         for watchers in (*self._by_key.values(), *self._by_prefix.values()):
             yield from watchers
 
-    def _wanting(self, key: str) -> Iterator[list[Watcher]]:
+    def _watchers_of(self, key: str) -> Iterator[list[Watcher]]:
         """Yields the lists of watchers of `key`. Needs one lookup per prefix length, not one per watcher."""
         if key in self._by_key:
             yield self._by_key[key]
@@ -260,8 +257,8 @@ class Changes:
             if of_prefix is not None:
                 yield of_prefix
 
-    def _is_wanted(self, key: str) -> bool:
-        return next(self._wanting(key), None) is not None
+    def _is_watched(self, key: str) -> bool:
+        return next(self._watchers_of(key), None) is not None
 
     def _on_transitions(self, transitions: Sequence[Transition]) -> None:
         index, number = self._last
@@ -271,7 +268,7 @@ class Changes:
         self._history_changes += len(transitions)
         self._forget_oldest()
         if self._count:
-            self._hand_out([*_changes(number, transitions, self._is_wanted)])
+            self._queue([*_changes(number, transitions, self._is_watched)])
 
     def _forget_oldest(self) -> None:
         """Trims the history to `HISTORY_MAX` changes. A run stays in memory until all of its changes are too old."""
@@ -283,7 +280,7 @@ class Changes:
             self._history.popleft()
             self._history_changes -= len(oldest)
 
-    def _hand_out(self, changes: Sequence[Change]) -> None:
+    def _queue(self, changes: Sequence[Change]) -> None:
         """Queues the changes for delivery to their watchers."""
         if not changes:
             return
@@ -306,7 +303,7 @@ class Changes:
         while self._undelivered and delivered < DELIVERED_PER_SLICE_MAX:
             change = self._undelivered.popleft()
             delivered += 1
-            for watchers in self._wanting(change.transition.key):
+            for watchers in self._watchers_of(change.transition.key):
                 delivered += len(watchers)
                 for watcher in watchers:
                     self._offer(watcher, change)
@@ -335,20 +332,20 @@ class Changes:
         self._gaps.add()
         watcher.lose(position, reason)
 
-    def _on_closed(self, why: RaftError) -> None:
+    def _on_closed(self, error: RaftError) -> None:
         """Ends all watches. If changes are still queued, `_deliver` ends the watches after it has delivered them."""
         if not self._undelivered:
-            self._end(why)
+            self._end(error)
 
-    def _end(self, why: RaftError) -> None:
+    def _end(self, error: RaftError) -> None:
         for watcher in self._watchers():
-            watcher.end(why)
+            watcher.end(error)
 
 
 def _changes(
-    number: int, transitions: Sequence[Transition], is_wanted: Callable[[str], bool]
+    number: int, transitions: Sequence[Transition], is_watched: Callable[[str], bool]
 ) -> Iterator[Change]:
     """Yields the watched changes of a run of transitions. `number` is the change number of the first transition."""
-    for place, transition in enumerate(transitions, number):
-        if is_wanted(transition.key):
-            yield Change((transition.index, place), transition)
+    for change_number, transition in enumerate(transitions, number):
+        if is_watched(transition.key):
+            yield Change((transition.index, change_number), transition)

@@ -19,8 +19,8 @@ from mufakat_server.common.config import Settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.local.held import (
-    ANSWERS_KEPT,
-    KEPT_ANSWER_BYTES_MAX,
+    CACHED_RESPONSE_BYTES_MAX,
+    CACHED_RESPONSES,
     HeldLine,
     HeldLines,
     make_held_lines,
@@ -38,10 +38,7 @@ FORGOTTEN_PER_CALL_MAX = 100
 
 
 class Coherence:
-    """Tracks the lines that one node may serve locally.
-
-    Args:
-        held: the table of locally cached lines. None creates a table with the default limits.
+    """Tracks the lines that one node may serve locally. Without `held`, it creates a table with the default limits.
     """
 
     def __init__(self, node: RaftNode, metrics: Metrics, *, held: HeldLines | None = None) -> None:
@@ -100,7 +97,7 @@ class Coherence:
         line = self._node.machine.inner.line(key)
         if line is None or line.version != version:
             return
-        size = line.counted_bytes + ANSWERS_KEPT * min(len(line.value), KEPT_ANSWER_BYTES_MAX)
+        size = line.counted_bytes + CACHED_RESPONSES * min(len(line.value), CACHED_RESPONSE_BYTES_MAX)
         self._held.put(key, HeldLine(version, size))
 
     def is_surely_absent(self, key: str) -> bool:

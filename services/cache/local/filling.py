@@ -10,7 +10,7 @@ its result. So a stampede costs one log entry per round trip and node.
 A lease that was granted to this boot (process run) of the node is always in one of three states: a caller has it, a
 `Fill` is in progress that may pass it to a caller, or it is queued to be returned. The state machine, not the
 result of the `Fill`, determines which leases this node has. So a lost result, caller or connection cannot leak a
-lease (`_maybe_owe`).
+lease (`_return_if_unused`).
 
 When a lease ends for any reason, the wait list proposes a new `Fill`. Its result is the value, a lease for the next
 caller, or the notice that another node got the lease. Callers never get the value directly from the write event,
@@ -30,7 +30,7 @@ from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, ReturnLeases
 from mufakat_server.services.cache.replicated.fill_leases import FillLease
-from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, LEASE_TOLD_TOPIC
+from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, LEASE_GRANTED_TOPIC
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.envelope import propose
 
@@ -41,7 +41,7 @@ RETRY_S = 0.2
 
 
 #: `(key, token, log index of the grant)` of a lease that was granted to this node. See `ReturnLeases`.
-Told = tuple[str, int, int]
+Grant = tuple[str, int, int]
 
 
 class Caller:
@@ -51,8 +51,7 @@ class Caller:
 
     def __init__(self, lease_ms: int, claim: str, until: float) -> None:
         self.lease_ms = lease_ms
-        #: The request's `Idempotency-Key`, or empty. A lease that was taken with this key belongs to this request
-        #: only.
+        #: The request's `Idempotency-Key`, or empty. A lease taken with this key belongs only to this request.
         self.claim = claim
         #: Deadline of the wait for another caller's fill, by the event loop's clock.
         self.until = until
@@ -71,7 +70,7 @@ class Caller:
             self.outcome.set_result(answer)
         return True
 
-    def wait_on(self, last: dict[str, Any] | Exception) -> bool:
+    def keep_waiting(self, last: dict[str, Any] | Exception) -> bool:
         """Keeps the caller waiting, with `last` as its outcome at the deadline. Returns False if the wait is over."""
         if self.outcome.done():
             return False
@@ -81,14 +80,14 @@ class Caller:
             self.settle(last)
             return False
         if self.timer is None:
-            self.timer = loop.call_at(self.until, self._on_late)
+            self.timer = loop.call_at(self.until, self._on_deadline)
         return True
 
-    def _on_late(self) -> None:
+    def _on_deadline(self) -> None:
         self.settle(self.last)
 
 
-class CallerLine(Struct, eq=False):
+class WaitList(Struct, eq=False):
     """The callers that wait for one key, in order of arrival."""
 
     callers: dict[Caller, None] = {}
@@ -97,7 +96,7 @@ class CallerLine(Struct, eq=False):
     news: bool = False
 
 
-class Given(Struct, eq=False):
+class HeldLease(Struct, eq=False):
     """A lease that callers at this node hold."""
 
     token: int
@@ -117,28 +116,28 @@ class FillLines:
         self._node = node
         self._asker = asker
         self._background = background
-        self._lines: dict[str, CallerLine] = {}
+        self._lines: dict[str, WaitList] = {}
         #: Leases that callers at this node hold, by key.
-        self._given: dict[str, Given] = {}
+        self._given: dict[str, HeldLease] = {}
         #: Leases to return, because they were granted to this node and no caller has them. Log version 0 has no
         #: `ReturnLeases`; there, a `Delete` of the missing key with the token ends the lease.
-        self._owed: Cancellations[Told] = Cancellations(
-            node, ReturnLeases, lambda told: Delete(told[0], lease=told[1]), background
+        self._owed: Cancellations[Grant] = Cancellations(
+            node, ReturnLeases, lambda grant: Delete(grant[0], lease=grant[1]), background
         )
         #: Tasks that have a `Fill` in progress.
-        self._asking: set[asyncio.Task[Any]] = set()
-        node.before_leaving.append(self._settle_questions)
+        self._fill_tasks: set[asyncio.Task[Any]] = set()
+        node.before_leaving.append(self._finish_fills)
         #: Number of waiting callers, and number of leases that were passed to callers since the start.
         self.waiting = 0
         self.granted = 0
-        node.subscribe(LEASE_TOLD_TOPIC, self._on_lease_told)
+        node.subscribe(LEASE_GRANTED_TOPIC, self._on_lease_granted)
         node.subscribe(LEASE_ENDED_TOPIC, self._on_lease_ended)
         node.subscribe(RESTORED_TOPIC, lambda _: self._on_restored())
         node.subscribe(CLOSED_TOPIC, self._on_closed)
 
     @property
     def owed(self) -> int:
-        """The number of leases whose return is not confirmed yet."""
+        """The number of leases that still have to be returned."""
         return len(self._owed)
 
     async def read(self, key: str, *, lease_ms: int, wait_s: float, claim: str = "") -> dict[str, Any]:
@@ -154,46 +153,45 @@ class FillLines:
         if self._node.closed is not None:
             raise self._node.closed
         if self.waiting >= WAITING_MAX:
-            raise refused("quota", f"{WAITING_MAX} reads wait at this node already; ask another node, or later.")
+            raise refused("quota", f"{WAITING_MAX} reads already wait at this node; try another node or retry later.")
         if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
             # In older log versions, a lease belongs to the node and not to a request.
             claim = ""
         caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s)
-        line = self._lines.setdefault(key, CallerLine())
-        line.callers[caller] = None
+        wait_list = self._lines.setdefault(key, WaitList())
+        wait_list.callers[caller] = None
         self.waiting += 1
-        self._ask(key, line)
+        self._request_fill(key, wait_list)
         try:
             return await caller.outcome
         except asyncio.CancelledError:
-            self._on_vanished(key, caller)
+            self._on_cancelled(key, caller)
             raise
         finally:
-            self._leave(key, line, caller)
+            self._leave(key, wait_list, caller)
 
-    def _leave(self, key: str, line: CallerLine, caller: Caller) -> None:
+    def _leave(self, key: str, wait_list: WaitList, caller: Caller) -> None:
         self.waiting -= 1
         if caller.timer is not None:
             caller.timer.cancel()
-        del line.callers[caller]
-        self._maybe_forget(key, line)
+        del wait_list.callers[caller]
+        self._maybe_forget(key, wait_list)
 
-    def _maybe_forget(self, key: str, line: CallerLine) -> None:
-        if not line.callers and not line.asking and self._lines.get(key) is line:
+    def _maybe_forget(self, key: str, wait_list: WaitList) -> None:
+        if not wait_list.callers and not wait_list.asking and self._lines.get(key) is wait_list:
             del self._lines[key]
 
     def undo(self, key: str, token: int) -> None:
-        """Records that a caller did not receive its lease. Returns the lease to the group if no other caller has
-        it."""
+        """Records that a caller did not receive its lease. Gives the lease back if no other caller has it."""
         given = self._given.get(key)
         if given is None or given.token != token:
             return
         given.callers -= 1
         if not given.callers:
             del self._given[key]
-            self._maybe_owe(key)
+            self._return_if_unused(key)
 
-    def _on_vanished(self, key: str, caller: Caller) -> None:
+    def _on_cancelled(self, key: str, caller: Caller) -> None:
         """Undoes the lease of a caller that was cancelled just as it got its result."""
         outcome = caller.outcome
         if outcome.done() and not outcome.cancelled() and outcome.exception() is None:
@@ -201,50 +199,50 @@ class FillLines:
             if token is not None:
                 self.undo(key, token)
 
-    def _maybe_owe(self, key: str) -> None:
+    def _return_if_unused(self, key: str) -> None:
         """Queues the lease of `key` for return if this node has it and no caller holds it or is about to get it."""
-        line = self._lines.get(key)
+        wait_list = self._lines.get(key)
         lease = self._node.machine.inner.fill_lease(key)
-        told = None if lease is None else lease.told_to(self._asker)
-        if lease is None or told is None or (line is not None and line.asking):
+        grant_index = None if lease is None else lease.told_to(self._asker)
+        if lease is None or grant_index is None or (wait_list is not None and wait_list.asking):
             return
         given = self._given.get(key)
         if given is None or given.token != lease.token:
-            self._owed.add(key, (key, lease.token, told))
+            self._owed.add(key, (key, lease.token, grant_index))
 
     # Proposing fills
 
-    def _ask(self, key: str, line: CallerLine) -> None:
-        line.news = True
-        if not line.asking:
-            line.asking = True
-            self._spawn(self._ask_while_needed(key, line))
+    def _request_fill(self, key: str, wait_list: WaitList) -> None:
+        wait_list.news = True
+        if not wait_list.asking:
+            wait_list.asking = True
+            self._spawn(self._fill_loop(key, wait_list))
 
-    async def _ask_while_needed(self, key: str, line: CallerLine) -> None:
+    async def _fill_loop(self, key: str, wait_list: WaitList) -> None:
         """Proposes fills for `key` until no caller waits or nothing has changed since the last fill."""
         try:
-            while line.news and line.callers:
-                line.news = False
-                callers = tuple(line.callers)
-                asking = self._claimant(key, callers)
+            while wait_list.news and wait_list.callers:
+                wait_list.news = False
+                callers = tuple(wait_list.callers)
+                claimant = self._claimant(key, callers)
                 try:
-                    answer = await propose(self._node, await self._question(key, asking))
+                    answer = await propose(self._node, await self._fill_command(key, claimant))
                 except RaftError as error:
                     # There is no leader, or the outcome is unknown. A retry is safe: it returns the same lease
                     # again.
-                    if any([caller.wait_on(error) for caller in callers]):
-                        line.news = True
+                    if any([caller.keep_waiting(error) for caller in callers]):
+                        wait_list.news = True
                         await asyncio.sleep(RETRY_S)
                 else:
-                    self._on_answer(key, line, callers, asking.claim, answer)
+                    self._on_result(key, wait_list, callers, claimant.claim, answer)
         except Exception as error:
             # Also fail the callers that arrived in the meantime, because no other task would serve them.
-            _settle(tuple(line.callers), error)
+            _settle(tuple(wait_list.callers), error)
             raise
         finally:
-            line.asking = False
-            self._maybe_forget(key, line)
-            self._maybe_owe(key)
+            wait_list.asking = False
+            self._maybe_forget(key, wait_list)
+            self._return_if_unused(key)
 
     def _claimant(self, key: str, callers: tuple[Caller, ...]) -> Caller:
         """Returns the caller for the next `Fill`: the one that took the current lease, or else the first in the
@@ -256,7 +254,7 @@ class FillLines:
                     return caller
         return callers[0]
 
-    async def _question(self, key: str, caller: Caller) -> Fill:
+    async def _fill_command(self, key: str, caller: Caller) -> Fill:
         """Builds the `Fill` command for `caller`, with the fields that the log version supports. Raises
         `RaftError`."""
         needed = Fill.FIELDS_SINCE["beside" if caller.claim else "claim"]
@@ -269,13 +267,13 @@ class FillLines:
         beside = bool(caller.claim) and version >= Fill.FIELDS_SINCE["beside"]
         return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
 
-    def _on_answer(
-        self, key: str, line: CallerLine, callers: tuple[Caller, ...], claim: str, answer: dict[str, Any]
+    def _on_result(
+        self, key: str, wait_list: WaitList, callers: tuple[Caller, ...], claim: str, answer: dict[str, Any]
     ) -> None:
         """Distributes the result of a `Fill` that was proposed with `claim`."""
         if "reason" in answer:
             limit = answer["limit_value"]
-            _settle(callers, refused("quota", f"{limit} absent keys are being filled already; read again later."))
+            _settle(callers, refused("quota", f"The limit of {limit} fill leases is reached; retry later."))
             return
         token = answer.get("lease")
         if token is None and "filling" not in answer:
@@ -289,22 +287,22 @@ class FillLines:
             filling.pop("replayed", None)
             if lease is None or lease.token != token:
                 # The lease ended after the `Fill` was applied.
-                line.news = True
+                wait_list.news = True
             else:
-                self._give(key, token, claim, answer, callers)
+                self._pass_lease(key, token, claim, answer, callers)
         elif self._claimant(key, callers).claim != claim:
             # A waiting caller took this lease in an earlier attempt, so propose a `Fill` with its claim.
-            line.news = True
+            wait_list.news = True
         for caller in callers:
-            caller.wait_on(filling)
+            caller.keep_waiting(filling)
 
-    def _give(
+    def _pass_lease(
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
     ) -> None:
         """Passes the lease to all callers with `claim`. If `claim` is empty, only the first such caller gets it."""
         given = self._given.get(key)
         if given is None or given.token != token:
-            given = Given(token)
+            given = HeldLease(token)
         elif not claim:
             return
         is_new = not given.callers
@@ -320,16 +318,16 @@ class FillLines:
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         task = self._background.start("fill", coroutine)
-        self._asking.add(task)
-        task.add_done_callback(self._asking.discard)
+        self._fill_tasks.add(task)
+        task.add_done_callback(self._fill_tasks.discard)
 
     # Events of the state machine
 
-    def _on_lease_told(self, lease: FillLease) -> None:
+    def _on_lease_granted(self, lease: FillLease) -> None:
         if lease.asker == self._asker:
             # The caller may have given up after an unknown outcome. The lease must then be returned.
             self._owed.forget(lease.key)
-            self._maybe_owe(lease.key)
+            self._return_if_unused(lease.key)
         elif lease.told_to(self._asker) is None:
             # The lease may have moved away from this node, because its client retried at another node.
             self._owed.forget(lease.key)
@@ -338,31 +336,31 @@ class FillLines:
     def _on_lease_ended(self, key: str) -> None:
         self._given.pop(key, None)
         self._owed.forget(key)
-        line = self._lines.get(key)
-        if line is not None:
-            self._ask(key, line)
+        wait_list = self._lines.get(key)
+        if wait_list is not None:
+            self._request_fill(key, wait_list)
 
     def _on_restored(self) -> None:
         """Checks all leases and wait lists again after a snapshot was installed, because leases may have ended."""
-        told = {lease.key: lease for lease in self._node.machine.inner.fill_leases_of(self._asker)}
+        leases = {lease.key: lease for lease in self._node.machine.inner.fill_leases_of(self._asker)}
         self._given = {
-            key: given for key, given in self._given.items() if key in told and told[key].token == given.token
+            key: given for key, given in self._given.items() if key in leases and leases[key].token == given.token
         }
         self._owed.clear()
-        for key, line in self._lines.items():
-            self._ask(key, line)
-        for key in told:
-            self._maybe_owe(key)
+        for key, wait_list in self._lines.items():
+            self._request_fill(key, wait_list)
+        for key in leases:
+            self._return_if_unused(key)
 
     def _on_closed(self, why: RaftError) -> None:
         """Fails all waiting callers when the node stops serving."""
-        for line in self._lines.values():
-            _settle(tuple(line.callers), why)
+        for wait_list in self._lines.values():
+            _settle(tuple(wait_list.callers), why)
 
-    async def _settle_questions(self) -> None:
+    async def _finish_fills(self) -> None:
         """Waits for the fills in progress and returns their unused leases, before this node leaves."""
-        if self._asking:
-            await asyncio.wait(tuple(self._asking))
+        if self._fill_tasks:
+            await asyncio.wait(tuple(self._fill_tasks))
         await self._owed.flush()
 
 

@@ -19,9 +19,9 @@ from mufakat_server.common.config import Settings, SettingsError
 from mufakat_server.services.cache.replicated.line import Line
 
 #: Maximum size of an encoded response that is cached with its line.
-KEPT_ANSWER_BYTES_MAX = 16 << 10
+CACHED_RESPONSE_BYTES_MAX = 16 << 10
 #: Number of cached responses per line: one each for `/cache/get`, `/cache/read` and Redis.
-ANSWERS_KEPT = 3
+CACHED_RESPONSES = 3
 #: Number of hits that are reported to the policy in one call. A call per hit would cost more than the hit.
 USES_MAX = 64
 
@@ -39,10 +39,10 @@ class HeldLine(Struct, eq=False, gc=False):
     read_answer: bytes = b""
     redis_answer: bytes = b""
 
-    def keep(self, kept: str, answer: bytes) -> bytes:
+    def keep(self, attribute: str, answer: bytes) -> bytes:
         """Caches an encoded response in the given attribute, unless it is too long. Returns the response."""
-        if len(answer) <= KEPT_ANSWER_BYTES_MAX:
-            setattr(self, kept, answer)
+        if len(answer) <= CACHED_RESPONSE_BYTES_MAX:
+            setattr(self, attribute, answer)
         return answer
 
 
@@ -59,7 +59,6 @@ class HeldLines:
         self.find: Callable[[str], HeldLine | None] = self._granted.get
         #: Marks the line of a key as used.
         self.touch: Callable[[str], None] = self._granted.move_to_end
-        #: Total size of all lines.
         self.bytes = 0
 
     def __len__(self) -> int:
@@ -73,17 +72,16 @@ class HeldLines:
             return
         self._granted[key] = granted
         self.bytes += granted.size
-        self._make_room(key)
+        self._enforce_count(key)
         while self.bytes > self._bytes_max:
             self.drop(next(iter(self._granted)))
 
     def drop(self, key: str) -> None:
-        """Removes the line of `key`, if present."""
         granted = self._granted.pop(key, None)
         if granted is not None:
             self.bytes -= granted.size
 
-    def _make_room(self, key: str) -> None:
+    def _enforce_count(self, key: str) -> None:
         """Enforces the limit on the number of lines after `key` was added."""
         if len(self._granted) > self._lines_max:
             self.drop(next(iter(self._granted)))
@@ -113,7 +111,7 @@ class TinyLfuLines(HeldLines):
         self._granted.move_to_end(key)
         self._uses.append(self._spread(hash(key)))
         if len(self._uses) >= USES_MAX:
-            self._tell_uses()
+            self._report_uses()
 
     def put(self, key: str, granted: HeldLine) -> None:
         same = self._key_of.get(self._spread(hash(key)))
@@ -128,25 +126,21 @@ class TinyLfuLines(HeldLines):
             self._policy.remove(number)
         super().drop(key)
 
-    def _make_room(self, key: str) -> None:
-        self._tell_uses()
+    def _enforce_count(self, key: str) -> None:
+        self._report_uses()
         number = self._spread(hash(key))
         self._key_of[number] = key
-        for gone in self._policy.set([(number, 0)]):
+        for evicted in self._policy.set([(number, 0)]):
             # The policy may evict the new line itself, if that is less popular than the line it would replace.
-            super().drop(self._key_of.pop(gone))
+            super().drop(self._key_of.pop(evicted))
 
-    def _tell_uses(self) -> None:
+    def _report_uses(self) -> None:
         self._policy.access(self._uses)
         self._uses.clear()
 
 
 def make_held_lines(settings: Settings) -> HeldLines:
-    """Creates the table with the configured limits and eviction policy.
-
-    Raises:
-        SettingsError: the policy needs a package that cannot be imported.
-    """
+    """Creates the table with the configured limits and policy. Raises `SettingsError` if its package is missing."""
     bounds = {"lines_max": settings.cache_lines_max, "bytes_max": settings.cache_lines_bytes_max}
     if settings.cache_policy == "lru":
         return HeldLines(**bounds)
@@ -154,5 +148,5 @@ def make_held_lines(settings: Settings) -> HeldLines:
     try:
         return TinyLfuLines(**bounds)
     except ImportError as error:
-        problem = f"w-tinylfu needs the package theine-core, and it cannot be used here ({error}); lru needs nothing"
+        problem = f"w-tinylfu needs theine-core, which cannot be imported ({error}); install it or use lru"
         raise SettingsError("MUFAKAT_CACHE_POLICY", problem) from error

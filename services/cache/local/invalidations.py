@@ -52,7 +52,7 @@ class Invalidations:
         self._now_ms = node.now_ms
         self._wait_seconds = wait_seconds
         #: Functions that cancel the event subscriptions. Empty unless this node is the leader.
-        self._listening: list[Callable[[], None]] = []
+        self._unsubscribe: list[Callable[[], None]] = []
         #: node -> `(index that the node must apply, key)`, oldest first.
         self._owed: dict[str, deque[tuple[int, str]]] = {}
         #: key -> node -> the same indexes as in `_owed`, oldest first.
@@ -60,11 +60,11 @@ class Invalidations:
         #: Index of a withheld response -> (its remaining blockers, start of the wait), oldest first.
         self._held: dict[int, tuple[Iterator[Blocker], int]] = {}
         #: Blocker -> heap of the indexes of the withheld responses that are filed under it.
-        self._held_by: dict[Blocker, list[int]] = {}
+        self._withheld_by: dict[Blocker, list[int]] = {}
 
     def begin(self) -> None:
         self.end()
-        self._listening = [
+        self._unsubscribe = [
             self._node.subscribe(TRANSITION_TOPIC, self.on_transitions),
             self._node.subscribe(INVALIDATED_TOPIC, self.on_invalidated),
             self._node.subscribe(BARRIER_TOPIC, self.on_barrier),
@@ -72,21 +72,21 @@ class Invalidations:
         ]
 
     def end(self) -> None:
-        for leave in self._listening:
-            leave()
-        for table in (self._listening, self._owed, self._pending, self._held, self._held_by):
+        for unsubscribe in self._unsubscribe:
+            unsubscribe()
+        for table in (self._unsubscribe, self._owed, self._pending, self._held, self._withheld_by):
             table.clear()
 
     def pending(self, key: str) -> tuple[str, ...]:
         """Returns the nodes with a pending invalidation of `key`. Empty unless this node is the leader."""
         return tuple(sorted(self._pending.get(key, ())))
 
-    def answer(self, question: bytes) -> bytes:
+    def answer(self, query: bytes) -> bytes:
         """Replies to a query from `pending_of`. The reply is empty unless this node is the leader."""
-        if not self._listening:
+        if not self._unsubscribe:
             return b""
         try:
-            return pack([self.pending(key) for key in unpack(question)])
+            return pack([self.pending(key) for key in unpack(query)])
         except (WireError, TypeError):
             return b""
 
@@ -101,13 +101,13 @@ class Invalidations:
     def on_invalidated(self, invalidated: Invalidated) -> None:
         # A node that has not applied an earlier invalidation may still serve a tagged line that was replaced or
         # removed before this entry. The tags of such lines are not recorded, so wait for all these nodes.
-        self._owe_all(invalidated.index, tag_key(invalidated.tag), invalidated.holders)
+        self._add_all_pending(invalidated.index, tag_key(invalidated.tag), invalidated.holders)
 
     def on_barrier(self, barrier: tuple[int, tuple[str, ...]]) -> None:
         index, holders = barrier
-        self._owe_all(index, BARRIER_KEY, holders)
+        self._add_all_pending(index, BARRIER_KEY, holders)
 
-    def _owe_all(self, index: int, key: str, holders: Iterable[str]) -> None:
+    def _add_all_pending(self, index: int, key: str, holders: Iterable[str]) -> None:
         """Makes `holders` pending, and also every node that has not applied an earlier invalidation."""
         for node in sorted({*holders, *self._owed}):
             if node != self._node.id:
@@ -145,24 +145,24 @@ class Invalidations:
             del self._pending[key][node]
             if not self._pending[key]:
                 del self._pending[key]
-        filed = self._held_by.get((key, node))
+        filed = self._withheld_by.get((key, node))
         if filed is None:
             return
         while filed and (next_index is None or filed[0] < next_index):
-            self._file(heappop(filed))
+            self._file_or_release(heappop(filed))
         if not filed:
-            del self._held_by[key, node]
+            del self._withheld_by[key, node]
 
     def _hold(self, answer: Answered) -> None:
         self._held[answer.index] = (self._blockers(answer), self._now_ms())
-        self._file(answer.index)
+        self._file_or_release(answer.index)
 
-    def _file(self, index: int) -> None:
+    def _file_or_release(self, index: int) -> None:
         """Files a withheld response under its next blocker, or releases it if no blocker remains."""
         blockers, since_ms = self._held[index]
         blocker = next(blockers, None)
         if blocker is not None:
-            heappush(self._held_by.setdefault(blocker, []), index)
+            heappush(self._withheld_by.setdefault(blocker, []), index)
             return
         del self._held[index]
         self._wait_seconds.observe((self._now_ms() - since_ms) / 1000)
@@ -188,5 +188,5 @@ async def pending_of(node: RaftNode, keys: Iterable[str]) -> list[list[str] | No
     keys = tuple(keys)
     if not keys:
         return []
-    answered = await node.leader_queries.ask(pack(keys))
-    return unpack(answered) if answered else [None] * len(keys)
+    reply = await node.leader_queries.ask(pack(keys))
+    return unpack(reply) if reply else [None] * len(keys)

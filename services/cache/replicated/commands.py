@@ -121,10 +121,8 @@ class FillMany(Struct, frozen=True):
 
 
 class Delete(Struct, frozen=True):
-    """Removes a value. `if_version` works as in `Put`, so 0 never matches an existing value.
-
-    With `lease`, the command only ends that fill lease.
-    """
+    """Removes a value. `if_version` works as in `Put`, so 0 never matches an existing value. With `lease`, the
+    command only ends that fill lease."""
 
     OP: ClassVar[str] = "delete"
     ADDED: ClassVar[dict[str, Any]] = {"lease": None}

@@ -58,7 +58,6 @@ class Deadlines:
         return None
 
     def pop_due(self, now_ms: int) -> str | None:
-        """Removes and returns a key of the earliest bucket. Returns None if no bucket is due."""
         if not self.times or self.times[0] > now_ms:
             return None
         due = self.next_due_ms()

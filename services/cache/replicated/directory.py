@@ -78,11 +78,10 @@ class IllegalTransition(AssertionError):
     """An event occurred that the protocol forbids in this state. The directory is corrupt."""
 
     def __init__(self, state: State, event: Event) -> None:
-        super().__init__(f"a line in state {state} cannot meet: {event.value}")
+        super().__init__(f"illegal event for a line in state {state}: {event.value}")
 
 
 def next_state(state: State, event: Event) -> State:
-    """Returns the state after `event`. Raises `IllegalTransition` if the table does not list the pair."""
     try:
         return TRANSITIONS[state, event]
     except KeyError:
@@ -111,7 +110,6 @@ class Directory:
         return self._states.get(node, I)
 
     def after_write(self, node: str) -> "Directory":
-        """Returns the directory after `node` has written the line."""
         found = self._after_write.get(node)
         if found is None:
             found = self._after_write[node] = self._step(node, Event.OWN_WRITE, Event.OTHER_WRITE)
@@ -140,11 +138,8 @@ class Directory:
 
 
 class Directories:
-    """Interns the directories of one state machine."""
-
     def __init__(self) -> None:
         self._known: dict[Holders, Directory] = {}
-        #: The directory without holders.
         self.empty = self.of(())
 
     def __iter__(self) -> Iterator[Directory]:

@@ -46,7 +46,7 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
     #: request reached each of them, so any of them may have passed the lease to the client. Requires `Fill.beside`.
     beside: tuple[tuple[str, int], ...] = ()
 
-    def is_of(self, asker: str, claim: str) -> bool:
+    def belongs_to(self, asker: str, claim: str) -> bool:
         """Returns whether the lease belongs to the requester.
 
         Without a claim, the same node boot may get the lease again. The first result may have been lost, and only
@@ -55,13 +55,11 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
         return claim == self.claim and (claim != "" or asker == self.asker)
 
     def told_to(self, asker: str) -> int | None:
-        """Returns the log index of the last grant to `asker`, or None if `asker` does not have the lease."""
+        """Returns the log index of the last grant to `asker`, if `asker` has the lease."""
         return self.told if asker == self.asker else dict(self.beside).get(asker)
 
 
 class FillLeases:
-    """The fill leases of one state machine."""
-
     def __init__(self) -> None:
         #: Oldest first, so tokens increase. Includes expired leases that have not been swept yet.
         self.by_key: OrderedDict[str, FillLease] = OrderedDict()
@@ -75,7 +73,6 @@ class FillLeases:
         return len(self.by_key)
 
     def of(self, key: str, time_ms: int) -> FillLease | None:
-        """Returns the lease of `key`, or None if there is no valid lease at `time_ms`."""
         lease = self.by_key.get(key)
         return None if lease is None or lease.expires_at <= time_ms else lease
 
@@ -88,7 +85,7 @@ class FillLeases:
         self.deadlines.add(key, lease.sweep_at, token)
         return lease
 
-    def tell_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
+    def grant_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
         """Grants the lease to `asker` again, in the entry at `index`. The expiry does not change.
 
         A later return of an earlier grant to `asker` has no effect. With `beside`, the previous node also keeps the
@@ -102,7 +99,7 @@ class FillLeases:
         lease = self.by_key[lease.key] = msgspec.structs.replace(lease, told=index, asker=asker, beside=others)
         return lease
 
-    def give_back(self, lease: FillLease, told: int) -> bool:
+    def remove_grant(self, lease: FillLease, told: int) -> bool:
         """Removes the grant that was made at the given log index. Returns True if no other grant remains."""
         having = [each for each in (*lease.beside, (lease.asker, lease.told)) if each[1] != told]
         if not having:
@@ -137,7 +134,7 @@ class FillLeases:
             _, self._forgotten_index = self._invalidated.popitem(last=False)
 
     def pop_due(self, time_ms: int) -> str | None:
-        """Ends one lease whose bucket is due and returns its key. Returns None if no lease is due."""
+        """Ends one lease that is due for removal, if there is one, and returns its key."""
         key = self.deadlines.pop_due(time_ms)
         if key is not None:
             self.end(key)

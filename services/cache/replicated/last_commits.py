@@ -29,14 +29,12 @@ class Committed(Struct, frozen=True, gc=False):
 
 
 class LastCommits:
-    """The number and result of the last commit of each sender."""
-
     def __init__(self) -> None:
         #: Sender -> (number, result), oldest commit first.
         self._rows: OrderedDict[str, tuple[int, dict[str, Any]]] = OrderedDict()
 
     def find(self, sender: str, number: int) -> dict[str, Any] | None:
-        """Returns the result of a commit that was already applied, or None if the commit is new."""
+        """Returns the result of a commit that was already applied. Returns None for a new commit."""
         last, answer = self._rows.get(sender, (0, {}))
         if number > last:
             return None
@@ -49,7 +47,6 @@ class LastCommits:
             self._rows.popitem(last=False)
 
     def rows(self) -> Iterator[list[Any]]:
-        """Returns the snapshot rows, oldest first."""
         return (["commit", sender, *row] for sender, row in tuple(self._rows.items()))
 
     def restore_row(self, row: list[Any]) -> None:

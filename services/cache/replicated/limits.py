@@ -15,14 +15,14 @@ TAG_OVERHEAD_BYTES = 640
 LIMITS = (
     Limit(
         "lines_max", 1_000_000, 1, 100_000_000,
-        "Lines; one more evicts the least recently written or filled.",
+        "Cache lines. Adding more evicts the least recently written or filled line.",
     ),
     Limit(
         "bytes_max", 256 << 20, 1 << 20, 1 << 40,
-        "Bytes of lines: keys, values and tags, 350 for each line, 64 for each tag on it, 640 for each tag.",
+        "Bytes of keys, values and tags, plus 350 per line, 64 per tag on a line and 640 per distinct tag.",
     ),
     Limit(
         "fill_leases_max", 100_000, 0, 10_000_000,
-        "Leases to fill absent keys.",
+        "Fill leases of missing keys.",
     ),
 )  # fmt: skip

@@ -38,7 +38,6 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     touched: int
     #: Cluster time at which the line expires, in milliseconds, or None.
     expires_at: int | None
-    #: Bucket in `Deadlines`, or None if the line never expires.
     sweep_at: int | None
     directory: Directory
     tags: tuple[str, ...] = ()
@@ -102,8 +101,6 @@ class Invalidated(msgspec.Struct, frozen=True, gc=False):
 
 
 class Statistics(msgspec.Struct, frozen=True):
-    """Sizes and counters of one state machine."""
-
     lines: int
     bytes: int
     evicted: int

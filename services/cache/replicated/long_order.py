@@ -25,12 +25,12 @@ class LongOrder(Generic[Value]):
         last: the highest log index at which an initial item was added.
     """
 
-    __slots__ = ("_begins", "_last", "_pieces", "length")
+    __slots__ = ("_last", "_pieces", "_starts", "length")
 
     def __init__(self, first: dict[str, Value] | None = None, last: int = 0) -> None:
         self._pieces: list[dict[str, Value]] = [{} if first is None else first]
         #: The lowest log index of each chunk.
-        self._begins = [0]
+        self._starts = [0]
         self._last = last
         self.length = len(self._pieces[0])
 
@@ -53,7 +53,7 @@ class LongOrder(Generic[Value]):
 
     def discard(self, index: int, key: str) -> None:
         """Removes a key that was added at log index `index`, if present."""
-        piece = self._pieces[bisect_right(self._begins, index) - 1]
+        piece = self._pieces[bisect_right(self._starts, index) - 1]
         if key in piece:
             del piece[key]
             self.length -= 1
@@ -62,13 +62,13 @@ class LongOrder(Generic[Value]):
         """Returns the oldest value. The collection must not be empty."""
         while not self._pieces[0]:
             # The next chunk takes over the start index of the removed chunk.
-            del self._pieces[0], self._begins[1]
+            del self._pieces[0], self._starts[1]
         return next(iter(self._pieces[0].values()))
 
     def pop_last(self) -> str:
         """Removes and returns the newest key. The collection must not be empty."""
         while not self._pieces[-1]:
-            del self._pieces[-1], self._begins[-1]
+            del self._pieces[-1], self._starts[-1]
         self.length -= 1
         return self._pieces[-1].popitem()[0]
 
@@ -78,14 +78,14 @@ class LongOrder(Generic[Value]):
 
     def _begin(self, index: int) -> dict[str, Value]:
         """Starts a new chunk. Also merges one pair of small adjacent chunks, to keep the number of chunks low."""
-        pieces, begins = self._pieces, self._begins
-        for place in range(len(pieces) - 1):
-            if len(pieces[place]) + len(pieces[place + 1]) <= PIECE_MAX:
-                pieces[place].update(pieces[place + 1])
-                del pieces[place + 1], begins[place + 1]
+        pieces, starts = self._pieces, self._starts
+        for position in range(len(pieces) - 1):
+            if len(pieces[position]) + len(pieces[position + 1]) <= PIECE_MAX:
+                pieces[position].update(pieces[position + 1])
+                del pieces[position + 1], starts[position + 1]
                 break
         pieces.append({})
-        begins.append(index)
+        starts.append(index)
         return pieces[-1]
 
 

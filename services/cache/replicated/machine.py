@@ -33,7 +33,7 @@ from mufakat_server.services.cache.replicated.directory import I, M
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 from mufakat_server.services.cache.replicated.line import Answered, Line
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
-from mufakat_server.services.cache.replicated.store import LEASE_TOLD_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
+from mufakat_server.services.cache.replicated.store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
 
 #: Range of the integers that `Incr` supports.
 INTEGER_MIN = -(2**63)
@@ -49,11 +49,10 @@ BARRIER_KEY = "\1"
 #: Commands that give the writing node state M.
 WRITES = (Put, PutMany, Commit, Incr)
 
-#: Commands that have a `key` field.
-OF_ONE_KEY = (Put, Fill, Delete, Incr)
+SINGLE_KEY_COMMANDS = (Put, Fill, Delete, Incr)
 
 #: The result of a write that is rejected because eviction is too far behind.
-_CROWDED = {
+_EVICTION_BEHIND = {
     "ok": False,
     "reason": "overloaded",
     "detail": "The cache is removing old lines to make room for large ones; try again in a moment.",
@@ -69,8 +68,6 @@ _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 
 
 class CacheMachine(LineStore):
-    """The replicated state machine of the cache."""
-
     COMMANDS: tuple[type, ...] = (
         Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier,
     )  # fmt: skip
@@ -84,17 +81,15 @@ class CacheMachine(LineStore):
             Fill: self._fill,
             FillMany: self._fill_many,
             Delete: self._delete,
-            ReturnLeases: self._give_back,
+            ReturnLeases: self._return_leases,
             Incr: self._incr,
             Invalidate: self._invalidate_tag,
             Barrier: self._barrier,
         }
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
-        """Applies one command and returns its result.
-
-        `val` in a result is raw JSON bytes. The result of `FillMany` has one result per key in `items`.
-        """
+        """Applies one command and returns its result. `val` in a result is raw JSON bytes. The result of `FillMany`
+        has one result per key in `items`."""
         handler = self._handlers[type(command)]
         keys = keys_of(command)
         self._sweep(context, len(keys))
@@ -129,8 +124,8 @@ class CacheMachine(LineStore):
             return _lease_lost(command.key, line)
         if command.if_version is not None and command.if_version != _version(line):
             return _mismatch(command.key, line)
-        if self._is_spent and self._is_crowded():
-            return dict(_CROWDED)
+        if self._is_spent and self._is_eviction_behind():
+            return dict(_EVICTION_BEHIND)
         expires_at = None if command.ttl_ms is None else self._time_ms + command.ttl_ms
         self._write(context, line, command.key, command.value, command.node, expires_at, tags)
         if self._is_over():
@@ -145,8 +140,8 @@ class CacheMachine(LineStore):
             if item[3] is not None and item[3] != _version(line):
                 return _mismatch(item[0], line)
             lines.append(line)
-        if self._is_spent and self._is_crowded():
-            return dict(_CROWDED)
+        if self._is_spent and self._is_eviction_behind():
+            return dict(_EVICTION_BEHIND)
         for item, line in zip(items, lines, strict=True):
             tags = tuple(item[4]) if len(item) > 4 else ()
             expires_at = None if item[2] is None else self._time_ms + item[2]
@@ -163,8 +158,8 @@ class CacheMachine(LineStore):
         number = int(value) + command.by
         if not INTEGER_MIN <= number <= INTEGER_MAX:
             return {"ok": False, "reason": "out_of_range", "key": command.key, "value": int(value)}
-        if self._is_spent and self._is_crowded():
-            return dict(_CROWDED)
+        if self._is_spent and self._is_eviction_behind():
+            return dict(_EVICTION_BEHIND)
         expires_at, tags = (None, ()) if line is None else (line.expires_at, line.tags)
         if command.ttl_ms is not None:
             expires_at = self._time_ms + command.ttl_ms
@@ -201,22 +196,22 @@ class CacheMachine(LineStore):
             if command.absent_since and line is None and self._removals.may_have_existed(key, command.absent_since):
                 return _mismatch(key, line)
         rows = {key: self._live(context, key) for key, *_ in command.changes}
-        asked = sorted(command.changes, key=itemgetter(0))
-        written = [each for change in asked if (each := self._changed(change, rows[change[0]])) is not None]
-        if written and self._is_spent and self._is_crowded():
-            return dict(_CROWDED)
-        nobody = self._directories.empty
+        changes = sorted(command.changes, key=itemgetter(0))
+        written = [each for change in changes if (each := self._changed(change, rows[change[0]])) is not None]
+        if written and self._is_spent and self._is_eviction_behind():
+            return dict(_EVICTION_BEHIND)
+        no_holders = self._directories.empty
         pinned = [
-            Line(key, value, 0, 0, expires_at, None, nobody, tags)
+            Line(key, value, 0, 0, expires_at, None, no_holders, tags)
             for key, value, expires_at, tags, is_pinned in written
             if is_pinned
         ]
-        limit = self._pinned.lacks(self._limit, rows, pinned)
+        limit = self._pinned.exceeded_limit(self._limit, rows, pinned)
         if limit is not None:
             refused = {"ok": False, "reason": "quota", "detail": _PINNED_FULL}
             return {**refused, "limit": limit, "limit_value": self._limit[limit]}
-        if len(written) < len(asked):
-            for key, ttl_ms in [(key, ttl_ms) for key, value, ttl_ms, *_ in asked if value is None]:
+        if len(written) < len(changes):
+            for key, ttl_ms in [(key, ttl_ms) for key, value, ttl_ms, *_ in changes if value is None]:
                 self._remove(context, key, self._row(key))
                 if ttl_ms == TRANSIENT and context.version >= REMOVALS_SINCE:
                     self._removals.add(key, context.index)
@@ -288,10 +283,8 @@ class CacheMachine(LineStore):
         return {"hit": True, "val": line.value, "state": state, "version": line.version, "source": "fill"}
 
     def _lease(self, context: ApplyContext, command: Fill, absent: dict[str, Any]) -> dict[str, Any]:
-        """Grants the fill lease of a missing key, or reports `filling` if another caller has it.
-
-        A requester that already has the lease gets it again (`FillLease.is_of`).
-        """
+        """Grants the fill lease of a missing key, or reports `filling` if another caller has it. A requester that
+        already has the lease gets it again (`FillLease.belongs_to`)."""
         leases = self._fill_leases
         asker, claim = intern(command.asker), command.claim or ""
         lease = leases.of(command.key, context.time_ms)
@@ -301,23 +294,23 @@ class CacheMachine(LineStore):
             if len(leases) >= leases_max:
                 return {"ok": False, "reason": "quota", "limit": "fill_leases_max", "limit_value": leases_max}
             lease = leases.take(command.key, context.index, context.time_ms, command.lease_ms, asker, claim)
-        elif not lease.is_of(asker, claim):
+        elif not lease.belongs_to(asker, claim):
             return {**absent, "filling": True, "lease_expires_ms": lease.expires_at}
         elif command.claim is not None:
-            told = leases.tell_again(lease, context.index, asker, beside=command.beside)
-            if told is None:
+            grant = leases.grant_again(lease, context.index, asker, beside=command.beside)
+            if grant is None:
                 return {**absent, "filling": True, "lease_expires_ms": lease.expires_at}
-            lease = told
-        context.events.append((LEASE_TOLD_TOPIC, lease))
+            lease = grant
+        context.events.append((LEASE_GRANTED_TOPIC, lease))
         answer = {**absent, "lease": lease.token, "lease_expires_ms": lease.expires_at}
-        if claim and lease.told != lease.token:
+        if claim and lease.grant != lease.token:
             answer["replayed"] = True
         return answer
 
-    def _give_back(self, context: ApplyContext, command: ReturnLeases) -> dict[str, Any]:
-        for key, token, told in command.leases:
+    def _return_leases(self, context: ApplyContext, command: ReturnLeases) -> dict[str, Any]:
+        for key, token, grant in command.leases:
             lease = self._fill_leases.of(key, context.time_ms)
-            if lease is not None and lease.token == token and self._fill_leases.give_back(lease, told):
+            if lease is not None and lease.token == token and self._fill_leases.remove_grant(lease, grant):
                 self._end_lease(context, key)
         return {"ok": True}
 
@@ -336,7 +329,7 @@ class CacheMachine(LineStore):
 
 def keys_of(command: Any) -> tuple[str, ...]:
     """Returns the keys on which the response to a command waits. Tags and barriers have special keys."""
-    if isinstance(command, OF_ONE_KEY):
+    if isinstance(command, SINGLE_KEY_COMMANDS):
         return (command.key,)
     if isinstance(command, PutMany):
         return tuple([item[0] for item in command.items])

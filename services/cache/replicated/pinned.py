@@ -10,15 +10,12 @@ from mufakat_server.services.cache.replicated.limits import TAG_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.line import Line
 
 #: Pinned lines may use at most `lines_max` and `bytes_max` divided by this number.
-PINNED_SHARE = 2
+PINNED_QUOTA_DIVISOR = 2
 
 
 class PinnedLines:
-    """The pinned lines of one store."""
-
     def __init__(self) -> None:
         self.by_key: dict[str, Line] = {}
-        #: Sum of `_bytes_of` over all pinned lines.
         self._bytes = 0
 
     def add(self, line: Line) -> None:
@@ -28,8 +25,8 @@ class PinnedLines:
     def remove(self, key: str) -> None:
         self._bytes -= _bytes_of(self.by_key.pop(key))
 
-    def lacks(self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line]) -> str | None:
-        """Returns the name of the limit whose quota for pinned lines a commit would exceed, or None.
+    def exceeded_limit(self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line]) -> str | None:
+        """Returns the name of the limit that a commit would exceed with its pinned lines, or None.
 
         The commit changes `keys` and pins the lines in `pinned`. A commit that does not increase the usage is
         always allowed, because a limit may have been lowered.
@@ -38,9 +35,9 @@ class PinnedLines:
         written = list(pinned)
         more_bytes = sum(map(_bytes_of, written)) - sum(map(_bytes_of, replaced))
         more_lines = len(written) - len(replaced)
-        if more_lines > 0 and len(self.by_key) + more_lines > limits["lines_max"] // PINNED_SHARE:
+        if more_lines > 0 and len(self.by_key) + more_lines > limits["lines_max"] // PINNED_QUOTA_DIVISOR:
             return "lines_max"
-        if more_bytes > 0 and self._bytes + more_bytes > limits["bytes_max"] // PINNED_SHARE:
+        if more_bytes > 0 and self._bytes + more_bytes > limits["bytes_max"] // PINNED_QUOTA_DIVISOR:
             return "bytes_max"
         return None
 

@@ -36,7 +36,6 @@ class RecentLines(LongOrder[Line]):
         piece[key] = line
 
     def remove(self, line: Line) -> None:
-        """Removes a line, which must be present."""
         key = line.key
         del self.parts[hash(key) & PART_MASK][key]
         self.discard(line.touched, key)

@@ -40,10 +40,8 @@ class Removals:
         return max(self._recent.get(checksum, 0), self._older.get(checksum, 0), self._forgotten) > after_index
 
     def rows(self) -> Iterator[list[Any]]:
-        """Returns the snapshot row. Each generation is a list of `(checksum, version)`.
-
-        An empty table has no row, as in snapshots of older log versions.
-        """
+        """Returns the snapshot row, with each generation as a list of `(checksum, version)`. An empty table has no
+        row, as in snapshots of older log versions."""
         generations = [sorted(self._recent.items()), sorted(self._older.items())]
         return iter([["removals", self._forgotten, *generations]] if any(generations) else [])
 

@@ -20,8 +20,6 @@ def digest_of(text: bytes) -> str:
 
 
 class Scripts:
-    """Script sources by digest, in load order."""
-
     def __init__(self) -> None:
         self._texts: OrderedDict[str, bytes] = OrderedDict()
         self._bytes = 0
@@ -44,5 +42,4 @@ class Scripts:
             self._bytes -= len(removed) + OVERHEAD_BYTES
 
     def rows(self) -> Iterator[list[Any]]:
-        """Returns the snapshot rows, oldest first."""
         return (["script", text] for text in tuple(self._texts.values()))

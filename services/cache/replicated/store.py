@@ -11,8 +11,8 @@ dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dea
 
 The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
 (`services.replicated.limits`). One large value may displace more small lines than one entry may evict. Later
-entries then continue the eviction. Until they finish, the store exceeds its limit by at most 1/`OVER_SHARE` plus
-one entry, and writes beyond that are rejected (`_is_crowded`).
+entries then continue the eviction. Until they finish, the store exceeds its limit by at most 1/16 plus
+one entry, and writes beyond that are rejected (`_is_eviction_behind`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -65,7 +65,7 @@ COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
 #: Number of inspected lines that cost one unit of `context.work`.
 COUNTED_PER_WORK = 16
 #: While eviction is behind, the store may exceed a limit by the limit divided by this number.
-OVER_SHARE = 16
+OVERSHOOT_DIVISOR = 16
 
 #: Event topic: a list of consecutive `Transition`s.
 TRANSITION_TOPIC = "cache.line"
@@ -77,7 +77,7 @@ INVALIDATED_TOPIC = "cache.tag"
 LEASE_ENDED_TOPIC = "cache.lease"
 
 #: Event topic: a `FillLease` that was granted, for the first time or again.
-LEASE_TOLD_TOPIC = "cache.lease_told"
+LEASE_GRANTED_TOPIC = "cache.lease_told"
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
 
@@ -104,7 +104,7 @@ class LineStore:
         self._steps_left: float = inf
         #: True if the entry has used up either budget; and the number of lines that it added minus those that it
         #: evicted.
-        self._is_spent, self._owed = False, 0
+        self._is_spent, self._net_added = False, 0
         self._directories = Directories()
         self._deadlines = Deadlines()
         self._tags = Tags()
@@ -112,7 +112,6 @@ class LineStore:
         self._last_commits = LastCommits()
         self._removals = Removals()
         self.scripts = Scripts()
-        #: Sum of `_bytes_of` over all lines.
         self._bytes = 0
         #: Cluster time of the last entry, milliseconds.
         self._time_ms = 0
@@ -122,7 +121,6 @@ class LineStore:
     # Sweeping
 
     def next_due_ms(self) -> int | None:
-        """Returns the cluster time of the next sweep, or None if no sweep is scheduled."""
         if self._tags.to_sweep or self._is_over():
             return self._time_ms
         lines, leases = self._deadlines.next_due_ms(), self._fill_leases.deadlines.next_due_ms()
@@ -139,40 +137,40 @@ class LineStore:
         assert context.time_ms >= self._time_ms, "cluster time ran backward"
         self._time_ms = context.time_ms
         self._steps_left = STEPS_MAX if context.version >= BOUNDED_SINCE else inf
-        most = min(SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY * keys)
+        items_max = min(SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY * keys)
         # Most entries have nothing to sweep, so check before each call.
         lines_due, leases_due = self._deadlines.times, self._fill_leases.deadlines.times
         if lines_due and lines_due[0] <= context.time_ms:
-            self._sweep_expired(context, most)
+            self._sweep_expired(context, items_max)
         if self._tags.to_sweep:
-            self._sweep_dead(context, most)
+            self._sweep_dead(context, items_max)
         if leases_due and leases_due[0] <= context.time_ms:
-            self._sweep_leases(context, most)
-        self._evictable, self._owed, self._is_spent = EVICTED_PER_ENTRY_MAX, 0, False
+            self._sweep_leases(context, items_max)
+        self._evictable, self._net_added, self._is_spent = EVICTED_PER_ENTRY_MAX, 0, False
         if self._is_over():
             self._evict(context)
 
-    def _sweep_expired(self, context: ApplyContext, most: int) -> None:
-        for _ in range(most):
+    def _sweep_expired(self, context: ApplyContext, items_max: int) -> None:
+        for _ in range(items_max):
             key = self._deadlines.pop_due(context.time_ms) if self._may_sweep() else None
             if key is None:
                 return
-            self._drop_gone(context, self._lines.get(key) or self._pinned.by_key[key])
+            self._drop_dead(context, self._lines.get(key) or self._pinned.by_key[key])
 
-    def _sweep_leases(self, context: ApplyContext, most: int) -> None:
-        for _ in range(most):
+    def _sweep_leases(self, context: ApplyContext, items_max: int) -> None:
+        for _ in range(items_max):
             key = self._fill_leases.pop_due(context.time_ms) if self._may_sweep() else None
             if key is None:
                 return
             self._steps_left -= 1
             context.events.append((LEASE_ENDED_TOPIC, key))
 
-    def _sweep_dead(self, context: ApplyContext, most: int) -> None:
-        for _ in range(most):
+    def _sweep_dead(self, context: ApplyContext, items_max: int) -> None:
+        for _ in range(items_max):
             key = self._tags.pop_dead() if self._may_sweep() else None
             if key is None:
                 return
-            self._drop_gone(context, self._lines.get(key) or self._pinned.by_key[key])
+            self._drop_dead(context, self._lines.get(key) or self._pinned.by_key[key])
 
     def _may_sweep(self) -> bool:
         return self._steps_left > STEPS_MAX - SWEEP_STEPS_MAX
@@ -191,7 +189,7 @@ class LineStore:
             return None
         is_expired = line.expires_at is not None and line.expires_at <= self._time_ms
         if is_expired or (line.tags and self._tags.is_dead(line)):
-            self._drop_gone(context, line)
+            self._drop_dead(context, line)
             return None
         return line
 
@@ -212,10 +210,10 @@ class LineStore:
         if line is None:
             before, version_before = self._directories.empty, 0
             self._keys.add(key)
-            self._owed += 1
+            self._net_added += 1
         else:
             before, version_before = line.directory, line.version
-            self._take_out(line)
+            self._unindex(line)
         after = before.after_write(node)
         sweep_at = None
         if expires_at is not None:
@@ -237,7 +235,7 @@ class LineStore:
         else:
             # Only the size of the value has changed.
             self._bytes += len(value) - len(line.value)
-        self._tell(
+        self._emit(
             context, Transition(key, "write", version_before, index, before, after, index, context.time_ms), len(tags)
         )
         if key in self._fill_leases.by_key:
@@ -255,7 +253,7 @@ class LineStore:
         if after is not before:
             before.lines -= 1
             after.lines += 1
-            self._tell(
+            self._emit(
                 context, Transition(key, "fill", version, version, before, after, context.index, context.time_ms)
             )
         return line
@@ -266,25 +264,24 @@ class LineStore:
         self._keys.remove(key)
         if key not in self._pinned.by_key:
             self._lines.remove(line)
-        self._take_out(line)
+        self._unindex(line)
         self._bytes -= self._bytes_of(line)
         if context.version >= REMOVALS_SINCE:
             self._removals.add(key, line.version)
-        self._tell(
+        self._emit(
             context,
             Transition(key, cause, line.version, 0, before, after, context.index, context.time_ms),
             len(line.tags),
         )
 
-    def _drop_gone(self, context: ApplyContext, line: Line) -> None:
-        """Removes a line that has expired or whose tag was invalidated."""
+    def _drop_dead(self, context: ApplyContext, line: Line) -> None:
         if line.tags and self._tags.is_dead(line):
             self._drop(context, line, "invalidate")
         else:
             self._expired += 1
             self._drop(context, line, "expire")
 
-    def _take_out(self, line: Line) -> None:
+    def _unindex(self, line: Line) -> None:
         """Removes the line from all indexes except `_lines`, `_keys` and `_bytes`."""
         if line.key in self._pinned.by_key:
             self._pinned.remove(line.key)
@@ -337,11 +334,11 @@ class LineStore:
         """
         while self._is_over():
             self._is_spent = not self._evictable or self._steps_left <= 0
-            if not self._evictable or (self._is_spent and self._owed <= 0):
+            if not self._evictable or (self._is_spent and self._net_added <= 0):
                 return
             self._evictable -= 1
             self._evicted += 1
-            self._owed -= 1
+            self._net_added -= 1
             self._drop(context, self._lines.first(), "evict")
 
     def _is_over(self, spare_bytes: int = 0, spare_lines: int = 0) -> bool:
@@ -352,13 +349,13 @@ class LineStore:
         is_over = counted_bytes > limit["bytes_max"] + spare_bytes or count > limit["lines_max"] + spare_lines
         return is_over and evictable > 1
 
-    def _is_crowded(self) -> bool:
+    def _is_eviction_behind(self) -> bool:
         """Returns whether eviction is too far behind to accept writes. Call this only if `_is_spent` is true."""
         # Before log version 8, an entry could evict as many lines as it could write, so lines needed no margin.
-        spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVER_SHARE
-        return self._is_over(self._limit["bytes_max"] // OVER_SHARE, spare_lines)
+        spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
+        return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
-    def _tell(self, context: ApplyContext, transition: Transition, tags: int = 0) -> None:
+    def _emit(self, context: ApplyContext, transition: Transition, tags: int = 0) -> None:
         """Adds the transition to `context.events` and charges its work. `tags` counts the added or removed tags."""
         context.work += 1 + tags // TAGS_PER_WORK
         self._steps_left -= 1 + tags // TAGS_PER_STEP
@@ -371,8 +368,7 @@ class LineStore:
     # Queries
 
     def line(self, key: str) -> Line | None:
-        """Returns the line of `key` as of the last applied entry, or None if it is missing, expired or invalidated.
-        """
+        """Returns the line of `key` as of the last applied entry, unless it is missing, expired or invalidated."""
         line = self._lines.get(key)
         if line is None:
             line = self._pinned.by_key.get(key)
@@ -389,7 +385,6 @@ class LineStore:
         return self._row(key) is not None
 
     def lease_token(self, key: str) -> int | None:
-        """Returns the token of the fill lease of `key`, or None."""
         lease = self.fill_lease(key)
         return None if lease is None else lease.token
 
@@ -398,7 +393,6 @@ class LineStore:
         return list(islice(self._keys.begins_with(prefix, after), count))
 
     def fill_lease(self, key: str) -> FillLease | None:
-        """Returns the valid fill lease of `key`, or None."""
         return self._fill_leases.of(key, self._time_ms)
 
     def fill_leases_of(self, asker: str) -> list[FillLease]:
@@ -406,7 +400,6 @@ class LineStore:
         return [lease for lease in self._fill_leases.by_key.values() if lease.told_to(asker) is not None]
 
     def census(self, node: str) -> dict[State, int]:
-        """Counts the lines by their state at `node`."""
         return self._directories.census(node)
 
     def statistics(self) -> Statistics:
@@ -416,7 +409,6 @@ class LineStore:
         return Statistics(lines, counted_bytes, self._evicted, self._expired, tags, leases)
 
     def used(self) -> dict[str, int]:
-        """Returns the current usage of each limit."""
         found = self.statistics()
         return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": found.fill_leases}
 

@@ -33,12 +33,9 @@ class Generation(Struct, eq=False):
 
 
 class Tags:
-    """The tag index of one store."""
-
     def __init__(self) -> None:
         #: Tag -> its live generation. Many tags have only one line; then the value is just that line's key.
         self.live: TextDict[Generation | str] = TextDict()
-        #: Number of tags in `live`.
         self.live_count = 0
         #: Dead generations that still have lines, by log index, oldest first.
         self.to_sweep: OrderedDict[int, Generation] = OrderedDict()
@@ -46,7 +43,6 @@ class Tags:
         self._dead_of: dict[str, list[Generation]] = {}
 
     def __len__(self) -> int:
-        """Returns the number of tags that have a live generation."""
         return self.live_count
 
     def add(self, index: int, key: str, tags: tuple[str, ...]) -> tuple[str, ...]:
@@ -130,7 +126,7 @@ class Tags:
             return
         del self.live[tag]
         self.live_count -= 1
-        self._bury(Generation(tag, index, {found: None} if isinstance(found, str) else found.keys))
+        self._add_dead(Generation(tag, index, {found: None} if isinstance(found, str) else found.keys))
 
     def pop_dead(self) -> str | None:
         """Returns the key of the next dead line to free, or None. The caller must then call `remove` for that line.
@@ -144,13 +140,12 @@ class Tags:
     # Snapshots
 
     def dead(self) -> list[tuple[str, int]]:
-        """Returns `(tag, index)` of every dead generation, oldest first."""
         return [(generation.tag, generation.index) for generation in self.to_sweep.values()]
 
     def restore(self, dead: Iterable[tuple[str, int]], lines: Iterable[Line]) -> None:
         """Rebuilds an empty index. `lines` are the lines with tags, in write order."""
         for tag, index in dead:
-            self._bury(Generation(tag, index, {}))
+            self._add_dead(Generation(tag, index, {}))
         for line in lines:
             live = []
             for tag in line.tags:
@@ -161,7 +156,7 @@ class Tags:
                     generation.keys = add_text(generation.keys, line.version, line.key)
             self.add(line.version, line.key, tuple(live))
 
-    def _bury(self, generation: Generation) -> None:
+    def _add_dead(self, generation: Generation) -> None:
         self.to_sweep[generation.index] = generation
         self._dead_of.setdefault(generation.tag, []).append(generation)
 

@@ -25,8 +25,8 @@ def track(session: Session, arguments: Arguments) -> Any:
     if switch != b"ON":
         raise syntax_error()
     if session.protocol != 3:
-        raise RedisError("ERR CLIENT TRACKING needs RESP3 here; say HELLO 3 first")
-    tracked = session.tracked or TrackedClient(session.connection.tell_soon)
+        raise RedisError("ERR CLIENT TRACKING requires RESP3; send HELLO 3 first")
+    tracked = session.tracked or TrackedClient(session.connection.push_soon)
     choice = _choice(flags)
     _check(tracked if session.tracked else None, flags, choice, prefixes)
     if b"BCAST" in flags:
@@ -38,7 +38,6 @@ def track(session: Session, arguments: Arguments) -> Any:
 
 
 def forget(session: Session) -> None:
-    """Turns tracking off for the client."""
     if session.tracked is not None:
         session.call.context.parts[Tracking].end(session.tracked)
         session.tracked = None
@@ -55,7 +54,7 @@ def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[st
         if value is None or name not in (b"PREFIX", b"REDIRECT", b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP"):
             raise syntax_error()
         if name == b"REDIRECT":
-            raise RedisError("ERR there is no REDIRECT here; by RESP3 (HELLO 3), changes are told on this connection")
+            raise RedisError("ERR REDIRECT is not supported; use RESP3 (HELLO 3) to get invalidations directly")
         if name != b"PREFIX":
             flags.add(name)
         elif len(value) > name_bytes_max or len(prefixes) == PREFIXES_MAX:
@@ -64,7 +63,7 @@ def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[st
             try:
                 prefixes.append(value.decode())
             except UnicodeDecodeError:
-                raise RedisError("ERR a key is text in UTF-8 here, and so is its prefix") from None
+                raise RedisError("ERR keys and prefixes must be valid UTF-8") from None
     return flags, prefixes
 
 
@@ -110,15 +109,15 @@ def choose(session: Session, arguments: Arguments) -> Any:
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode "
             "enabled"
         )
-    said = arguments[0].upper() if len(arguments) == 1 else b""
-    if said not in (b"YES", b"NO"):
+    value = arguments[0].upper() if len(arguments) == 1 else b""
+    if value not in (b"YES", b"NO"):
         raise syntax_error()
-    needed = "optin" if said == b"YES" else "optout"
+    needed = "optin" if value == b"YES" else "optout"
     if tracked.choice != needed:
         raise RedisError(
-            f"ERR CLIENT CACHING {said.decode()} is only valid when tracking is enabled in {needed.upper()} mode."
+            f"ERR CLIENT CACHING {value.decode()} is only valid when tracking is enabled in {needed.upper()} mode."
         )
-    tracked.is_next_chosen = True
+    tracked.is_next_overridden = True
     return OK
 
 
@@ -131,8 +130,8 @@ def describe(session: Session, arguments: Arguments) -> Any:
         b"bcast": bool(tracked.prefixes),
         b"optin": tracked.choice == "optin",
         b"optout": tracked.choice == "optout",
-        b"caching-yes": tracked.is_next_chosen and tracked.choice == "optin",
-        b"caching-no": tracked.is_next_chosen and tracked.choice == "optout",
+        b"caching-yes": tracked.is_next_overridden and tracked.choice == "optin",
+        b"caching-no": tracked.is_next_overridden and tracked.choice == "optout",
         b"noloop": tracked.skips_own,
     }
     return {
@@ -147,7 +146,7 @@ def redirection(session: Session, arguments: Arguments) -> Any:
 
 
 #: Handlers by `CLIENT` subcommand.
-KEEPING: dict[bytes, Callable[[Session, Arguments], Any]] = {
+TRACKING_SUBCOMMANDS: dict[bytes, Callable[[Session, Arguments], Any]] = {
     b"TRACKING": track,
     b"CACHING": choose,
     b"TRACKINGINFO": describe,

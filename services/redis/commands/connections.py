@@ -4,7 +4,7 @@ from typing import Any
 
 from mufakat_server.services.http.guard import role_of_token
 from mufakat_server.services.redis.channels import Channels
-from mufakat_server.services.redis.commands.client_tracking import KEEPING, forget
+from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS, forget
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError
@@ -20,7 +20,7 @@ CLIENT_NAME_BYTES_MAX = 256
 def ping(session: Session, arguments: Arguments) -> Any:
     if len(arguments) > 2:
         raise RedisError("ERR wrong number of arguments for 'ping' command")
-    if session.is_listening:
+    if session.is_subscribed:
         return [b"pong", *(arguments[1:] or [b""])]
     return arguments[1] if len(arguments) == 2 else "PONG"
 
@@ -42,7 +42,7 @@ def reset(session: Session, arguments: Arguments) -> Any:
 @connection("select", 2)
 def select(session: Session, arguments: Arguments) -> Any:
     if integer(arguments[1]) != 0:
-        raise RedisError("ERR DB index is out of range: there is one keyspace here, 0; begin your keys with a prefix")
+        raise RedisError("ERR DB index is out of range: only database 0 exists; use key prefixes instead")
     return OK
 
 
@@ -107,7 +107,7 @@ def hello(session: Session, arguments: Arguments) -> Any:
 
 def _name_of_client(name: bytes) -> bytes:
     if len(name) > CLIENT_NAME_BYTES_MAX:
-        raise RedisError(f"ERR Client names have at most {CLIENT_NAME_BYTES_MAX} bytes here")
+        raise RedisError(f"ERR Client names can have at most {CLIENT_NAME_BYTES_MAX} bytes")
     if not all(0x21 <= byte <= 0x7E for byte in name):
         raise RedisError("ERR Client names cannot contain spaces, newlines or special characters.")
     return name
@@ -115,27 +115,27 @@ def _name_of_client(name: bytes) -> bytes:
 
 @connection("client", -2)
 def client(session: Session, arguments: Arguments) -> Any:
-    asked, rest = arguments[1].upper(), arguments[2:]
-    if asked == b"SETNAME" and len(rest) == 1:
+    subcommand, rest = arguments[1].upper(), arguments[2:]
+    if subcommand == b"SETNAME" and len(rest) == 1:
         session.name = _name_of_client(rest[0])
         return OK
-    if asked == b"GETNAME" and not rest:
+    if subcommand == b"GETNAME" and not rest:
         return session.name or None
-    if asked == b"ID" and not rest:
+    if subcommand == b"ID" and not rest:
         return session.id
-    if asked == b"SETINFO" and len(rest) == 2 and rest[0].upper() in (b"LIB-NAME", b"LIB-VER"):
+    if subcommand == b"SETINFO" and len(rest) == 2 and rest[0].upper() in (b"LIB-NAME", b"LIB-VER"):
         session.library[rest[0].upper().decode()] = _name_of_client(rest[1])
         return OK
-    if asked == b"INFO" and not rest:
+    if subcommand == b"INFO" and not rest:
         return _described(session)
-    if asked == b"LIST":
+    if subcommand == b"LIST":
         return _described(session)
-    if asked in (b"NO-EVICT", b"NO-TOUCH") and len(rest) == 1:
+    if subcommand in (b"NO-EVICT", b"NO-TOUCH") and len(rest) == 1:
         return OK
-    if asked in KEEPING:
-        return KEEPING[asked](session, rest)
+    if subcommand in TRACKING_SUBCOMMANDS:
+        return TRACKING_SUBCOMMANDS[subcommand](session, rest)
     name = arguments[1].decode("utf-8", "replace")
-    raise RedisError(f"ERR CLIENT {name} is not here, or takes other arguments")
+    raise RedisError(f"ERR CLIENT {name} is not supported, or its arguments are wrong")
 
 
 def _described(session: Session) -> bytes:
@@ -148,19 +148,19 @@ def _described(session: Session) -> bytes:
 
 @connection("command", -1)
 def command(session: Session, arguments: Arguments) -> Any:
-    asked = arguments[1].upper() if len(arguments) > 1 else b""
-    if not asked:
+    subcommand = arguments[1].upper() if len(arguments) > 1 else b""
+    if not subcommand:
         return [_row(each) for each in COMMANDS.values()]
-    if asked == b"COUNT":
+    if subcommand == b"COUNT":
         return len(COMMANDS)
-    if asked == b"INFO":
+    if subcommand == b"INFO":
         named = [COMMANDS.get(name.upper()) for name in arguments[2:]] or list(COMMANDS.values())
         return [None if each is None else _row(each) for each in named]
-    if asked == b"DOCS":
+    if subcommand == b"DOCS":
         return {}
-    if asked == b"LIST":
+    if subcommand == b"LIST":
         return [each.name.encode() for each in COMMANDS.values()]
-    if asked == b"GETKEYS" and len(arguments) > 2:
+    if subcommand == b"GETKEYS" and len(arguments) > 2:
         found = COMMANDS.get(arguments[2].upper())
         if found is None:
             raise RedisError("ERR Invalid command specified")
@@ -221,8 +221,8 @@ _CONFIG = {
 
 @connection("config", -2)
 def config(session: Session, arguments: Arguments) -> Any:
-    asked = arguments[1].upper()
-    if asked == b"GET" and len(arguments) > 2:
+    subcommand = arguments[1].upper()
+    if subcommand == b"GET" and len(arguments) > 2:
         machine = session.call.context.nodes[session.call.group].machine.inner
         values = {**_CONFIG, "maxmemory": str(machine.limits.in_force["bytes_max"])}
         patterns = [glob(name.lower()) for name in arguments[2:]]
@@ -231,6 +231,6 @@ def config(session: Session, arguments: Arguments) -> Any:
             for name, value in values.items()
             if any(pattern.fullmatch(name.encode()) for pattern in patterns)
         }
-    if asked == b"RESETSTAT":
+    if subcommand == b"RESETSTAT":
         return OK
-    raise RedisError("ERR settings are those of the cluster: see `mufakat config`")
+    raise RedisError("ERR this CONFIG subcommand is not supported; see `mufakat config` for the cluster's settings")

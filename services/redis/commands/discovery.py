@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from mufakat_server.services.redis.channels import Channels, check_channels, check_patterns
-from mufakat_server.services.redis.replies import Push, RedisError, Several
+from mufakat_server.services.redis.replies import Push, RedisError, Replies
 from mufakat_server.services.redis.sentinel import Sentinel, run_id
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments, connection
@@ -14,30 +14,30 @@ from mufakat_server.services.redis.table import Arguments, connection
 def ask_sentinel(session: Session, arguments: Arguments) -> Any:
     sentinel, reached = session.call.context.parts[Sentinel], session.reached
     sentinel.look()
-    asked = arguments[1].upper()
+    subcommand = arguments[1].upper()
     if len(arguments) == 2:
-        if asked == b"MASTERS":
+        if subcommand == b"MASTERS":
             return [sentinel.master_row(name, reached) for name in sentinel.names]
-        if asked == b"MYID":
+        if subcommand == b"MYID":
             return run_id(sentinel.node_id)
     elif len(arguments) == 3:
         name = arguments[2].decode("utf-8", "replace")
-        if asked == b"GET-MASTER-ADDR-BY-NAME":
+        if subcommand == b"GET-MASTER-ADDR-BY-NAME":
             master = sentinel.master(name, reached)
             return None if master is None else [master.host.encode(), b"%d" % master.port]
-        if asked == b"MASTER":
+        if subcommand == b"MASTER":
             return sentinel.master_row(name, reached)
-        if asked in (b"REPLICAS", b"SLAVES"):
+        if subcommand in (b"REPLICAS", b"SLAVES"):
             return sentinel.replica_rows(name, reached)
-        if asked == b"SENTINELS":
+        if subcommand == b"SENTINELS":
             return sentinel.sentinel_rows(reached)
-        if asked == b"CKQUORUM":
+        if subcommand == b"CKQUORUM":
             if sentinel.master(name, reached) is None:
-                raise RedisError("NOQUORUM no node is known to serve")
-            return "OK a node serves. Quorum and failover authorization can be reached"
+                raise RedisError("NOQUORUM no node is known to be available")
+            return "OK a node is available. Quorum and failover authorization can be reached"
     raise RedisError(
-        "ERR of SENTINEL there are GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SENTINELS, CKQUORUM and MYID "
-        "here: the nodes elect their leader by themselves"
+        "ERR SENTINEL supports only GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, REPLICAS, SENTINELS, CKQUORUM and "
+        "MYID; the nodes elect their leader automatically"
     )
 
 
@@ -77,24 +77,24 @@ def punsubscribe(session: Session, arguments: Arguments) -> Any:
     return _end(session, arguments, session.patterns)
 
 
-def _end(session: Session, arguments: Arguments, subscribed: set[bytes]) -> Several:
+def _end(session: Session, arguments: Arguments, subscribed: set[bytes]) -> Replies:
     """Unsubscribes from the given channels or patterns, or from all if the command names none."""
     named = arguments[1:] or sorted(subscribed)
     if not named:
-        return Several([Push([arguments[0].lower(), None, _count(session)])])
-    told = _each(session, [arguments[0], *named], subscribed.discard)
+        return Replies([Push([arguments[0].lower(), None, _count(session)])])
+    replies = _each(session, [arguments[0], *named], subscribed.discard)
     if not _count(session):
         session.call.context.parts[Channels].leave(session)
-    return told
+    return replies
 
 
-def _each(session: Session, arguments: Arguments, do: Callable[[bytes], None]) -> Several:
+def _each(session: Session, arguments: Arguments, do: Callable[[bytes], None]) -> Replies:
     """Calls `do` for each channel. Returns one reply per channel, with the number of subscriptions after the call."""
-    told = Several()
+    replies = Replies()
     for name in arguments[1:]:
         do(name)
-        told.append(Push([arguments[0].lower(), name, _count(session)]))
-    return told
+        replies.append(Push([arguments[0].lower(), name, _count(session)]))
+    return replies
 
 
 def _count(session: Session) -> int:

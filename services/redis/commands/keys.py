@@ -33,7 +33,7 @@ def delete(staged: StagedChanges, arguments: Arguments) -> Any:
 
 def _copy(staged: StagedChanges, source: bytes, destination: bytes) -> None:
     stored = staged.stored(source)
-    assert stored is not None, "the caller looked"
+    assert stored is not None, "the caller checked that the source exists"
     staged.store(destination, stored, staged.ttl_ms(source))
 
 

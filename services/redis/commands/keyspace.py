@@ -22,7 +22,7 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, connection
 
 #: Maximum number of keys that `KEYS` returns.
-KEYS_ANSWERED_MAX = 100_000
+KEYS_RETURNED_MAX = 100_000
 #: Maximum number of keys that one `SCAN` examines.
 SCANNED_MAX = 10_000
 #: Maximum number of open `SCAN` cursors at this node. An unknown cursor, such as one from another node, restarts the
@@ -68,8 +68,8 @@ async def keys(session: Session, arguments: Arguments) -> Any:
     found: list[bytes] = []
     async for page in _pages(session, beginning_of(arguments[1]).decode("utf-8", "ignore")):
         found += [key for key in map(str.encode, page) if pattern.fullmatch(key)]
-        if len(found) > KEYS_ANSWERED_MAX:
-            raise RedisError(f"ERR there are over {KEYS_ANSWERED_MAX} such keys; use SCAN")
+        if len(found) > KEYS_RETURNED_MAX:
+            raise RedisError(f"ERR more than {KEYS_RETURNED_MAX} keys match; use SCAN")
     return found
 
 
@@ -88,11 +88,11 @@ async def scan(session: Session, arguments: Arguments) -> Any:
     machine = await session.call.linearizable()
     names = machine.page(beginning_of(pattern).decode("utf-8", "ignore"), cursors.take(cursor), count + 1)
     following = cursors.keep(names[count - 1]) if len(names) > count else 0
-    there = await existing_keys(session.call, names[:count])
+    existing = await existing_keys(session.call, names[:count])
     if given.get("TYPE", b"string").lower() != b"string":
-        there = []
+        existing = []
     fitting = glob(pattern).fullmatch
-    return [b"%d" % following, [key for key in map(str.encode, there) if fitting(key)]]
+    return [b"%d" % following, [key for key in map(str.encode, existing) if fitting(key)]]
 
 
 @connection("randomkey", 1, is_queued=False)
@@ -101,9 +101,9 @@ async def randomkey(session: Session, arguments: Arguments) -> Any:
     random = session.call.context.environment.random
     # Start at a random position. If no key follows it, start at the first key.
     for after in (chr(random.randrange(0x20, 0x7F)), ""):
-        there = await existing_keys(session.call, machine.page("", after, KEYS_MAX))
-        if there:
-            return random.choice(there).encode()
+        existing = await existing_keys(session.call, machine.page("", after, KEYS_MAX))
+        if existing:
+            return random.choice(existing).encode()
     return None
 
 

@@ -5,7 +5,7 @@ from typing import Any
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import OK, RedisError
-from mufakat_server.services.redis.scripts.symfony import find_replaced
+from mufakat_server.services.redis.scripts.symfony import find_replacement
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
@@ -52,12 +52,12 @@ def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
     if keys_count > len(rest):
         raise RedisError("ERR Number of keys can't be greater than number of args")
     keys, others = rest[:keys_count], rest[keys_count:]
-    replaced = find_replaced(digest)
+    replaced = find_replacement(digest)
     if replaced is None:
         text = staged.script(digest) if text is None else text
         if text is None:
             raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
-        replaced = find_replaced(digest, text)
+        replaced = find_replacement(digest, text)
         if replaced is None:
             return staged.interpreter.run(staged, text, digest, keys, others, is_read_only=is_read_only)
     before = staged.mark()
@@ -68,32 +68,32 @@ def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 def _is_there(staged: StagedChanges, digest: str) -> bool:
-    return find_replaced(digest) is not None or staged.script(digest) is not None
+    return find_replacement(digest) is not None or staged.script(digest) is not None
 
 
 def _load(staged: StagedChanges, text: bytes) -> bytes:
-    if find_replaced(digest_of(text), text) is None:
+    if find_replacement(digest_of(text), text) is None:
         staged.interpreter.check(text)
     return staged.load_script(text).encode()
 
 
 @data("script", -2, NO_KEYS, writes=True)
 def script(staged: StagedChanges, arguments: Arguments) -> Any:
-    asked, rest = arguments[1].upper(), arguments[2:]
-    if asked == b"LOAD" and len(rest) == 1:
+    subcommand, rest = arguments[1].upper(), arguments[2:]
+    if subcommand == b"LOAD" and len(rest) == 1:
         return _load(staged, rest[0])
-    if asked == b"EXISTS" and rest:
+    if subcommand == b"EXISTS" and rest:
         return [int(_is_there(staged, digest.decode("latin-1").lower())) for digest in rest]
-    if asked == b"FLUSH" and len(rest) <= 1:
+    if subcommand == b"FLUSH" and len(rest) <= 1:
         if rest and rest[0].upper() not in (b"SYNC", b"ASYNC"):
             raise RedisError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
         staged.flush_scripts()
         return OK
-    if asked == b"KILL" and not rest:
+    if subcommand == b"KILL" and not rest:
         raise RedisError("NOTBUSY No scripts in execution right now.")
-    if asked == b"HELP" and not rest:
+    if subcommand == b"HELP" and not rest:
         return list(_HELP)
     name = arguments[1].decode("utf-8", "replace")
-    if asked in (b"LOAD", b"EXISTS", b"FLUSH", b"KILL", b"HELP"):
+    if subcommand in (b"LOAD", b"EXISTS", b"FLUSH", b"KILL", b"HELP"):
         raise RedisError(f"ERR wrong number of arguments for 'script|{name.lower()}' command")
     raise RedisError(f"ERR unknown subcommand '{name[:128]}'. Try SCRIPT HELP.")

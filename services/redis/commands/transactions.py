@@ -46,14 +46,14 @@ def discard(session: Session, arguments: Arguments) -> Any:
 
 @connection("exec", 1)
 async def execute(session: Session, arguments: Arguments) -> Any:
-    queue, is_spoiled, watch = session.queue, session.is_spoiled, session.watch
+    queue, is_aborted, watch = session.queue, session.is_aborted, session.watch
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
     # The keys stay watched until the transaction has run, even if it contains `UNWATCH`.
     session.watch = None
     session.end_transaction()
     try:
-        if is_spoiled:
+        if is_aborted:
             raise RedisError("EXECABORT Transaction discarded because of previous errors.")
         return await session.run_alone(partial(_run, session, queue, watch), is_read=True)
     finally:

@@ -5,7 +5,7 @@ from typing import Any
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
-from mufakat_server.services.redis.unsupported import sentence_for
+from mufakat_server.services.redis.unsupported import unsupported_message
 
 #: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
@@ -15,18 +15,14 @@ VALUES_BYTES_MAX = 1 << 20
 
 
 def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bool = False) -> Any:
-    """Runs a command and returns its reply.
-
-    Raises:
-        RedisError: the command failed and changed nothing.
-    """
+    """Runs a command and returns its reply. A failed command raises `RedisError` and changes nothing."""
     name = name.upper()
     if name == b"PING":
         return arguments[0] if arguments else "PONG"
     command = COMMANDS.get(name)
     if command is None:
-        told = sentence_for(name.decode("utf-8", "replace"))
-        raise RedisError(f"ERR {told or 'Unknown Redis command called from script'}")
+        message = unsupported_message(name.decode("utf-8", "replace"))
+        raise RedisError(f"ERR {message or 'Unknown Redis command called from script'}")
     if command.on_staged is None or name in SCRIPTING:
         raise RedisError("ERR This Redis command is not allowed from script")
     words = [name, *arguments]

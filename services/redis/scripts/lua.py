@@ -25,7 +25,6 @@ STEP_S = 1e-7
 QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
 #: Maximum memory of a script, and maximum total size of the replies that it gets.
 MEMORY_BYTES_MAX = 16 << 20
-#: Maximum length of a script.
 TEXT_BYTES_MAX = 128 << 10
 #: Maximum number of keys and arguments, because Lua limits the arguments of a function call.
 ARGUMENTS_MAX = 7000
@@ -75,11 +74,8 @@ class Interpreter:
         *,
         is_read_only: bool = False,
     ) -> Any:
-        """Runs a script and returns its reply. If the script returns an error as its reply, its changes remain.
-
-        Raises:
-            RedisError: the script failed.
-        """
+        """Runs a script and returns its reply. Raises `RedisError` if the script fails. If the script only returns
+        an error as its reply, its changes remain."""
         if len(keys) + len(arguments) > ARGUMENTS_MAX:
             raise RedisError(f"ERR a script takes at most {ARGUMENTS_MAX} keys and arguments")
         left_s = TIME_MS_MAX / 1000 - staged.script_steps * STEP_S
@@ -129,7 +125,7 @@ class Interpreter:
         if self._stopped is not None:
             return self._stopped
         # The first line is the error, and the other lines are a traceback.
-        return _refusal(str(error).partition("\n")[0])
+        return _limit_error(str(error).partition("\n")[0])
 
     def _start(self) -> LuaRuntime:
         if self._lua is None:
@@ -190,7 +186,7 @@ class Interpreter:
             self._stopped = error
             return None
         if time.perf_counter() - began_s > QUICK_CALL_S and self._seconds_left() <= 0:
-            self._stopped = _refusal("it takes too long")
+            self._stopped = _limit_error("it takes too long")
             return None
         if type(reply) is int:
             return reply
@@ -202,7 +198,7 @@ class Interpreter:
         return reply if encoded is reply else (None, encoded)
 
 
-def _refusal(why: str) -> RedisError:
+def _limit_error(why: str) -> RedisError:
     return RedisError(
         f"ERR the script was ended: {why}. At most {TIME_MS_MAX} ms of processor time and {MEMORY_BYTES_MAX} bytes"
         " are allowed"
@@ -210,15 +206,12 @@ def _refusal(why: str) -> RedisError:
 
 
 def _no_attribute(of: object, name: object, is_setting: bool) -> None:
-    raise AttributeError("a script reaches no object of the node")
+    raise AttributeError("scripts cannot access Python objects")
 
 
 def _flags(text: bytes) -> set[str] | None:
-    """Returns the flags of the script's shebang, such as `#!lua flags=no-writes`, or None without a shebang.
-
-    Raises:
-        RedisError: the shebang is invalid, or the script is too long.
-    """
+    """Returns the flags of the script's shebang, such as `#!lua flags=no-writes`, or None without a shebang. Raises
+    `RedisError` if the shebang is invalid or the script is too long."""
     if len(text) > TEXT_BYTES_MAX:
         raise RedisError(f"ERR a script has at most {TEXT_BYTES_MAX} bytes")
     if not text.startswith(b"#!"):

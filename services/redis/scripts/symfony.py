@@ -21,8 +21,8 @@ from mufakat_server.services.redis.expiries import ttl_ms_of
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 
-#: A replacement for a script. It takes the script's keys and arguments.
-Replaced = Callable[[StagedChanges, list[bytes], list[bytes]], Any]
+#: A replacement for a script. It takes the script's keys and arguments, and returns 1 on success or else None.
+Replacement = Callable[[StagedChanges, list[bytes], list[bytes]], Any]
 
 #: Longer scripts are not compared, because all replaced scripts are shorter.
 REPLACED_BYTES_MAX = 4096
@@ -82,7 +82,7 @@ def _token(argument: bytes) -> str:
 
 
 def lock_to_write(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Acquires the lock for writing. Returns None if another token holds it."""
+    """Acquires the lock for writing, unless another token holds it."""
     lock = _read(staged, keys[0])
     if lock is None or lock.holders.keys() - {_token(arguments[1])}:
         return None
@@ -91,7 +91,7 @@ def lock_to_write(staged: StagedChanges, keys: list[bytes], arguments: list[byte
 
 
 def lock_to_read(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Acquires the lock for reading. Returns None if another token holds it for writing."""
+    """Acquires the lock for reading, unless another token holds it for writing."""
     lock = _read(staged, keys[0])
     if lock is None or (lock.is_exclusive and lock.holders.keys() - {_token(arguments[1])}):
         return None
@@ -100,7 +100,7 @@ def lock_to_read(staged: StagedChanges, keys: list[bytes], arguments: list[bytes
 
 
 def renew(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Sets the remaining time of a holder. Returns None if the token does not hold the lock."""
+    """Sets the remaining time of the token, if it holds the lock."""
     lock = _read(staged, keys[0])
     if lock is None or _token(arguments[1]) not in lock.holders:
         return None
@@ -108,7 +108,7 @@ def renew(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> A
 
 
 def release(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> Any:
-    """Releases the lock. Returns None if the token does not hold it."""
+    """Releases the lock, if the token holds it."""
     lock = _read(staged, keys[0])
     if lock is None or lock.holders.pop(_token(arguments[0]), None) is None:
         return None
@@ -129,7 +129,7 @@ def has_time(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -
 
 #: Digest -> (replacement, minimum number of keys, minimum number of arguments). Each script has two digests: first
 #: without formatting (`plain_digest_of`), then exactly as Symfony sends it.
-_REPLACED: dict[str, tuple[Replaced, int, int]] = {
+_REPLACED: dict[str, tuple[Replacement, int, int]] = {
     "3f24c9fd8fd29d43ea8bf1dd2a430e035fd860fa": (lock_to_write, 1, 3),
     "6fdee501a3714553b74c0d67687b921b90b05d18": (lock_to_write, 1, 3),
     "563821ef4830276d40ebecb6e9d04eaef61ef190": (lock_to_read, 1, 3),
@@ -145,7 +145,7 @@ _REPLACED: dict[str, tuple[Replaced, int, int]] = {
 }
 
 
-def find_replaced(digest: str, text: bytes | None = None) -> Replaced | None:
+def find_replacement(digest: str, text: bytes | None = None) -> Replacement | None:
     """Returns the function that replaces a script, or None."""
     found = _REPLACED.get(digest)
     if found is None and text is not None and len(text) <= REPLACED_BYTES_MAX:
