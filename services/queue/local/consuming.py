@@ -127,9 +127,9 @@ async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None
     if isinstance(command, Pop) or call.given_key is not None:
         return await call.replicate_at(call.node(), command, original)
     unheard = call.context.parts[UndeliveredMessages]
-    call.on_undelivered = unheard.give_back
+    call.on_undelivered = unheard.requeue
     result = await call.replicate(command)
-    call.undo = partial(unheard.give_back, result)
+    call.undo = partial(unheard.requeue, result)
     return result
 
 
@@ -144,7 +144,7 @@ class UndeliveredMessages(Cancellations[tuple[int, str]]):
     def __init__(self, node: RaftNode, background: Background) -> None:
         super().__init__(node, GiveBack, unseen, background)
 
-    def give_back(self, result: dict[str, Any]) -> None:
+    def requeue(self, result: dict[str, Any]) -> None:
         """Requeues the messages in a dequeue result. If the result is unknown, the visibility timeout requeues
         them."""
         for message in result.get("messages", ()):

@@ -108,7 +108,7 @@ class WaitingRoom:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)
-        #: Spreads wake-ups over event loop iterations: one entry can wake 1,000 consumers, and each proposes.
+        #: Spreads wake-ups over event loop iterations: one entry can trigger 1,000 dequeue proposals.
         self._waking = Turns(WOKEN_PER_TURN_MAX)
         self._lines: dict[str, ConsumerLine] = {}
         #: Number of consumers in all wait lists.

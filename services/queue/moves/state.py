@@ -25,6 +25,7 @@ Trouble = Literal["no_source", "queue_gone", "queue_full"]
 class Moving(Struct, frozen=True):
     """The state of one move. Snapshots store the fields in this order, so add new fields at the end."""
 
+    #: The command that started the move.
     said: Move
     id: int
     #: Number of ready messages at the start. The move stops there, or a failing message could circulate forever.

@@ -1,6 +1,6 @@
 """Removes expired messages, excess dead letters, `dedup_id`s whose window is over, and idle queues.
 
-Only the oldest end of each ordered collection is checked. So no search is needed, and a changed setting applies
+Items are kept in order of age, so only the oldest is checked. No search is needed, and a changed setting applies
 immediately to any number of existing messages.
 
 - A ready message without its own TTL is dropped when it is older than `message_ttl` and reaches the head of the

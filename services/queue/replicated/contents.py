@@ -4,7 +4,7 @@ A message changes only in `add` (or `add_one`), `move` and `drop`. These keep th
 counts and the deadline calendar consistent. Nothing here reads a clock: time is an argument.
 
 A ready message waits in a lane, the delivery order for its priority. A message group has at most one message there,
-its active message. The next message is activated at the end of the entry (`activate_groups`), so that the lanes do not
+its active message. `activate_groups` adds the next message at the end of the entry, so that the lanes do not
 change while a command iterates over them.
 """
 

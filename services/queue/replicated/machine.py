@@ -389,7 +389,7 @@ class QueueMachine:
         message = self._current(command.msg_id, command.receipt)
         if not isinstance(message, Message):
             return message
-        state = self.store.give_back(
+        state = self.store.requeue(
             context,
             self.store.queues[message.queue],
             command.msg_id,

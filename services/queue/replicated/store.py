@@ -67,7 +67,7 @@ class QueueStore(QueueContents):
                     return None
         return None
 
-    def give_back(
+    def requeue(
         self,
         context: ApplyContext,
         queue: Queue,
@@ -160,7 +160,7 @@ class QueueStore(QueueContents):
         assert message is not None, message_id
         queue = self.queues[message.queue]
         if message.state == IN_FLIGHT:
-            self.give_back(context, queue, message_id, message, is_late=True)
+            self.requeue(context, queue, message_id, message, is_late=True)
         elif message.state == DELAYED and message.due_ms <= context.time_ms:
             self.end_delay(context, queue, message_id, message)
         else:

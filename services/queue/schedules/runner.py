@@ -113,7 +113,7 @@ async def _try_propose(node: RaftNode, command: Fire) -> bool:
 def what_has_come(
     due: Iterable[Scheduled], now_ms: int, since_ms: int, times: SharedTimes
 ) -> Iterator[Firing]:
-    """Yields firings for as many of these schedules as fit into one entry. `since_ms` comes from `Keeping.since`."""
+    """Yields firings for as many of these schedules as fit into one entry. For `since_ms`, see `Keeping`."""
     left = MESSAGES_MAX
     for schedule in islice(due, FIRED_MAX):
         firing = _firing_of(schedule, now_ms, since_ms, times, left)
