@@ -1,4 +1,4 @@
-"""Removes expired messages, excess dead letters, `dedup_id`s whose window is over, and idle queues.
+"""Removes expired messages, excess dead letters, expired `dedup_id` reservations, and idle queues.
 
 Items are kept in order of age, so only the oldest is checked. No search is needed, and a changed setting applies
 immediately to any number of existing messages.

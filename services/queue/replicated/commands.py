@@ -60,7 +60,7 @@ class EnqueueBatch(Struct, frozen=True):
 
 
 class ReachDate(Struct, frozen=True):
-    """Reports the leader's wall clock, and ends the delay of up to `DUE_ALONE_MAX` messages whose date is reached.
+    """Reports the leader's wall clock, and makes up to `DUE_ALONE_MAX` messages with a past date ready.
 
     The time is not stored, so a clock that was ahead has no effect on later messages.
     """

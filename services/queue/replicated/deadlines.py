@@ -38,7 +38,7 @@ class DeadlineCalendar(Generic[Id]):
         self._far_numbers: SortedSet[int] = SortedSet()
         #: The deadlines of the current bucket and of earlier buckets.
         self._near: Sorted[Id] = SortedSet()
-        #: Nothing is due before this time. Callers use it to skip `pop_due`, because most entries have nothing due.
+        #: No deadline is earlier than this time. Callers use it to skip `pop_due` for most entries.
         self.quiet_until_ms = 0
 
     def __len__(self) -> int:

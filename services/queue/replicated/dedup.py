@@ -3,9 +3,9 @@
 An id is reserved in one of two ways:
 
 - Until done: while the message is in the queue and is not a dead letter. This is derived from the messages.
-- For a window: for `dedup_window` after the enqueue, whatever happens to the message. This is stored in snapshots.
+- For a window: for `dedup_window` after the enqueue, even if the message is done. This is stored in snapshots.
 
-A redrive or a move can add a message whose id is already reserved. The id is then reserved until all holders are
+A redrive or a move can add a second holder of a reserved id. The id is then reserved until all holders are
 done.
 """
 

@@ -35,7 +35,7 @@ def with_dates(
 
 
 def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ReachDate) -> Answer:
-    """Ends the delay of the messages whose date is reached, ordered by date and then by id."""
+    """Ends the delay of the messages that have reached their date, ordered by date and then by id."""
     due = [*islice(takewhile(lambda each: each[0] <= command.wall_ms, store.dates), DUE_ALONE_MAX)]
     for _, message_id in due:
         message = store.messages.get(message_id)

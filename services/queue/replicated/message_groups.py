@@ -51,7 +51,7 @@ class MessageGroups:
     def __init__(self) -> None:
         #: Number of messages in progress by message group. Counts of 0 are not stored.
         self._under_way: SpreadTable[int] = SpreadTable()
-        #: Message ids by position, for the ready messages whose position is not their id.
+        #: Message ids by position, for the ready messages that were redriven or moved.
         self._ids: NumberDict[int] = NumberDict()
         #: The message groups that have a waiting or active message.
         self._ready: SpreadTable[MessageGroup] = SpreadTable()

@@ -7,7 +7,7 @@ split into copy-on-write segments by message id, so copying a million messages c
 full garbage collection. The record cannot be part of a reference cycle.
 
 All messages of a consumer refer to one `Consumer` object, which exists only while it has messages. The set of
-consumers is thus derived from the messages, and is the same on all replicas, whichever snapshot they started from.
+consumers is thus derived from the messages, and is the same on all replicas, even after a restore.
 """
 
 from bisect import bisect_left

@@ -83,7 +83,7 @@ class Schedules:
             if before.next_ms:
                 self._next.remove((before.next_ms, name))
             if before.said is not schedule.said:
-                # Most calls come from a firing, which keeps the definition and so the size.
+                # A firing, the most common change, keeps the definition and so the size.
                 self.bytes += schedule.counted_bytes - before.counted_bytes
         self._by_name[name] = schedule
         if schedule.next_ms:
