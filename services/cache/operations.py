@@ -60,7 +60,8 @@ def attach(context: NodeContext, node: RaftNode) -> None:
 def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) -> None:
     """Sets up the fill wait lists, the watchers and their metrics."""
     metrics = context.metrics
-    fills = context.parts[FillLines] = FillLines(node, f"{context.node_id}:{context.boot}", context.background)
+    asker = f"{context.node_id}:{context.boot}"
+    fills = context.parts[FillLines] = FillLines(node, asker, context.background)
     changes = context.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
     node.count_waiting = lambda: fills.waiting + len(changes)
     metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), fills.owed)])

@@ -346,6 +346,6 @@ def _changes(
     number: int, transitions: Sequence[Transition], is_watched: Callable[[str], bool]
 ) -> Iterator[Change]:
     """Yields the watched changes of a run of transitions. `number` is the change number of the first transition."""
-    for change_number, transition in enumerate(transitions, number):
+    for ordinal, transition in enumerate(transitions, number):
         if is_watched(transition.key):
-            yield Change((transition.index, change_number), transition)
+            yield Change((transition.index, ordinal), transition)

@@ -344,7 +344,7 @@ class FillLines:
         """Checks all leases and wait lists again after a snapshot was installed, because leases may have ended."""
         leases = {lease.key: lease for lease in self._node.machine.inner.fill_leases_of(self._asker)}
         self._given = {
-            key: given for key, given in self._given.items() if key in leases and leases[key].token == given.token
+            key: held for key, held in self._given.items() if key in leases and leases[key].token == held.token
         }
         self._owed.clear()
         for key, wait_list in self._lines.items():

@@ -27,7 +27,7 @@ class RecentLines(LongOrder[Line]):
         if before is None:
             self.length += 1
         else:
-            del self._pieces[bisect_right(self._begins, before.touched) - 1][key]
+            del self._pieces[bisect_right(self._starts, before.touched) - 1][key]
         piece = self._pieces[-1]
         if index > self._last:
             self._last = index
