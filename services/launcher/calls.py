@@ -16,7 +16,7 @@ from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_s
 from mufakat_server.services.launcher.topology import Node
 
 #: After these statuses, the request is retried on the next node.
-RETRY_STATUSES = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
+ELSEWHERE = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
 
 
 class Calls:
@@ -84,7 +84,7 @@ def first_response(addresses: Sequence[tuple[str, int]], path: str, body: Any, *
     status, answer = NO_RESPONSE, dict[str, Any]()
     for address in addresses:
         status, answer = call(address, path, body, access=access)
-        if status not in RETRY_STATUSES:
+        if status not in ELSEWHERE:
             break
     if status == 200 and answer.get("ok") is True:
         return answer

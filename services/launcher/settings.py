@@ -187,7 +187,7 @@ def _conflict_message(
         in_shell, saved = _shown(setting, given[variable]), _shown(setting, kept) or "not set"
         lines.append(
             f"{variable} is {in_shell} in this shell's environment, but {saved}"
-            f"{' (the default)' if kept is None else ''} for this cluster, according to {path}."
+            f"{' (the default)' if kept is None else ''} for this cluster, see {path}."
         )
     if given_id and given_id != cluster.id:
         lines.append(f"{ID_VARIABLE} is {given_id} in this shell's environment, but {cluster.id} in {path}.")

@@ -1,20 +1,19 @@
 """Restores a group from a backup by writing the data directories of stopped nodes.
 
 All nodes get the same initial snapshot, the same members and the same new group identity (`life`, see
-`raft.group_identity`). Nothing is written until the whole backup is verified and loaded, and nothing is
-overwritten.
+`raft.group_identity`). The whole backup is verified and loaded before the first write. No data is overwritten.
 
 A restored group must not reuse a counter value: a fencing token, message id, receipt, log index or version. Clients
 may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
-value that follows the wall clock, taken at the creation time of the group identity:
+value that follows the wall clock, read when the group identity is created:
 
-    next value = max(value in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken,
-                     microseconds since NUMBERS_SINCE_US)
+    floor      = microseconds since NUMBERS_SINCE_US
+    next value = max(floor, value in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken)
 
-A single-threaded state machine cannot sustain a million values per second, so a counter never overtakes the second
-term. A later restore thus starts above all earlier values, in any order of backups and restores, and needs no
-stored state. The first term covers backups whose counters are ahead of the clock because a clock was wrong. The
-second term reaches `NUMBERS_MAX` in the year 2305.
+A single-threaded state machine cannot sustain a million values per second, so a counter never overtakes the floor.
+A later restore thus starts above all earlier values, in any order of backups and restores, and needs no stored
+state. The second argument of `max` covers a backup with counters above the floor, which a wrong clock can cause.
+The floor reaches `NUMBERS_MAX` in the year 2305.
 """
 
 import os
