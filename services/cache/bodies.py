@@ -151,7 +151,7 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
     for item in body.items:
         key, value, ttl_ms, if_version, tags = item_of(context, item)
         if if_version is not None and versions.setdefault(key, if_version) != if_version:
-            raise bad_request("`if_versions` and `if_version` require different versions of one key; remove one.")
+            raise bad_request("`if_versions` and `if_version` name two versions of the same key; remove one.")
         changes.append((key, value, ttl_ms, tags, False))
     changes += [(key_of(context, key, "delete"), None, None, (), False) for key in body.delete]
     changed = {key for key, *_ in changes}

@@ -264,7 +264,7 @@ class StagedChanges:
     def _spend(self, stored: bytes) -> None:
         self.values_bytes += len(stored)
         if self.values_bytes > self._values_bytes_max:
-            raise RedisError(f"ERR the values exceed {VALUES_BYTES_MAX} bytes in total; use fewer keys")
+            raise RedisError(f"ERR together the values exceed {VALUES_BYTES_MAX} bytes; use fewer keys")
 
     def _change(self, change: Change) -> None:
         name, stored = change[0], change[1]

@@ -303,7 +303,7 @@ class CacheMachine(LineStore):
             lease = grant
         context.events.append((LEASE_GRANTED_TOPIC, lease))
         answer = {**absent, "lease": lease.token, "lease_expires_ms": lease.expires_at}
-        if claim and lease.grant != lease.token:
+        if claim and lease.told != lease.token:
             answer["replayed"] = True
         return answer
 
