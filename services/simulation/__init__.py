@@ -1,1 +1,1 @@
-"""A whole site in one process, in virtual time and under one seed: real nodes, and nothing real around them."""
+"""Deterministic simulation: real nodes run in one process, with virtual time, a simulated network and disks."""

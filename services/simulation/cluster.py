@@ -1,6 +1,6 @@
-"""What `mufakat.testing.simulated_cluster` gives: a world as the author of an application sees it.
+"""Implements `mufakat.testing.simulated_cluster` on top of the simulated world.
 
-The application is one process of the world, on a computer of its own. It goes on from one `run` to the next, and ends
+The application under test is one simulated process on its own computer. It lives across calls of `run` and ends
 with the cluster.
 """
 
@@ -26,15 +26,15 @@ from mufakat_server.services.simulation.world import World, open_world
 
 Result = TypeVar("Result")
 
-#: What a `run` may take where the test says nothing else: two days.
+#: Default time limit of `run`: two days of virtual time.
 RUN_SECONDS_MAX = 172_800.0
 POLL_SECONDS = 0.01
-#: When it is where the test says nothing else.
+#: Default start time.
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 ELSEWHERE = (
     "A simulated cluster has an event loop of its own, which only `run` runs. Make the test a plain function, "
-    "without `async`, and give `run` what is to happen: `cluster.run(story())`."
+    "without `async`, and pass a coroutine to `run`: `cluster.run(story())`."
 )
 ENDED = "This cluster ended with its `with`. A fixture gives it to a test by `yield`, not by `return`."
 NO_THREADS = (
@@ -44,8 +44,8 @@ NO_THREADS = (
 
 
 class _World(World):
-    """Its nodes have the names of those of `mufakat.testing.cluster`. Whoever asks for them elsewhere reaches nobody,
-    and not the network."""
+    """Uses the node names of `mufakat.testing.cluster`. The addresses are loopback addresses, so a connection from
+    outside the simulation cannot reach the real network."""
 
     NAME = "node"
     NETWORK = "127.0.1."
@@ -81,7 +81,7 @@ class WorldCluster:
     async def sleep_until(self, moment: datetime) -> None:
         now = self.datetime.now(moment.tzinfo)
         if moment < now:
-            raise ValueError(f"It is {now} already, and {moment} does not come again.")
+            raise ValueError(f"It is {now} already, so {moment} is in the past.")
         await asyncio.sleep((moment - now).total_seconds())
 
     async def kill(self, node: str) -> None:
@@ -130,7 +130,7 @@ class WorldCluster:
         return self.world.leader(group)
 
     def _node(self, name: str) -> Node:
-        """Raises: ValueError: there is no such node."""
+        """Returns the node with this name. Raises `ValueError` if it does not exist."""
         self._check_here()
         if name not in self.world.nodes:
             raise ValueError(f"There is no node `{name}`; there are: {', '.join(self.nodes)}.")
@@ -141,7 +141,7 @@ class WorldCluster:
             raise ClusterFailed(ELSEWHERE)
 
     async def _wait(self, condition: Callable[[], Result | None], what: str) -> Result:
-        """What `condition` finds, once that is something."""
+        """Polls `condition` until its result is truthy, and returns that result."""
         until_s = self.world.loop.time() + WAIT_SECONDS_MAX
         while not (found := condition()):
             if self.world.loop.time() > until_s:
@@ -150,7 +150,7 @@ class WorldCluster:
         return found
 
     def end(self) -> None:
-        """Cancel what the application left behind, and let it clean up."""
+        """Cancels the remaining tasks of the application and waits for their cleanup."""
 
         async def cancel_all() -> None:
             left = [task for task in self._application.tasks if task is not asyncio.current_task()]
@@ -162,7 +162,7 @@ class WorldCluster:
 
 
 def _where(task: asyncio.Task[Any]) -> str:
-    """The lines in which a task waits, from its first function to the last."""
+    """Returns the stack trace of a suspended task, outermost frame first."""
     frames: list[tuple[FrameType, int]] = []
     each: Any = task.get_coro()
     while (frame := getattr(each, "cr_frame", None)) is not None:
@@ -176,18 +176,22 @@ def _refuse(*_: object) -> NoReturn:
 
 
 def _failures_of(world: World) -> list[str]:
-    # A task tells of its error when it is gone. Since Python 3.12 that may take the collector.
+    # A task reports an unretrieved exception when it is destroyed. Since Python 3.12, that may need a collection.
     gc.collect()
     return world.failures
 
 
 @contextmanager
 def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[SimulatedCluster]:
-    """Raises: ClusterFailed: an event loop runs here already; or something failed of which no `run` was told."""
+    """Starts a simulated cluster and yields it.
+
+    Raises:
+        ClusterFailed: an event loop is already running, or a failure occurred that no `run` reported.
+    """
     if asyncio._get_running_loop() is not None:
         raise ClusterFailed(ELSEWHERE)
     with ExitStack() as stack:
-        # A snapshot that replaces what a consumer waits for is the only reason to look again each second.
+        # Consumers recheck each second only in case a snapshot replaced the queue. That would prevent skipping.
         stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
         stack.enter_context(chance_of(seed))
@@ -203,9 +207,9 @@ def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[Simula
             yield cluster
         except BaseException as error:
             for failure in _failures_of(world):
-                error.add_note(f"Nobody was told of this either: {failure}")
+                error.add_note(f"Another unreported failure: {failure}")
             raise
         cluster.end()
         if failures := _failures_of(world):
             cause = world.loop.unhandled[0][1].get("exception") if world.loop.unhandled else None
-            raise ClusterFailed("\n  ".join(("Nobody was told of this:", *failures))) from cause
+            raise ClusterFailed("\n  ".join(("Unreported failures:", *failures))) from cause

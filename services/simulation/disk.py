@@ -1,20 +1,20 @@
-"""One computer's simulated disk: it outlives the processes that use it, and a nemesis fills, breaks and slows it.
+"""The simulated disk of one computer. It outlives processes, and a test can fill it, break it or slow it down.
 
     disk = Disk(random, pause)
     node = start(files=disk.files)      # a process
-    disk.process_died()                 # its handles and locks are void; what it wrote stays readable
-    node = start(files=disk.files)      # the next one: `disk.files` is another object now
-    disk.power_lost()                   # as well, and what was unsynced is kept, lost or torn
+    disk.process_died()                 # invalidates its handles and locks; its writes stay readable
+    node = start(files=disk.files)      # the next process; `disk.files` is now a new object
+    disk.power_lost()                   # the same, and unsynced data is kept, lost or torn
 
-The rules of the file:
+Invariants:
 
-- What belongs to a process that died changes nothing any more and raises `OSError` with EBADF: its `disk.files`, its
-  open files, and its threads that waited for the disk at that moment.
-- An operation that fails has changed nothing; a sync that fails does as Linux does (`Inode.forget_until`).
-- All chance comes from the `Random` that was given, and nothing depends on addresses or hashes.
-- A rename stays in its directory: there is no promise which of two directories a lost one would be found in.
+- A dead process cannot change the disk. Its `disk.files`, its open files and its pending operations raise `OSError`
+  with EBADF.
+- A failed operation changes nothing. A failed sync behaves as on Linux (`Inode.forget_until`).
+- All randomness comes from the given `Random`. Nothing depends on memory addresses or hashes.
+- A rename stays within one directory, because a power loss could leave the file in either of two directories.
 
-inodes.py has what is on the disk and what a power loss leaves of it.
+`simulation.inodes` models the contents of the disk and the effects of a power loss.
 """
 
 import errno
@@ -28,19 +28,19 @@ from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.raft.storage.files import Files
 from mufakat_server.services.simulation.inodes import Directory, Inode, Node, PowerLoss
 
-#: What a disk says that it holds. Nobody counts: it is full when it is told to be.
+#: The capacity that the disk reports. Usage is not tracked; a test sets `is_full`.
 CAPACITY_BYTES = 1 << 30
-#: An operation on a disk that hangs looks so often whether it still does.
+#: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
 
-#: The `life` of what was closed; those of processes count up from 0.
+#: The `life` of a closed file or lock. The values of processes start at 0.
 CLOSED = -1
-#: In place of the number of holders of a lock.
+#: Marks an exclusive lock in `Disk.locks`.
 EXCLUSIVE = -1
 
 
 class Disk:
-    """A nemesis calls what is here; a process uses `files`."""
+    """The fault injection interface of a disk. A process uses only `files`."""
 
     def __init__(
         self,
@@ -50,25 +50,25 @@ class Disk:
         count: Callable[[str], None] = lambda name: None,
     ) -> None:
         """
-        Args:
-            pause: lets so many seconds pass on the thread that calls. Meanwhile others may use the disk, the process
-                may die and the power may fail. True if the caller cannot wait and goes on at once.
+        Args:            pause: blocks the calling thread for a number of seconds. During that time, other threads may use the
+                disk, the process may die and the power may fail. Returns True if the caller cannot block and
+                continues immediately.
             count: called with the name of each fault that took effect.
         """
-        #: For the process that runs now. Take it anew after `process_died` and `power_lost`.
+        #: The file system of the current process. `process_died` and `power_lost` replace it.
         self.files: Files = DiskFiles(self, 0)
-        #: Least and most seconds that a sync of a file or of a directory takes.
+        #: Minimum and maximum duration of a file or directory sync.
         self.delay_s: tuple[float, float] = (0.0, 0.0)
-        #: What it syncs in a second; 0: any amount at once.
+        #: Sync throughput; 0 means unlimited.
         self.bytes_per_s = 0
-        #: There is no room for anything more.
+        #: If True, files cannot grow beyond their reserved space.
         self.is_full = False
-        #: How many processes have died: what was opened in another life is void.
+        #: Incremented when a process dies. Handles with an older value are invalid.
         self.life = 0
-        #: It hangs, or an operation is to fail: look closer.
+        #: True if the disk hangs or the next sync will fail. Operations then take the slow path.
         self.is_troubled = False
         self.root = Directory()
-        #: Who holds the lock on a file: `EXCLUSIVE`, or so many that share it.
+        #: The locked files, each with `EXCLUSIVE` or its number of shared holders.
         self.locks: dict[Inode, int] = {}
         self._random = random
         self._pause = pause
@@ -76,11 +76,10 @@ class Disk:
         self._hangs = False
         self._sync_fails = False
 
-    # -- for a nemesis -------------------------------------------------------------------------------------------
+    # Fault injection
 
     def hang(self) -> None:
-        """From now on every operation waits that reads, changes or syncs something, until `resume`. What was under
-        way already ends."""
+        """Blocks all new reads, writes and syncs until `resume`. Operations in progress still complete."""
         self._hangs = self.is_troubled = True
 
     def resume(self) -> None:
@@ -88,46 +87,49 @@ class Disk:
         self.is_troubled = self._sync_fails
 
     def heal(self) -> None:
-        """It has room, works, and is fast."""
+        """Removes all faults."""
         self.is_full = self._hangs = self._sync_fails = self.is_troubled = False
         self.delay_s, self.bytes_per_s = (0.0, 0.0), 0
 
     def wipe(self) -> None:
-        """Another disk is put in its place, with nothing on it. No process has anything open."""
+        """Replaces the disk with an empty one and invalidates all open files."""
         self.root = Directory()
         self.process_died()
 
     def fail_next_sync(self) -> None:
-        """The next sync raises EIO. If it is a file's, what was written stays readable, counts as clean and is not on
-        the disk; if it is a directory's, the names are unsynced as before."""
+        """Makes the next sync raise EIO.
+
+        After a failed file sync, the written data stays readable and counts as clean, but is not on the disk. After
+        a failed directory sync, the changes are still unsynced.
+        """
         self._sync_fails = self.is_troubled = True
 
     def space(self) -> DiskSpace:
-        """Room that is left. It never waits, even if the disk hangs."""
+        """Returns the free and the total space. Never blocks, even if the disk hangs."""
         return DiskSpace(0 if self.is_full else CAPACITY_BYTES, CAPACITY_BYTES)
 
     def process_died(self) -> None:
-        """Locks are let go and all that the process has open is void; what it wrote stays readable."""
+        """Releases the locks of the process and invalidates its open files. Its writes stay readable."""
         self.life += 1
         self.files = DiskFiles(self, self.life)
         self.locks.clear()
 
     def power_lost(self) -> None:
-        """The process died; of what was unsynced each piece is kept, lost or torn."""
+        """Like `process_died`, but each piece of unsynced data is also kept, lost or torn at random."""
         self.root = PowerLoss(self._random, self._count).left_of(self.root)
         self.process_died()
 
-    # -- for the files -------------------------------------------------------------------------------------------
+    # Helpers for `DiskFile` and `DiskFiles`
 
     @property
     def is_slow(self) -> bool:
         return self.delay_s[1] > 0 or self.bytes_per_s > 0
 
     def wait(self, user: "DiskFiles | DiskFile", path: Path, sync_bytes: int | None = None) -> None:
-        """What comes before an operation of `user` on a disk in trouble.
+        """Applies the injected faults before an operation of `user`. May block or raise `OSError`.
 
         Args:
-            sync_bytes: what a sync has to bring to the disk; None for all other operations.
+            sync_bytes: the number of bytes that a sync must write; None for other operations.
         """
         if self._hangs:
             self._count("fault: disk hangs")
@@ -147,7 +149,7 @@ class Disk:
             raise os_error(errno.EIO, path)
 
     def lookup(self, path: Path, *asked: Path) -> Node:
-        """What is at this place. An error names what was `asked` for."""
+        """Returns the file or directory at `path`. An error names the paths in `asked`."""
         assert path.is_absolute(), f"a disk has no current directory for {path}"
         node: Node = self.root
         for name in path.parts[1:]:
@@ -160,7 +162,7 @@ class Disk:
         return node
 
     def reserve(self, inode: Inode, end: int, path: Path) -> None:
-        """Take the room that the file needs to reach so far."""
+        """Reserves space for the file up to offset `end`. Raises ENOSPC if the disk is full."""
         if self.is_full:
             self._count("fault: disk full")
             raise os_error(errno.ENOSPC, path)
@@ -176,7 +178,7 @@ class DiskFile:
         self._disk = disk
         self._inode = inode
         self.path = path
-        #: Of the process that opened it; `CLOSED` after `close`.
+        #: The `Disk.life` at which the file was opened; `CLOSED` after `close`.
         self.life = disk.life
 
     def read(self, offset: int, size: int) -> bytes:
@@ -200,7 +202,7 @@ class DiskFile:
             inode.sync()
             return
         self._check_open()
-        number = inode.passed + len(inode.changes)  # what others write while it lasts is for the next sync
+        number = inode.passed + len(inode.changes)  # writes during this sync are left for the next sync
         size = sum([len(data) for _, data in inode.changes if data is not None])
         try:
             disk.wait(self, self.path, size)
@@ -375,7 +377,7 @@ class DiskFiles:
         return node
 
     def _file_or_new(self, path: Path) -> tuple[Inode, bool]:
-        """The file, and whether it was made for this."""
+        """Returns the file, and True if this call created it."""
         directory = self._directory(path.parent, path)
         if path.name in directory.entries:
             return self._file(path), False
@@ -385,7 +387,7 @@ class DiskFiles:
 
 
 def os_error(code: int, path: Path, other: Path | None = None) -> OSError:
-    """As the operating system's, with the names of the files."""
+    """Builds an `OSError` with file names, as the operating system does."""
     if other is None:
         return OSError(code, os.strerror(code), str(path))
     return OSError(code, os.strerror(code), str(path), None, str(other))

@@ -1,14 +1,14 @@
-"""What a simulated disk holds: files and directories, and what a power loss leaves of them.
+"""Files and directories of a simulated disk, and the effects of a power loss on them.
 
-Each file and each directory is kept twice, as the process reads it and as the disk certainly holds it, with the
-changes between the two in order. A sync carries these changes over, so it costs what is unsynced, whatever the size.
+Each file and directory has a cached state, which a process reads, and a durable state. A list holds the changes
+between the two, in order. A sync applies these changes, so its cost does not depend on the size of the file.
 
-A power loss draws one of the outcomes that tests/storage/power_loss.py enumerates:
+A power loss picks one of the outcomes that tests/storage/power_loss.py enumerates:
 
-- each sector holds what it held after some unsynced write to it, or before them all, whatever its neighbours hold;
-  one of a file may be torn, where all before it is kept and all after it is lost;
-- each unsynced change of a file's size is kept or lost;
-- each create, rename and remove that no sync of its directory followed is kept or lost, on its own.
+- Each sector has its content from before or after any unsynced write to it, independently of other sectors.
+- One sector of a file may be torn. All earlier writes are then kept, and all later writes are lost.
+- Each unsynced change of a file's size is kept or lost.
+- Each create, rename and remove since the last sync of the directory is kept or lost independently.
 """
 
 from collections.abc import Callable
@@ -16,20 +16,19 @@ from random import Random
 from typing import Union
 
 SECTOR_BYTES = 512
-#: How likely it is that one sector of a file with unsynced writes is torn.
+#: Probability that a file with unsynced writes gets a torn sector.
 TORN_CHANCE = 0.2
 
-#: A change of a file: bytes that were written at an offset, or with None a new size.
+#: A change of a file: (offset, data) for a write, or (size, None) for a new size.
 Change = tuple[int, bytes | None]
 #: A file or a directory.
 Node = Union["Inode", "Directory"]
-#: A change of a directory: this name now is this node, or none; and the second name is none any more.
+#: A change of a directory: a name, its new node (None removes it), and the old name that a rename removes.
 Naming = tuple[str, Node | None, str]
 
 
 class Content:
-    """The bytes of a file. What lies between the last byte that was written and the size are zeroes that nobody
-    stores, so that reserved space costs nothing."""
+    """The bytes of a file. Zeroes after the last written byte are not stored, so preallocation uses no memory."""
 
     __slots__ = ("data", "size")
 
@@ -66,19 +65,19 @@ class Content:
 
 
 class Inode:
-    """A file, whatever its name."""
+    """A file, independent of its name."""
 
     __slots__ = ("cached", "changes", "durable", "passed", "room")
 
     def __init__(self, durable: Content | None = None) -> None:
-        #: What the disk certainly holds.
+        #: The content that survives a power loss.
         self.durable = durable if durable is not None else Content()
-        #: What a process reads.
+        #: The content that a process reads.
         self.cached = self.durable.copy()
-        #: What was done since, in order; the first one has the number `passed`.
+        #: The unsynced changes, in order. The first has the sequence number `passed`.
         self.changes: list[Change] = []
         self.passed = 0
-        #: So far it can be written on a disk that is full.
+        #: Bytes of reserved space. Writes below this offset succeed on a full disk.
         self.room = self.durable.size
 
     def change(self, offset: int, data: bytes | None) -> None:
@@ -86,22 +85,22 @@ class Inode:
         self.changes.append((offset, data))
 
     def cut(self, size: int) -> None:
-        """Give it this size. What it held behind that is gone, and so is the room."""
+        """Sets the size. Data and reserved space beyond it are dropped."""
         self.room = min(self.room, size)
         self.change(size, None)
 
     def sync(self) -> None:
-        """Make durable what was changed."""
+        """Makes all changes durable."""
         durable, changes = self.durable, self.changes
         for offset, data in changes:
             durable.apply(offset, data)
         self.passed += len(changes)
         changes.clear()
-        if durable.size != self.cached.size:  # a write that a failed sync forgot had made the file longer
+        if durable.size != self.cached.size:  # a write that a failed sync dropped had extended the file
             durable.apply(self.cached.size, None)
 
     def sync_until(self, number: int) -> None:
-        """Make durable what was changed before the change with this number."""
+        """Makes the changes before this sequence number durable."""
         count = max(0, number - self.passed)
         if count == len(self.changes):
             self.sync()
@@ -112,8 +111,11 @@ class Inode:
         self.passed += count
 
     def forget_until(self, number: int) -> None:
-        """A sync of these failed: what was written reads well, counts as clean and is not on the disk
-        (Rebello et al., ATC'20). A new size is kept in the file system's journal, and is unsynced as before."""
+        """Models a failed sync of the changes before this sequence number.
+
+        The written data stays readable and counts as clean, but is not on the disk (Rebello et al., ATC'20). A size
+        change is in the file system's journal, so it stays pending.
+        """
         count = max(0, number - self.passed)
         sizes = [change for change in self.changes[:count] if change[1] is None]
         self.changes[:count] = sizes
@@ -124,11 +126,11 @@ class Directory:
     __slots__ = ("durable", "entries", "namings")
 
     def __init__(self) -> None:
-        #: What a process finds in it.
+        #: The entries that a process sees.
         self.entries: dict[str, Node] = {}
-        #: What the disk certainly holds.
+        #: The entries that survive a power loss.
         self.durable: dict[str, Node] = {}
-        #: What was done since, in order.
+        #: The unsynced changes, in order.
         self.namings: list[Naming] = []
 
     def name(self, name: str, node: Node | None, gone: str = "") -> None:
@@ -137,15 +139,15 @@ class Directory:
         self.namings.append(naming)
 
     def sync(self, count: int) -> None:
-        """Make the first changes durable. (If another sync did so meanwhile, later ones may be among them, which is
-        never wrong.)"""
+        """Makes the first `count` changes durable. After a concurrent sync this may cover later changes, which is
+        safe."""
         for naming in self.namings[:count]:
             _apply(naming, self.durable)
         del self.namings[:count]
 
 
 class PowerLoss:
-    """One power loss. What it leaves of a file or a directory is drawn once, however many names that has."""
+    """One power loss. The outcome for a file or directory is chosen once, even if it has several names."""
 
     def __init__(self, random: Random, count: Callable[[str], None]) -> None:
         """
@@ -158,8 +160,8 @@ class PowerLoss:
         self._entries: dict[Directory, dict[str, Node]] = {}
 
     def left_of(self, directory: Directory) -> Directory:
-        """The directory as it is after the power loss, with all that is under it. What was there before is not used
-        any more, so whoever still holds a part of it changes nothing."""
+        """Returns a copy of the directory tree as it is after the power loss. Old references cannot change the
+        copy."""
         left = Directory()
         for name, node in sorted(self._entries_of(directory).items()):
             if isinstance(node, Directory):
@@ -197,7 +199,7 @@ class PowerLoss:
                 return [*pieces[:torn], (offset, data[: self._random.randrange(1, len(data))])]
         left, kept_sectors = [], set()
         kept = self._draw(len(pieces))
-        # From the last one on: a sector that was kept after a write to it holds the writes to it before that, too.
+        # Go backwards, because a sector that keeps a write also keeps all earlier writes to that sector.
         for piece, is_kept in zip(reversed(pieces), reversed(kept), strict=True):
             offset, data = piece
             if data is None:
@@ -214,8 +216,8 @@ class PowerLoss:
         return left
 
     def _draw(self, count: int) -> list[bool]:
-        """Which of so many changes in a row are kept: any combination; all of them, none or the first ones more often
-        than by the chance of each alone."""
+        """Chooses which of `count` changes are kept. Any combination is possible, with a bias to all, none or a
+        prefix."""
         if not count:
             return []
         way = self._random.random()
@@ -239,7 +241,7 @@ def _apply(naming: Naming, names: dict[str, Node]) -> None:
 
 
 def _pieces(changes: list[Change]) -> list[Change]:
-    """The changes, with each write in pieces that a disk keeps or loses whole."""
+    """Splits each write at sector boundaries, because a sector is the unit that a disk keeps or loses."""
     pieces: list[Change] = []
     for offset, data in changes:
         if data is None:

@@ -1,14 +1,14 @@
-"""The event loop of the world: virtual time, and in it one queue of callbacks for each simulated process.
+"""An asyncio event loop with virtual time, and with one callback queue for each simulated process.
 
-    WorldLoop   what asyncio runs on. Time goes on only when nothing is left to be done at this moment.
-    Process     one operating system process: its callbacks, its timers, its clock; it can be frozen and killed
+    WorldLoop   the event loop. Time advances only when no work is left at the current moment.
+    Process     one operating system process, with its callbacks, timers and clock. It can be frozen and killed.
 
-A process runs its callbacks as a real loop does: all that are ready, in their order, then what came meanwhile. A
-little time passes between two such rounds, so what other processes send can arrive in between. A callback belongs to
-the process in whose context it was made. A process that is killed never runs again, not even a `finally`: what it
-left behind is kept until the world ends.
+A process runs its callbacks in rounds, like the iterations of a real loop. A little time passes between two rounds,
+so data from other processes can arrive. A callback belongs to the process in whose context it was created. A killed
+process never runs again, not even its `finally` blocks, so its objects are kept alive until the simulation ends.
 
-The rule of the file: the same calls in the same order give the same run. Nothing is ordered by an address or a hash.
+The loop is deterministic: the same calls in the same order give the same run. No order depends on a memory address
+or a hash.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ from mufakat_server.services.simulation.clock import ComputerClock
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
 
-#: How long one round of a process's callbacks takes, drawn anew for each, in microseconds.
+#: Range of the random duration of one round of callbacks, in microseconds.
 ROUND_US = (5, 60)
-#: A task, a future or a callback of which nobody has said otherwise is of this process.
+#: The current process. New tasks and callbacks inherit it through their context.
 _process: ContextVar[Process | None] = ContextVar("process", default=None)
 _serial = count()
 
@@ -46,7 +46,7 @@ class State(Enum):
 
 
 class WorldTask(asyncio.Task[Result]):
-    """A task whose place in a set does not depend on its address."""
+    """A task with a deterministic hash, so that its order in a set does not depend on its memory address."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._number = next(_serial)
@@ -57,7 +57,7 @@ class WorldTask(asyncio.Task[Result]):
 
 
 class WorldFuture(asyncio.Future[Result]):
-    """A future whose place in a set does not depend on its address."""
+    """A future with a deterministic hash, like `WorldTask`."""
 
     def __init__(self, *, loop: asyncio.AbstractEventLoop) -> None:
         self._number = next(_serial)
@@ -68,7 +68,7 @@ class WorldFuture(asyncio.Future[Result]):
 
 
 class Timer(asyncio.TimerHandle):
-    """A callback of a process for later."""
+    """A delayed callback of a process."""
 
     __slots__ = ("is_over", "maker", "process")
 
@@ -76,22 +76,22 @@ class Timer(asyncio.TimerHandle):
                  context: Context) -> None:  # fmt: skip
         super().__init__(when, callback, arguments, process.loop, context)
         self.process = process
-        #: The function that runs as the task that made it.
+        #: `maker` is the name of the coroutine function of the task that created this timer.
         task = asyncio.current_task(process.loop)
         self.maker: str = getattr(task.get_coro(), "__qualname__", "") if task is not None else ""
-        #: It is in the queue of its process, or never will be.
+        #: True once the timer has fired.
         self.is_over = False
 
     def is_awaited(self) -> bool:
         return not self.is_over and not self.cancelled()
 
     def put_off(self, seconds: float) -> None:
-        """It comes so much later."""
-        self._when += seconds  # type: ignore[attr-defined]  # of every handle
+        """Postpones the timer."""
+        self._when += seconds  # type: ignore[attr-defined]  # private attribute of `TimerHandle`
 
 
 class Process:
-    """See the module. `WorldLoop.new_process` makes one."""
+    """A simulated operating system process. Create it with `WorldLoop.new_process`."""
 
     def __init__(self, loop: WorldLoop, name: str, clock: ComputerClock) -> None:
         self.loop = loop
@@ -102,33 +102,33 @@ class Process:
         self.context.run(_process.set, self)
         self._ready: deque[asyncio.Handle] = deque()
         self._is_scheduled = False
-        #: Until then it is at work and begins no round.
+        #: The process is busy and starts no round before this true time.
         self.busy_until_us = 0
-        #: What came due while it was frozen.
+        #: Calls that became due while the process was frozen.
         self._held: list[Callable[[], object]] = []
-        #: Every task that has not ended, in the order of their making.
+        #: The unfinished tasks, in creation order.
         self.tasks: dict[asyncio.Task[Any], None] = {}
-        #: Called once it is dead.
+        #: Callbacks that run when the process is killed.
         self.on_death: list[Callable[[], None]] = []
-        #: What it left behind.
+        #: Keeps the objects of a killed process alive, so that their cleanup code does not run.
         self._remains: list[Any] = []
 
     def time(self) -> float:
-        """Seconds of its monotonic clock."""
+        """Returns the monotonic clock of the process, in seconds."""
         return self.clock.monotonic_us(self.loop.now_us) / 1_000_000
 
     def now_ms(self) -> int:
-        """Milliseconds of the clock that counts suspend (`common.clock.now_ms`), without what was skipped."""
+        """Returns the boottime clock (`common.clock.now_ms`) in milliseconds, excluding skipped time."""
         return (self.clock.boottime_us(self.loop.now_us) - self.loop.skipped_us) // 1000
 
     def call_soon(self, callback: Callable[..., Any], *arguments: Any) -> asyncio.Handle:
-        """Run this in the process's next round."""
+        """Schedules a callback for the next round of this process."""
         handle = asyncio.Handle(callback, arguments, self.loop, self.context)
         self.add(handle)
         return handle
 
     def start(self, work: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
-        """Run `work` as a task of this process."""
+        """Runs `work` as a task of this process."""
         return self.context.run(lambda: self.loop.create_task(work, name=name))
 
     def add(self, handle: asyncio.Handle) -> None:
@@ -139,7 +139,7 @@ class Process:
         self._schedule()
 
     def when_running(self, call: Callable[[], object]) -> None:
-        """Call this now; where the process is frozen, once it is not; where it is dead, never."""
+        """Calls `call` now, or after the thaw if the process is frozen, or never if it is dead."""
         if self.state is State.RUNS:
             call()
         elif self.state is State.FROZEN:
@@ -148,7 +148,7 @@ class Process:
             self._remains.append(call)
 
     def freeze(self) -> None:
-        """SIGSTOP: it does nothing until `thaw`, and does not notice."""
+        """Pauses the process until `thaw`, like SIGSTOP."""
         if self.state is State.RUNS:
             self.state = State.FROZEN
 
@@ -161,7 +161,7 @@ class Process:
             self._schedule()
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Ends the process immediately, like SIGKILL."""
         if self.state is State.DEAD:
             return
         self.state = State.DEAD
@@ -172,7 +172,7 @@ class Process:
             call()
 
     def clock_changed(self) -> None:
-        """Its clock was set: timers come due at other moments."""
+        """Reschedules the timers of the process after its clock was adjusted."""
         self.loop.look_again_at_timers(self)
 
     def _schedule(self) -> None:
@@ -203,42 +203,43 @@ class Process:
 
 
 class WorldLoop(asyncio.AbstractEventLoop):
-    """See the module. Sockets come from `network`, threads from `services.simulation.threads`, once they are there."""
+    """The event loop of a simulation. `network` and `run_on_thread` must be set before sockets or threads are used.
+    """
 
     def __init__(self, random: Random) -> None:
         self.random = random
-        #: True time.
+        #: True time: microseconds since the start of the simulation.
         self.now_us = 0
-        #: So much of it was skipped (`services.simulation.skipping`).
+        #: The part of `now_us` that was skipped (`services.simulation.skipping`).
         self.skipped_us = 0
-        #: When `run_while` ends at the latest.
+        #: The deadline of the current `run_while`.
         self.until_us: int | None = None
-        #: Callbacks that have run.
+        #: Number of callbacks that have run.
         self.events = 0
-        #: Of everything that has happened, in its order: two runs with the same digest are the same run.
+        #: Checksum of all events in their order. Two runs with the same digest are identical.
         self.digest = 0
         self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._scheduled = 0
         self._closed = False
-        #: What nobody handled: (process, context) as of asyncio's exception handlers.
+        #: Unhandled errors, as (process name, context of asyncio's exception handler).
         self.unhandled: list[tuple[str, dict[str, Any]]] = []
-        #: Whom the network asks for connections and listeners.
+        #: Provides connections and listeners (`transports.Sockets`).
         self.network: Any = None
         #: Runs a call on a thread of a process: (process, call, future).
         self.run_on_thread: Callable[[Process, Callable[[], Any], asyncio.Future[Any]], None] | None = None
         self.after_round: Callable[[Process], None] = lambda process: None
-        #: Who is none of the simulated computers: the test, the nemesis.
+        #: The process for code outside the simulated computers, such as the test and its fault injector.
         self.environment = Process(self, "outside", ComputerClock())
 
     @property
     def process(self) -> Process:
-        """Whose code runs."""
+        """The process that is currently running."""
         return _process.get() or self.environment
 
-    # The world's own events
+    # Events of the simulation
 
     def at(self, at_us: int, call: Callable[..., None], *arguments: Any) -> None:
-        """Let this happen at that moment of true time; what is asked for first happens first."""
+        """Schedules a call at a true time. Calls with the same time run in the order in which they were scheduled."""
         self._scheduled += 1
         heappush(self._queue, (at_us, self._scheduled, call, arguments))
 
@@ -246,21 +247,22 @@ class WorldLoop(asyncio.AbstractEventLoop):
         self.at(self.now_us + delay_us, call, *arguments)
 
     def note(self, what: str) -> None:
-        """Something happened at this moment."""
+        """Adds an event and the current time to `digest`."""
         self.digest = zlib.crc32(b"%d %s" % (self.now_us, what.encode()), self.digest)
 
     def new_process(self, name: str, clock: ComputerClock | None = None) -> Process:
         return Process(self, name, clock or ComputerClock())
 
     def run_for(self, duration_us: int) -> None:
-        """Let so much true time pass."""
+        """Runs the simulation for a duration of true time."""
         self.run_while(lambda: True, duration_us)
 
     def run_while(self, goes_on: Callable[[], bool], limit_us: int | None = None) -> bool:
-        """Let things happen for as long as `goes_on`, asked after each; False where time ran out before."""
+        """Runs events while `goes_on()` is true, checking after each event. Returns False if the time limit is
+        reached."""
         if events._get_running_loop() is not None:
             raise RuntimeError(
-                "time passes by calls of the test itself: make the test a plain function, and in a coroutine await"
+                "only the test itself can advance time: make the test a plain function, and use await in a coroutine"
             )
         self.until_us = until_us = None if limit_us is None else self.now_us + limit_us
         queue = self._queue
@@ -284,7 +286,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
             events._set_running_loop(None)
 
     def pending(self) -> Iterator[tuple[int, Timer | Callable[..., None]]]:
-        """When each thing is to happen that is to happen yet: a process's timer, or a call of the world's own."""
+        """Yields the true time of each pending event, with its timer or with its internal callback."""
         for at_us, _, call, arguments in self._queue:
             if call != self._on_due:
                 yield at_us, call
@@ -292,10 +294,11 @@ class WorldLoop(asyncio.AbstractEventLoop):
                 yield at_us, arguments[0]
 
     def skip(self, by_us: int, stands_still: Callable[[Timer], bool]) -> None:
-        """So much time has passed, and nothing happened in it. A timer that `stands_still` comes as much later."""
+        """Advances the time without running events. Timers that match `stands_still` are postponed by the same
+        amount."""
         self.now_us += by_us
         self.skipped_us += by_us
-        #: Each once: one whose clock was set stands in the queue several times.
+        #: Keyed by id, because a timer is in the queue several times after a clock adjustment.
         late: dict[int, Timer] = {}
         for place, (at_us, number, call, arguments) in enumerate(self._queue):
             if call == self._on_due and arguments[0].is_awaited() and stands_still(arguments[0]):
@@ -306,14 +309,14 @@ class WorldLoop(asyncio.AbstractEventLoop):
         heapify(self._queue)
 
     def look_again_at_timers(self, process: Process) -> None:
-        """Let each timer of a process come due by its clock as it is now."""
+        """Reschedules each timer of a process according to its current clock."""
         for _, _, call, arguments in tuple(self._queue):
             if call == self._on_due and arguments[0].process is process and not arguments[0].is_over:
                 self._set(arguments[0])
 
     def _set(self, timer: Timer) -> None:
         due_us = timer.process.clock.true_us_at(round(timer.when() * 1_000_000))
-        # On a clock that stands still: far away, and looked at again once it goes on.
+        # If the clock is stopped, schedule far in the future. The timer is rescheduled when the clock restarts.
         self.at(max(self.now_us, due_us) if due_us is not None else self.now_us + 10**13, self._on_due, timer)
 
     def _on_due(self, timer: Timer) -> None:
@@ -321,7 +324,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
             return
         due_us = timer.process.clock.true_us_at(round(timer.when() * 1_000_000))
         if due_us is None or due_us > self.now_us:
-            # Another look is in the queue where the clock was set.
+            # This entry is stale: the clock was adjusted, and the timer has another entry in the queue.
             return
         timer.is_over = True
         timer.process.when_running(lambda: timer.process.add(timer))
@@ -376,7 +379,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, timer: asyncio.TimerHandle) -> None:
-        """asyncio tells it of each; it stays in the queue until its time."""
+        """Called by asyncio for each cancelled timer. The timer stays in the queue until it is due."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return WorldFuture(loop=self)
@@ -387,10 +390,10 @@ class WorldLoop(asyncio.AbstractEventLoop):
     ) -> asyncio.Task[Result]:  # fmt: skip
         process = self.process if context is None else self._process_of(context)
         options = {} if context is None else {"context": context}
-        # Python numbers tasks without a name; the number would depend on what ran before this world.
+        # Python's default names contain a counter, which depends on the tasks that ran before this simulation.
         name = name or getattr(work, "__qualname__", "a task")
         task: asyncio.Task[Result] = WorldTask(work, loop=self, name=name, **options)
-        task._log_destroy_pending = False  # type: ignore[attr-defined]  # of a process that was killed
+        task._log_destroy_pending = False  # type: ignore[attr-defined]  # killed processes leave pending tasks
         process.tasks[task] = None
         task.add_done_callback(process.tasks.pop)
         return task
@@ -398,7 +401,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
     def run_in_executor(
         self, executor: Any, call: Callable[[Unpack[Arguments]], Result], *arguments: *Arguments
     ) -> asyncio.Future[Result]:
-        # Whichever it is, a thread of the world does it.
+        # `executor` is ignored; a simulated thread runs the call.
         assert self.run_on_thread is not None
         future = self.create_future()
         self.run_on_thread(self.process, partial(call, *arguments), future)
@@ -413,7 +416,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
     async def create_connection(
         self, protocol_factory: Any, host: Any = None, port: Any = None, *, sock: Any = None, **options: Any
     ) -> Any:
-        assert not options.get("ssl"), "the world speaks no TLS"
+        assert not options.get("ssl"), "the simulation does not support TLS"
         return await self.network.create_connection(self.process, protocol_factory, host, port, sock)
 
     async def create_server(self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any) -> Any:

@@ -1,13 +1,14 @@
-"""The network of the world: hosts, and the links between them.
+"""The simulated network: hosts, and the links between them.
 
-    Host      a computer: its address, its listeners, how many descriptors a process on it may have
-    Link      one direction between two hosts: how long it takes, how much it carries, how often it loses
+    Host      a computer, with its address, its listeners and its limit of file descriptors
+    Link      one direction between two hosts, with its latency, bandwidth and loss rate
 
-The ends of a connection are `services.simulation.sockets`. The rules of a stream hold whatever a link does. What a link
-loses is sent again later, and what follows waits behind it. A link that is cut is silence, not an error: a connection
-over it ends when somebody gives up (TCP_USER_TIMEOUT, keepalive probes, the application), and goes on when the link
-does. A process that dies ends its connections; a computer without power says nothing, and refuses what comes for its
-earlier life.
+`services.simulation.sockets` implements the ends of a connection. As in TCP, lost data is retransmitted, and later
+data waits for it. A cut link causes silence, not an error. A connection over it resumes when the link is repaired,
+unless a timeout has closed it (TCP_USER_TIMEOUT, keepalive, or the application).
+
+When a process dies, its connections are closed. A computer without power sends nothing, and after a restart it
+resets its old connections.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from random import Random
 from mufakat_server.services.simulation.loop import Process, WorldLoop
 from mufakat_server.services.simulation.sockets import RESEND_US_MAX, RESEND_US_MIN, Socket, os_error
 
-#: Open sockets that a process may have where nobody took some away.
+#: Default limit of open sockets per process.
 DESCRIPTORS_MAX = 1 << 20
-#: A connection that nobody answers is asked for again after these pauses.
+#: Delays between the retries of an unanswered connection attempt.
 CONNECT_RESEND_US = (1_000_000, 2_000_000, 4_000_000, 8_000_000)
 
 
@@ -33,20 +34,20 @@ class Link:
     __slots__ = ("bytes_per_s", "delay_us", "free_us", "is_cut", "loss_permille", "split_permille")
 
     def __init__(self) -> None:
-        #: Least and most.
+        #: Minimum and maximum latency.
         self.delay_us = (100, 500)
-        #: Its width, which all connections share; 0: without a bound.
+        #: Bandwidth, shared by all connections; 0 means unlimited.
         self.bytes_per_s = 0
-        #: When all that was sent before is on its way.
+        #: The time at which the link has finished transmitting all earlier data.
         self.free_us = 0
         self.loss_permille = 0
-        #: How often what was written in one piece arrives in two.
+        #: Probability that a segment is split in two.
         self.split_permille = 0
         self.is_cut = False
 
 
 class Listening:
-    """One port of a host that a process listens on. What asyncio calls a server is `services.simulation.transports`'."""
+    """A port on which a process listens. `transports.Server` is the asyncio server for it."""
 
     def __init__(self, process: Process, on_connection: Callable[[Socket], None]) -> None:
         self.process = process
@@ -60,11 +61,11 @@ class Host:
         self.network = network
         self.name = name
         self.address = address
-        #: It has power.
+        #: True if the host has power.
         self.is_up = True
         self.listening: dict[int, Listening] = {}
         self.sockets: dict[Socket, None] = {}
-        #: Open sockets that one of its processes may have.
+        #: Limit of open sockets per process.
         self.descriptors_max = DESCRIPTORS_MAX
         self._next_port = 30_000
 
@@ -76,7 +77,7 @@ class Host:
         return sum([each.process is process for each in self.sockets]) < self.descriptors_max
 
     def process_died(self, process: Process) -> None:
-        """Its kernel ends what it had open."""
+        """Closes the listeners and sockets of a dead process, as the kernel would."""
         for port, listening in tuple(self.listening.items()):
             if listening.process is process:
                 del self.listening[port]
@@ -86,7 +87,7 @@ class Host:
                 each.close(reset=bool(each.unread_bytes) or self.network.random.random() < 0.3)
 
     def power_off(self) -> None:
-        """Everything that its kernel knew is gone, and nobody is told."""
+        """Drops all listeners and sockets without notifying the peers."""
         self.is_up = False
         self.listening.clear()
         for each in tuple(self.sockets):
@@ -101,7 +102,7 @@ class Host:
 
 
 class Network:
-    """All hosts and links, and what is on its way."""
+    """All hosts and links."""
 
     def __init__(self, loop: WorldLoop, random: Random) -> None:
         self.loop = loop
@@ -110,7 +111,7 @@ class Network:
         self._by_name: dict[str, Host] = {}
         self._host_of: dict[Process, Host] = {}
         self._links: dict[tuple[str, str], Link] = {}
-        #: Told of what happens that a story would tell.
+        #: Called with the name of each fault that took effect.
         self.count: Callable[[str], None] = lambda name: None
 
     def new_host(self, name: str, address: str) -> Host:
@@ -118,7 +119,7 @@ class Network:
         return host
 
     def place(self, process: Process, host: Host) -> None:
-        """This process runs on that host."""
+        """Assigns a process to a host."""
         self._host_of[process] = host
         process.on_death.append(lambda: host.process_died(process))
 
@@ -126,7 +127,7 @@ class Network:
         return self._host_of[process]
 
     def host(self, name_or_address: str) -> Host:
-        """Raises: socket.gaierror, nobody has that name."""
+        """Returns the host with this name or address. Raises `socket.gaierror` if it does not exist."""
         host = self.hosts.get(name_or_address) or self._by_name.get(name_or_address)
         if host is None:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -140,25 +141,25 @@ class Network:
         return link
 
     def links(self) -> list[Link]:
-        """Between all hosts that there are."""
+        """Returns the links between all pairs of hosts."""
         hosts = tuple(self.hosts.values())
         return [self.link(one, other) for one in hosts for other in hosts]
 
     def cut(self, sender: Host, to: Host) -> None:
-        """From now on nothing of `sender` reaches `to`."""
+        """Blocks all traffic from `sender` to `to`."""
         self.link(sender, to).is_cut = True
         for each in (*sender.sockets, *to.sockets):
             if each.peer_host in (sender, to):
                 each.on_silence()
 
     def mend(self, sender: Host, to: Host) -> None:
-        """`sender` reaches `to` again; what waits on the way goes on when it is sent again."""
+        """Repairs the link from `sender` to `to`. Stalled data arrives with its next retransmission."""
         self.link(sender, to).is_cut = False
         self.carries_again(sender)
         self.carries_again(to)
 
     def carries_again(self, host: Host) -> None:
-        """The ways to and from this host may carry what they did not."""
+        """Notifies the sockets to and from this host that their link may work again."""
         for other in self.hosts.values():
             for each in other.sockets:
                 if each.peer_host is host or other is host:
@@ -175,7 +176,7 @@ class Network:
         return sender.is_up and to.is_up and not self.link(sender, to).is_cut
 
     def delay_us(self, sender: Host, to: Host, size: int = 0) -> int:
-        """How long the next piece takes, with what is lost on the way and sent again."""
+        """Returns the delay of the next segment, including retransmissions."""
         link, random = self.link(sender, to), self.random
         if sender is to:
             return random.randint(10, 60)
@@ -192,7 +193,7 @@ class Network:
         return delay_us
 
     def splits(self, sender: Host, to: Host) -> bool:
-        """Whether the next piece arrives in two."""
+        """Decides at random whether the next segment is split in two."""
         permille = self.link(sender, to).split_permille
         if not permille or self.random.random() * 1000 >= permille:
             return False
@@ -204,7 +205,8 @@ class Network:
     def connect(
         self, process: Process, to: Host, port: int, on_done: Callable[[Socket | OSError], None]
     ) -> Callable[[], None]:
-        """Ask for a connection; returns the way to give it up. `on_done` is called in the world's time."""
+        """Starts a connection attempt and returns a function that cancels it. `on_done` runs outside of any
+        process."""
         host = self._host_of[process]
         if not host.has_descriptor(process):
             on_done(os_error(errno.EMFILE))
@@ -234,7 +236,7 @@ class Network:
                 return
             theirs = Socket(to, listening.process, port=port)
             ours.join(theirs)
-            # The server's side is first to be told, as far as it runs.
+            # The server is notified before the client, unless the server is frozen.
             listening.process.when_running(partial(listening.process.call_soon, listening.on_connection, theirs))
             self.loop.after(back_us, done)
 

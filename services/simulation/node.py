@@ -1,10 +1,10 @@
-"""A node and the computer that it runs on: power, a disk, a clock, a place on the network, the node's process.
+"""A simulated node with its computer: power, disk, clock, network address and process.
 
     off ──power_on──> idle ──start──> runs ──stop, kill, exit──> idle
      ^────────────────power_off──────────┘
 
-What runs is `services.app.serve`, as the command runs it. A process that is killed leaves what it wrote readable; a
-computer that loses power leaves what was synced, and of the rest what chance leaves.
+The process runs `services.app.serve`, like a real node. After a kill, all its writes stay readable. After a power
+loss, synced data survives, together with a random part of the unsynced data.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from mufakat_server.services.simulation.loop import Process, State, WorldLoop
 from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Network
 from mufakat_server.services.simulation.threads import SimulatedThreads
 
-#: Wall clock at the beginning of the world: 2026-01-01, in microseconds.
+#: Wall clock at the start of the simulation (2026-01-01), in microseconds.
 WALL_BEGINNING_US = 1_767_225_600_000_000
 
 
 class Node:
-    """See the module."""
+    """One node and its computer, with methods that inject faults."""
 
     def __init__(
         self, seed: int, name: str, address: str, *, loop: WorldLoop, network: Network, threads: SimulatedThreads,
@@ -40,8 +40,8 @@ class Node:
     ) -> None:  # fmt: skip
         """
         Args:
-            count: told of each fault that took effect.
-            on_exit: told that the node ended by itself, or because it was told to.
+            count: called with the name of each fault that took effect.
+            on_exit: called when the node exits by itself or after `stop`.
         """
         self.name = name
         self._seed = seed
@@ -52,34 +52,34 @@ class Node:
         self.random = Random(f"{seed} {name}")
         self.host = network.new_host(name, address)
         self.clock = ComputerClock(offset_us=self.random.randint(0, 10_000_000))
-        #: What its wall clock shows where the other one shows 0.
+        #: The wall clock time at which the boottime clock is 0.
         self.wall_beginning_us = WALL_BEGINNING_US
         self.disk = Disk(self.random, threads.pause, count=count)
-        #: What the node is started with.
+        #: Returns the settings for the next start.
         self.settings = settings
-        #: The part of it that is this node's alone, by variable; from the next start on.
+        #: Environment variables for this node only. Changes take effect at the next start.
         self.variables: dict[str, str] = {}
-        #: Of the node that runs; None where none does.
+        #: The process of the node; None if the node is not running.
         self.process: Process | None = None
-        #: What its operations see, once it is made.
+        #: The context that the node's operations use; None until the node has created it.
         self.context: NodeContext | None = None
-        #: It lets clients in, or did so before it ended.
+        #: True once the node accepts clients. Only the next start resets it.
         self.serves = False
-        #: How often a node was started here, and when one ended in any other way than in good order.
+        #: The number of starts, and the times at which the node was killed or crashed.
         self.lives = 0
         self.deaths_us: list[int] = []
         self._stop: asyncio.Event | None = None
         self._suspended_us: int | None = None
-        #: Descriptors that there were when the node was started: it reckons with so many for all its life.
+        #: The descriptor limit at the last start. A node keeps assuming this limit until it restarts.
         self._descriptors = 0
-        #: How fast its clocks run while it does not sleep.
+        #: The speed of the clocks while the computer is not suspended.
         self._rate_permille = 1000
-        #: To be started once it does not sleep any more.
+        #: True if `start` was called during a suspend. The node then starts on `resume`.
         self._is_to_start = False
 
     @property
     def runs(self) -> bool:
-        """A process is there, be it frozen."""
+        """True if the node has a process, even a frozen one."""
         return self.process is not None
 
     @property
@@ -87,18 +87,19 @@ class Node:
         return self.process is not None and self.process.state is State.FROZEN
 
     def start(self) -> None:
-        """Start a node, where there is power and none runs; once the computer is awake. One that is still stopping
-        runs: wait until it does not.
+        """Starts the node. On a suspended computer, the start is delayed until `resume`.
+
+        Does nothing if the computer has no power, or if the node is running or still stopping.
 
         Raises:
-            SettingsError: it cannot be started with its `variables`.
+            SettingsError: `variables` contains an invalid setting.
         """
         if self.process is not None or not self.host.is_up:
             return
         if self._suspended_us is not None:
             self._is_to_start = True
             return
-        # What is wrong with them is raised before anything of a node is there.
+        # Load the settings first, so that an error leaves no half-started node.
         settings = self.settings()
         self.lives += 1
         self._descriptors = self.host.descriptors_max
@@ -111,7 +112,7 @@ class Node:
         self._stop = stop = asyncio.Event()
         environment = Environment(
             clock_ms=process.now_ms,
-            # Nothing takes time in this world that code does without waiting.
+            # `float()` is always 0, because code that does not wait takes no simulated time.
             stopwatch_s=float,
             wall_us=lambda: self.wall_beginning_us + self.clock.boottime_us(loop.now_us),
             random=Random(f"{self._seed} {self.name} {self.lives}"),
@@ -126,12 +127,12 @@ class Node:
         serving.add_done_callback(lambda task: self._on_end(process, task))
 
     def stop(self) -> None:
-        """SIGTERM: the node hands over what it has and ends, some time later."""
+        """Begins a graceful shutdown, like SIGTERM. The process exits some time later."""
         if self.process is not None and self._stop is not None:
             self.process.when_running(partial(self.process.call_soon, self._stop.set))
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Ends the process immediately, like SIGKILL."""
         process, self.process = self.process, None
         self.context = None
         if process is not None:
@@ -140,19 +141,19 @@ class Node:
             self.disk.process_died()
 
     def freeze(self) -> None:
-        """SIGSTOP, or a virtual machine that is not scheduled."""
+        """Pauses the process, like SIGSTOP or a virtual machine that is not scheduled."""
         if self.process is not None:
             self.process.freeze()
 
     def thaw(self) -> None:
-        """Also what was frozen before goes on only once the computer is awake."""
+        """Resumes a frozen process. Does nothing while the computer is suspended."""
         if self.process is not None and self._suspended_us is None:
             self.process.thaw()
 
     def power_off(self) -> None:
         if not self.host.is_up:
             return
-        # First the network: what dies with its power says nothing.
+        # Disconnect first. Otherwise the kill would close the connections and notify the peers.
         self.host.power_off()
         self.kill()
         self.disk.power_lost()
@@ -161,14 +162,14 @@ class Node:
         self.host.power_on()
 
     def lose_disk(self) -> None:
-        """The computer loses power and its disk, and comes back with an empty one."""
+        """Cuts the power, and restores it with an empty disk. Does not start the node."""
         self.power_off()
         self.disk.wipe()
         self.power_on()
 
     def suspend(self) -> None:
-        """The computer sleeps until `resume`: its monotonic clock stands still, and the other counts. Nothing runs
-        on it meanwhile, whatever else happens to it."""
+        """Suspends the computer, so that no code runs on it until `resume`. Only the boottime clock keeps counting.
+        """
         if self._suspended_us is None:
             self._suspended_us = self._loop.now_us
             self.freeze()
@@ -186,10 +187,10 @@ class Node:
             self.start()
 
     def heal(self) -> None:
-        """Power, disk, clock and limits are as they should be, and a node runs."""
+        """Removes all faults of power, disk, clock and limits, and starts the node if necessary."""
         self.host.descriptors_max = DESCRIPTORS_MAX
         if self._descriptors < DESCRIPTORS_MAX:
-            # Whoever raises the limit starts it anew.
+            # A higher limit takes effect only after a restart.
             self.kill()
         self.power_on()
         self.disk.heal()
@@ -199,13 +200,13 @@ class Node:
         self.start()
 
     def clock_runs_at(self, rate_permille: int) -> None:
-        """1000 is right; 0 stands still."""
+        """Sets the speed of the clock: 1000 is accurate, and 0 stops it."""
         self._rate_permille = rate_permille
         if self._suspended_us is None:
             self._set_clock(rate_permille)
 
     def clock_jumps(self, seconds: float) -> None:
-        """Forward."""
+        """Moves the clock forward."""
         self.clock.jump(self._loop.now_us, round(seconds * 1_000_000))
         self._clock_changed()
 
@@ -229,7 +230,7 @@ class Node:
         self.serves = True
 
     def _on_end(self, process: Process, serving: asyncio.Task[BaseException | None]) -> None:
-        """The node ended by itself: its process ends once the callbacks of this moment have run."""
+        """Called when `serve` has finished. Ends the process after the callbacks that are ready have run."""
         failure = serving.exception() or serving.result()
         process.loop.after(1_000, self._end, process, failure)
 

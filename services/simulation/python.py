@@ -1,8 +1,8 @@
-"""What Python gives to code that runs in a world: clocks, threads and chance. Code elsewhere in this process has the
-machine's meanwhile.
+"""Patches the standard library's clocks, thread pools and `random` for code that runs in a simulation.
 
-`time` is asked by names in its module, which can mean something else. `datetime` cannot, since its methods are C: the
-one that is made here has to be put into the modules that ask it.
+Code outside the simulated event loop still gets the real clocks and threads. The functions of `time` can be
+replaced in their module. The methods of `datetime` cannot, because it is a C type, so a test must patch the
+substitute class into each module that uses it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from mufakat_server.services.simulation.world import World
 
 @contextmanager
 def replaced(where: Any, **by: object) -> Iterator[None]:
-    """These names mean something else there in the body."""
+    """Temporarily replaces attributes of `where`."""
     before = {name: getattr(where, name) for name in by}
     for name, value in by.items():
         setattr(where, name, value)
@@ -35,10 +35,10 @@ def replaced(where: Any, **by: object) -> Iterator[None]:
 
 @contextmanager
 def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
-    """In the body, `time` tells the time of the world to what runs there. It is `now_s` now, in seconds since 1970.
+    """Makes the functions of `time` return virtual time inside the simulation, starting at the Unix time `now_s`.
 
     Yields:
-        `datetime`, for which it is always as late as in the world.
+        A substitute for `datetime` whose `now` returns the virtual time.
     """
     loop, begun_us = world.loop, world.loop.now_us
 
@@ -63,7 +63,7 @@ def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
 
 @contextmanager
 def threads_of(world: World) -> Iterator[None]:
-    """In the body, pools do on threads of the world what they are given there. It would not wait for others."""
+    """Makes thread pools use simulated threads inside the simulation, because virtual time ignores real threads."""
     def submit_there(_: object, call: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
         future: Future[Any] = Future()
 
@@ -84,7 +84,7 @@ def threads_of(world: World) -> Iterator[None]:
 
 @contextmanager
 def chance_of(seed: int) -> Iterator[None]:
-    """In the body, `random` gives the same each time."""
+    """Seeds the global `random` generator, and restores its state on exit."""
     before = random.getstate()
     random.seed(seed)
     try:
@@ -107,7 +107,7 @@ class _AnyDatetime(type):
 
 def _datetime_of(wall_s: Callable[[], float]) -> type[datetime]:
     class Datetime(datetime, metaclass=_AnyDatetime):
-        """Makes ordinary ones: what encodes or stores them knows no others."""
+        """Creates plain `datetime` objects, because encoders and databases may not accept a subclass."""
 
         def __new__(cls, *arguments: Any, **named: Any) -> Any:
             return datetime(*arguments, **named)

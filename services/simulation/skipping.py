@@ -1,12 +1,12 @@
-"""Time that is skipped: an hour in which nodes only tell each other that they live costs as much as a moment.
+"""Skips idle time, so that an hour in which nodes would only exchange heartbeats is as cheap as a moment.
 
-    ...──calls and answers──│╌╌╌╌╌╌╌╌ skipped ╌╌╌╌╌╌╌╌│──a moment──│ the next thing that is due ──...
+    ...──requests──│╌╌╌╌╌╌╌╌ skipped ╌╌╌╌╌╌╌╌│──a short margin──│ the next event that is due ──...
 
-What is skipped has passed for everybody: for applications, for waits at nodes, for the time of each group, by which
-holds, delays and lines end. Only the clock of elections and leases (`Environment.clock_ms`) stood still at all nodes at
-once, so that nobody misses a heartbeat that was not sent.
+Skipped time counts for applications, for waits at the nodes, and for the cluster time of each group, which ends
+holds, delays and cache lines. Only the clock for elections and leases (`Environment.clock_ms`) stops, on all nodes
+at once, so that no node misses a heartbeat.
 
-The rule of the file: only what is named here may come late. Whatever else is due ends the skip before it.
+Only the timers in `TASKS` and `CALLS` may be postponed. A skip ends before any other event.
 """
 
 from __future__ import annotations
@@ -22,16 +22,18 @@ from mufakat_server.services.simulation.loop import Timer
 if TYPE_CHECKING:
     from mufakat_server.services.simulation.world import World
 
-#: How often the world looks whether it can skip.
+#: Interval between the checks for a possible skip.
 LOOK_US = 10_000
-#: So long before a delay, a hold or a line ends nothing is skipped: its leader may look at the clock so late.
+#: A skip ends this long before a delay, hold or cache line expires, because the leader may check the clock this
+#: late.
 BEFORE_END_US = 100_000
-#: The same before a schedule or the date of a message is due: its leader looks at the clock so often.
+#: The same margin before a schedule or a dated message is due. The leader checks the wall clock at about this
+#: interval.
 BEFORE_DUE_US = 600_000
-#: After a fault or an election nothing is skipped for so long: groups find leaders, and nodes that start catch up.
+#: No time is skipped for this long after a fault or an election, so that groups elect leaders and nodes catch up.
 SETTLE_US = 5_000_000
 
-#: Tasks of nodes that look after something again and again, and find the same when they come late.
+#: Periodic tasks of nodes that give the same result if they run late.
 TASKS = {
     "Joining.run",
     "PeerLink._keep_connected",
@@ -61,13 +63,13 @@ CALLS = {
 
 
 class Skipping:
-    """Skips in a world wherever that is possible, from now on."""
+    """Skips the idle time of a world, starting when it is created."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._loop = world.loop
         self._not_before_us = 0
-        #: Who ran, who led and who was cut off when the world last looked.
+        #: The processes, leaders and partitions at the last check.
         self._before: object = None
         self._look()
 
@@ -89,7 +91,7 @@ class Skipping:
         return nodes, [(state.term, state.leader) for state in states], tuple(self._world.cuts)
 
     def _is_settled(self) -> bool:
-        """Whether nobody waits for what the clock of elections brings: all is applied wherever a leader is heard."""
+        """Returns True if no request is pending, and all replicas that have a leader have applied the same log."""
         for group in self._world.groups:
             replicas = self._awake(group)
             if any(replica.proposals.count or replica.reads.count for replica in replicas):
@@ -100,7 +102,7 @@ class Skipping:
         return True
 
     def _due_us(self) -> int:
-        """When the next thing happens that may not come late."""
+        """Returns the time of the next event that must not be postponed."""
         now_us = self._loop.now_us
         dues = [at_us for at_us, each in self._loop.pending() if not self._may_be_late(each)]
         if self._loop.until_us is not None:
@@ -114,7 +116,7 @@ class Skipping:
         return min(dues, default=now_us)
 
     def _chores_due_us(self) -> Iterator[int]:
-        """When a leader of the queues has something to do that nobody asks for."""
+        """Yields the times at which the queue leader has background work: moves, schedules and dated messages."""
         for node in self._world.nodes.values():
             context = node.context
             if context is None or node.is_frozen or "queue" not in context.nodes:
@@ -132,14 +134,15 @@ class Skipping:
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():
             leader.core.cluster_time.base_ms += by_ms
-            # As if it had told them by each heartbeat: whoever leads next goes on from there.
+            # Update the followers as heartbeats would have done, so that the next leader continues from this time.
             for each in self._awake(leader.group):
                 if each.core.cluster_time.heard_term == leader.core.state.term:
                     each.core.cluster_time.heard_ms += by_ms
         self._loop.skip(by_ms * 1000, self._may_be_late)
 
     def _awake(self, group: str) -> list[RaftNode]:
-        awake = [node.context for node in self._world.nodes.values() if node.context is not None and not node.is_frozen]
+        nodes = self._world.nodes.values()
+        awake = [node.context for node in nodes if node.context is not None and not node.is_frozen]
         return [context.nodes[group] for context in awake if group in context.nodes]
 
     def _leading(self) -> list[RaftNode]:
@@ -152,5 +155,5 @@ class Skipping:
         if isinstance(due, Timer):
             if due.maker in TASKS and due.process.name in self._world.nodes:
                 return True
-            call = due._callback  # type: ignore[attr-defined]  # of every handle
+            call = due._callback  # type: ignore[attr-defined]  # private attribute of `Handle`
         return f"{call.__module__}.{getattr(call, '__qualname__', '')}" in CALLS

@@ -1,7 +1,7 @@
-"""One end of a connection, as the kernel has it: what has come and was not read, what was not sent yet.
+"""The kernel side of a simulated TCP socket, with its send and receive buffers.
 
-Bytes arrive in order, once, or not at all: what finds its link cut waits until it is sent again, and what is behind
-it waits, too. See `services.simulation.network`.
+Bytes arrive in order and at most once. Data on a cut link waits for its retransmission, and later data waits behind
+it. See `services.simulation.network`.
 """
 
 from __future__ import annotations
@@ -16,30 +16,29 @@ from typing import Any, Protocol
 
 from mufakat_server.services.simulation.loop import Process, State, WorldLoop
 
-#: Bytes that a kernel takes from its process before they are on the way, and that it keeps until they are read.
+#: Sizes of the kernel's buffers.
 SEND_BUFFER_BYTES = 64 << 10
 RECEIVE_BUFFER_BYTES = 128 << 10
-#: What is sent in one piece at most.
+#: Maximum size of a segment.
 SEGMENT_BYTES_MAX = 32 << 10
-#: What was lost is sent again after so long at first, and at last; it doubles in between.
+#: The first and the maximum retransmission timeout. The timeout doubles with each try.
 RESEND_US_MIN, RESEND_US_MAX = 200_000, 120_000_000
-#: Options by which a quiet connection is probed. macOS has a name of its own for the first.
+#: The TCP keepalive options. The first has another name on macOS.
 PROBING: tuple[int, ...] = (
     getattr(socket, "TCP_KEEPIDLE", 0) or getattr(socket, "TCP_KEEPALIVE", 0),
     socket.TCP_KEEPINTVL,
     socket.TCP_KEEPCNT,
 )
-#: Keepalive where nobody set it: seconds of quiet, between probes, and probes.
+#: Keepalive defaults: idle seconds, seconds between probes, and number of probes.
 KEEPALIVE_S = (7200, 75, 9)
 
 
 def os_error(number: int) -> OSError:
-    """As the system says it."""
     return OSError(number, os.strerror(number))
 
 
 class Ways(Protocol):
-    """What a socket needs of the network (`services.simulation.network.Network`)."""
+    """The part of `services.simulation.network.Network` that a socket uses."""
 
     loop: WorldLoop
     random: Random
@@ -53,7 +52,7 @@ class Ways(Protocol):
 
 
 class Place(Protocol):
-    """The computer that a socket is on (`services.simulation.network.Host`)."""
+    """The part of `services.simulation.network.Host` that a socket uses."""
 
     name: str
     address: str
@@ -75,26 +74,27 @@ class Socket:
         self.peer: Socket | None = None
         self.peer_host: Place | None = None
         self.is_open = True
-        #: Told that there is something to read, room to write, or an end. None before it was accepted.
+        #: The transport, which is notified of data, free buffer space and errors. None until the socket is
+        #: accepted.
         self.owner: Any = None
         self._unread: deque[bytes] = deque()
         self.unread_bytes = 0
-        #: The peer sends no more.
+        #: True if the peer has finished sending (FIN).
         self.at_end = False
-        #: Why nothing more can be done with it.
+        #: The error that broke the connection.
         self.error: OSError | None = None
         self._unsent: deque[bytes] = deque()
         self.unsent_bytes = 0
-        #: Sent, and not known to have arrived.
+        #: Bytes that were sent but have not arrived yet.
         self._under_way = 0
         self._latest_us = 0
         self._ends = False
-        #: Pieces that found the link cut, in their order, and since when.
+        #: Segments that are waiting for a cut link, in order, and the time at which the stall began.
         self._stalled: deque[bytes | None] = deque()
         self._stalled_since_us: int | None = None
         self._has_gap = False
         self.options: dict[tuple[int, int], int] = {}
-        #: Told of all that its process writes as long as the other side is not known to have left.
+        #: Called with all data that the process writes, until the peer is known to have closed the connection.
         self.on_written: Callable[[bytes], None] | None = None
         host.sockets[self] = None
 
@@ -102,32 +102,32 @@ class Socket:
         for one, other in ((self, peer), (peer, self)):
             one.peer, one.peer_host = other, other.host
 
-    # For its owner
+    # Interface for the transport
 
     @property
     def is_left(self) -> bool:
-        """The other side has closed it, as far as this kernel knows."""
+        """True if this kernel knows that the peer has closed the connection, or that the connection is broken."""
         return self.at_end or self.error is not None
 
     @property
     def room(self) -> int:
-        """Bytes that may be sent now."""
+        """Free space in the send buffer."""
         return SEND_BUFFER_BYTES - self.unsent_bytes - self._under_way
 
     def send(self, data: bytes) -> None:
-        """Take these bytes, which there is room for."""
+        """Queues data for sending. The caller must have checked the free space."""
         self._unsent.append(data)
         self.unsent_bytes += len(data)
         self._pump()
 
     def end(self) -> None:
-        """Nothing will be sent behind what was."""
+        """Sends FIN after the queued data."""
         if not self._ends:
             self._ends = True
             self._pump()
 
     def read(self, size_max: int) -> bytes:
-        """What has come, at most so much; the sender may send more then."""
+        """Returns at most `size_max` received bytes. This frees buffer space, so the peer may send more."""
         parts, size = [], 0
         while self._unread and size < size_max:
             part = self._unread.popleft()
@@ -143,7 +143,7 @@ class Socket:
         return b"".join(parts)
 
     def close(self, *, reset: bool) -> None:
-        """Let go of it. Without `reset` what was taken is still sent."""
+        """Closes the socket. Without `reset`, the queued data is still sent."""
         if not self.is_open:
             return
         if not reset and self.peer is not None:
@@ -160,17 +160,17 @@ class Socket:
             self._tell(peer, lambda: peer.fail(os_error(errno.ECONNRESET)))
 
     def forget(self) -> None:
-        """It is gone, and nobody is told."""
+        """Drops the socket without notifying the peer or the owner."""
         self.is_open = False
         self._unsent.clear()
-        # Nobody sends again what was lost, so what is behind it will not arrive either.
+        # Stalled segments will not be retransmitted, so later segments must not arrive either.
         self._has_gap = self._has_gap or bool(self._stalled)
         self._stalled.clear()
         self.unsent_bytes = self._under_way = 0
         self.host.sockets.pop(self, None)
 
     def fail(self, error: OSError) -> None:
-        """It broke; its owner hears of it."""
+        """Breaks the connection and notifies the owner."""
         if self.error is not None or self not in self.host.sockets:
             return
         self.error = error
@@ -178,15 +178,15 @@ class Socket:
         self._notify()
 
     def reset_by_network(self) -> None:
-        """Something between the two ends it with an error at both."""
+        """Resets both ends of the connection, as a middlebox would."""
         for each in (self, self.peer):
             if each is not None:
                 each.fail(os_error(errno.ECONNRESET))
 
-    # The way
+    # Transmission
 
     def _pump(self) -> None:
-        """Send as far as the receiver takes it."""
+        """Sends as much as fits into the peer's receive buffer."""
         peer, network = self.peer, self._network
         if peer is None:
             return
@@ -219,7 +219,7 @@ class Socket:
         self._loop.at(at_us, self._arrive, piece)
 
     def _arrive(self, piece: bytes | None) -> None:
-        """A piece, or the end, reaches the other side, unless the way is cut."""
+        """Delivers a segment, or FIN for None, to the peer. Stalls it if the link is cut."""
         peer = self.peer
         assert peer is not None
         if self._has_gap:
@@ -229,7 +229,7 @@ class Socket:
             self._stall()
             return
         if peer not in peer.host.sockets:
-            # A kernel that knows nothing of this connection says so.
+            # The peer's kernel does not know this connection and replies with a reset.
             if piece is not None:
                 self._tell(self, lambda: self.fail(os_error(errno.ECONNRESET)))
             return
@@ -238,7 +238,7 @@ class Socket:
         else:
             self._under_way -= len(piece)
             if not peer.is_open:
-                # Its process has closed it and will not read this.
+                # The peer's process has closed the socket and will not read this data.
                 peer.forget()
                 self._tell(self, lambda: self.fail(os_error(errno.ECONNRESET)))
                 return
@@ -248,8 +248,8 @@ class Socket:
         peer._notify()
 
     def link_is_mended(self) -> None:
-        """What found it cut goes on once it is sent again: each try comes later, the longer the tries before it have
-        been in vain."""
+        """Schedules the retransmission of stalled data. A longer stall means a longer delay, as with TCP's backoff.
+        """
         if self._stalled_since_us is not None:
             waited_us = min(self._loop.now_us - self._stalled_since_us, RESEND_US_MAX)
             self._loop.after(self._network.random.randint(1_000, max(waited_us, RESEND_US_MIN)), self._send_again)
@@ -266,19 +266,19 @@ class Socket:
         if self._stalled_since_us is not None:
             return
         since_us = self._stalled_since_us = self._loop.now_us
-        # Not every system has it.
+        # Not every system has TCP_USER_TIMEOUT.
         timeout_ms = self.options.get((socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", 0)), 0)
         if timeout_ms:
             self._loop.after(timeout_ms * 1000, self._give_up, since_us)
 
     def _give_up(self, since_us: int) -> None:
-        """Nothing was acknowledged for as long as TCP_USER_TIMEOUT allows."""
+        """Breaks the connection if the same stall has lasted for TCP_USER_TIMEOUT."""
         if self._stalled_since_us == since_us:
             self._network.count("fault: a connection broke in silence")
             self.fail(os_error(errno.ETIMEDOUT))
 
     def on_silence(self) -> None:
-        """The link carries nothing, or the other side has lost power: probes of a quiet connection go unanswered."""
+        """Starts the keepalive timeout, because the link was cut or the peer lost power."""
         if not self.options.get((socket.SOL_SOCKET, socket.SO_KEEPALIVE)):
             return
         idle_s, every_s, probes = (
@@ -296,18 +296,18 @@ class Socket:
             network.count("fault: a quiet connection broke in silence")
             self.fail(os_error(errno.ETIMEDOUT))
         elif self.peer is not None and self.peer not in peer_host.sockets:
-            # It has power again, and knows nothing of this connection.
+            # The peer has restarted and does not know this connection.
             self.fail(os_error(errno.ECONNRESET))
 
     def _forget_once_sent(self) -> None:
-        """Its process has closed it: the kernel keeps it until what was sent has arrived."""
+        """Removes a closed socket from its host, unless it still has data to deliver."""
         if not self._under_way and not self.unsent_bytes:
             self.host.sockets.pop(self, None)
         elif self.process.state is State.DEAD:
             self._loop.after(RESEND_US_MAX, self.forget)
 
     def _tell(self, whom: Socket, call: Callable[[], None]) -> None:
-        """A word of the other kernel reaches `whom`."""
+        """Delivers a control packet, such as a reset, to a socket after the link's delay. A cut link drops it."""
         network = self._network
         sender, to = (whom.peer_host or self.host), whom.host
         if network.carries(sender, to):

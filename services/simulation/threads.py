@@ -1,8 +1,8 @@
-"""Threads of simulated processes: they block in virtual time, one runs at a time, and a switch happens only there.
+"""Threads of simulated processes. One thread runs at a time, and it runs until it blocks in virtual time.
 
-A thread is a greenlet. What blocks it (a queue, an event, a disk) lets the world go on and comes back at a moment of
-true time. So the code that nodes run on threads runs here as it is. What takes long may also be called from a
-process's event loop: then that loop stands still for so long, as a real one would.
+A thread is a greenlet. When it blocks on a queue, an event or a disk, it switches to the simulation, which resumes
+it later. So the thread code of a node runs unchanged. If a blocking call comes from the event loop of a process,
+that loop is stalled for the duration, as a real loop would be.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # it has types, and does not say so
+from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # typed, but without a py.typed marker
 
 from mufakat_server.common.runtime import settle
 from mufakat_server.services.simulation.loop import Process, WorldLoop
 
 Item = TypeVar("Item")
 
-#: How long it takes until a thread runs that may run, in microseconds.
+#: Range of the scheduling delay of a runnable thread, in microseconds.
 SWITCH_US = (1, 40)
 
 
-class Thread(greenlet):  # type: ignore[misc]  # see its import
+class Thread(greenlet):  # type: ignore[misc]  # see the import of greenlet
     """A thread of a process."""
 
     def __init__(self, process: Process, name: str, body: Callable[[], None]) -> None:
@@ -32,25 +32,28 @@ class Thread(greenlet):  # type: ignore[misc]  # see its import
         self.process = process
         self.name = name
         self.gr_context = process.context.copy()
-        #: Number of its waits: what would end an earlier one comes too late.
+        #: Number of the current wait. A wake-up for an earlier wait is ignored.
         self.waits = 0
 
 
 class SimulatedThreads:
-    """All threads of a world; `of(process)` is what a process has of them (`common.threads.Threads`)."""
+    """All threads of a simulation. `of(process)` returns the `common.threads.Threads` of one process."""
 
     def __init__(self, loop: WorldLoop) -> None:
         self._loop = loop
         loop.run_on_thread = self._run_call
-        #: Threads of processes that are no more: their code must not run on, not even to clean up.
+        #: Keeps unfinished threads alive. Otherwise the threads of a killed process would run their cleanup code.
         self._alive: dict[Thread, None] = {}
 
     def of(self, process: Process) -> ProcessThreads:
         return ProcessThreads(self, process)
 
     def pause(self, seconds: float) -> bool:
-        """Whoever calls this goes on so much later. True for an event loop, which cannot wait within a call: it goes
-        on at once, and stands still afterwards."""
+        """Blocks the calling thread for `seconds` and returns False.
+
+        An event loop cannot block inside a call. In that case, returns True immediately and stalls the loop
+        afterwards.
+        """
         thread = getcurrent()
         if isinstance(thread, Thread):
             self.block(round(seconds * 1_000_000))
@@ -65,16 +68,16 @@ class SimulatedThreads:
         self._go_on(thread, thread.waits, self._loop.random.randint(*SWITCH_US))
 
     def block(self, until_us: int | None) -> bool:
-        """Let the world go on until this thread is woken or so much time has passed; whether it was woken."""
+        """Blocks this thread until it is woken, for at most `until_us` microseconds. Returns True if it was woken."""
         thread = getcurrent()
-        assert isinstance(thread, Thread), "an event loop would wait here for ever"
+        assert isinstance(thread, Thread), "an event loop would block here forever"
         if until_us is not None:
             self._go_on(thread, thread.waits, until_us, False)
         woken: bool = thread.parent.switch()
         return woken
 
     def wake(self, thread: Thread, waits: int) -> None:
-        """It was woken from that wait."""
+        """Wakes a thread from its wait with the number `waits`."""
         self._go_on(thread, waits, self._loop.random.randint(*SWITCH_US))
 
     def _go_on(self, thread: Thread, waits: int, delay_us: int, woken: bool = True) -> None:
@@ -122,7 +125,7 @@ class ProcessThreads:
 
 
 class _Waiters:
-    """Threads that wait for the same, first come, first woken."""
+    """A FIFO wait list of threads."""
 
     def __init__(self, threads: SimulatedThreads) -> None:
         self._threads = threads
@@ -130,7 +133,7 @@ class _Waiters:
 
     def wait(self, timeout: float | None) -> bool:
         thread = getcurrent()
-        assert isinstance(thread, Thread), "an event loop would wait here for ever"
+        assert isinstance(thread, Thread), "an event loop would block here forever"
         place = (thread, thread.waits)
         self._waiting.append(place)
         woken = self._threads.block(None if timeout is None else round(timeout * 1_000_000))

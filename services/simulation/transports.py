@@ -1,7 +1,7 @@
-"""asyncio's sockets in the world: what its loop's `create_connection` and `create_server` give.
+"""asyncio transports and servers on simulated sockets, for the loop's `create_connection` and `create_server`.
 
-This is the seam to the outside that a node's sockets have: the loop of asyncio or uvloop on one side, this on the
-other. `tests/simulation/test_sockets.py` runs both through the same cases.
+For a node, this module takes the place of the sockets of asyncio or uvloop. `tests/simulation/test_sockets.py` runs
+the same cases against real and simulated sockets.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.network import Host, Listening, Network
 from mufakat_server.services.simulation.sockets import PROBING, Socket, os_error
 
-#: Bytes that a protocol is given at a time, and that wait in the process before it is told to write no more.
+#: Maximum size of one `data_received` call, and the buffer size above which `pause_writing` is called.
 READ_BYTES_MAX = 256 << 10
 HIGH_WATER_BYTES = 64 << 10
-#: After a connection that could not be accepted for want of a descriptor.
+#: Pause after an accept that failed because no file descriptor was free.
 ACCEPT_PAUSE_S = 1.0
 
 
 class Sockets:
-    """What the world's loop asks for connections and listeners."""
+    """Creates connections and listeners for the simulated event loop."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
         self._loop = network.loop
-        #: Connected by `sock_connect`, not handed to a protocol yet.
+        #: Sockets that `sock_connect` has connected and that have no protocol yet.
         self._connected: dict[Any, Socket] = {}
 
     def addresses_of(self, host: Any, port: Any) -> list[tuple[Any, ...]]:
@@ -40,7 +40,8 @@ class Sockets:
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, int(port or 0)))]
 
     async def connect_for(self, real: socket.socket, process: Process, address: tuple[str, int]) -> None:
-        """Connect a socket of the system, which never leaves this process: it is the name of ours."""
+        """Connects a simulated socket in place of `real`. The real socket is never connected and serves as the key.
+        """
         ours = self._connected[real] = await self._connect(process, *address[:2])
         if real.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE):
             ours.options[socket.SOL_SOCKET, socket.SO_KEEPALIVE] = 1
@@ -64,7 +65,7 @@ class Sockets:
         return transport, protocol
 
     def create_server(self, process: Process, protocol_factory: Callable[[], Any], host: Any, port: Any) -> Server:
-        """Raises OSError, the port is taken."""
+        """Starts a listener. Raises `OSError` if the port is in use."""
         here = self._network.host_of(process)
         port = int(port or here.new_port())
         if port in here.listening:
@@ -122,7 +123,7 @@ class Server(asyncio.AbstractServer):
         Transport(accepted, self._process, self._protocol_factory(), None).begin()
 
     def _is_beyond(self, accepted: Socket) -> bool:
-        """Whether the process may not have this one, which is among its sockets already."""
+        """Returns True if this socket, which is already among the host's sockets, exceeds the descriptor limit."""
         own = [each for each in self._host.sockets if each.process is self._process]
         return own.index(accepted) >= self._host.descriptors_max
 
@@ -149,7 +150,7 @@ class Server(asyncio.AbstractServer):
 
 
 class SocketOptions:
-    """What code may want of a transport's socket."""
+    """The substitute for a real socket in `get_extra_info("socket")`."""
 
     family = socket.AF_INET
     type = socket.SOCK_STREAM
@@ -182,12 +183,12 @@ class SocketOptions:
         return -1
 
     def has_hung_up(self) -> bool:
-        """What poll(2) would say of POLLRDHUP, POLLHUP and POLLERR."""
+        """Returns True if poll(2) would report POLLRDHUP, POLLHUP or POLLERR."""
         return self._kernel is not None and self._kernel.is_left
 
 
 class Transport(asyncio.Transport):
-    """A connection as its process has it."""
+    """The asyncio transport of a simulated socket."""
 
     def __init__(self, ours: Socket, process: Process, protocol: Any, real: Any) -> None:
         assert ours.peer is not None
@@ -210,15 +211,15 @@ class Transport(asyncio.Transport):
         self._read_scheduled = False
 
     def begin(self) -> None:
-        """The protocol is told, then what has come already."""
+        """Calls `connection_made`, and then delivers the data that has already arrived."""
         self.kernel.owner = self
         self._process.call_soon(self._protocol.connection_made, self)
         self._process.call_soon(self.on_kernel)
 
-    # From the kernel
+    # Events from the kernel
 
     def on_kernel(self) -> None:
-        """Something came, there is room, or it broke."""
+        """Called when data has arrived, buffer space is free, or the connection broke."""
         if not self._read_scheduled and not self._lost:
             self._read_scheduled = True
             self._process.call_soon(self._look)
@@ -242,7 +243,7 @@ class Transport(asyncio.Transport):
                 self.close()
 
     def _drain(self) -> None:
-        """Give the kernel what it takes."""
+        """Moves as much buffered data as possible to the kernel."""
         kernel = self.kernel
         if self._buffer and kernel.error is None:
             size = min(len(self._buffer), kernel.room)
@@ -257,7 +258,7 @@ class Transport(asyncio.Transport):
                 kernel.end()
 
     def _lose(self, error: BaseException | None) -> None:
-        """The connection is over for its process."""
+        """Closes the socket and schedules `connection_lost`."""
         if self._lost:
             return
         self._lost = self._closing = True
@@ -266,7 +267,7 @@ class Transport(asyncio.Transport):
         self.kernel.close(reset=error is not None or bool(self.kernel.unread_bytes))
         if self._real is not None:
             self._real.close()
-        # To whoever has the connection by then.
+        # Look up the protocol late, because `set_protocol` may replace it before the call.
         self._process.call_soon(lambda: self._protocol.connection_lost(error))
 
     # asyncio.Transport
@@ -314,7 +315,7 @@ class Transport(asyncio.Transport):
 
     def _abort(self) -> None:
         if not self._lost:
-            # As in a real kernel: the other side hears of an end, and of a reset only where something was not read.
+            # As in a real kernel, the peer gets FIN. It gets a reset only if there is unread data.
             self._lose(None)
 
     def is_closing(self) -> bool:
@@ -355,7 +356,7 @@ class Transport(asyncio.Transport):
 
 
 def close_real_sockets(sockets: Sockets) -> None:
-    """Of connections that never came to a protocol."""
+    """Closes the real sockets of connections that never got a protocol."""
     for real in sockets._connected:
         with contextlib.suppress(OSError):
             real.close()

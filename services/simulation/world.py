@@ -1,31 +1,31 @@
-"""The world: nodes with their computers, and clients' processes, under one seed.
+"""A simulated world: nodes, their computers and client processes, all determined by one seed.
 
     with mufakat_world(seed=7) as world:
-
         async def takes_the_lock() -> None:
             async with aiohttp.ClientSession() as session:
                 body = {"key": "A", "client_id": "me", "ttl": 30}
-                answer = await session.post(world.url("n1") + "/lock/acquire", json=body)
-                assert (await answer.json())["ok"]
+                response = await session.post(world.url("n1") + "/lock/acquire", json=body)
+                assert (await response.json())["ok"]
 
         world.run(takes_the_lock())
         world.nodes["n2"].kill()
         world.run(takes_the_lock())
 
-Everything in it happens in virtual time: a minute of sleep costs what the nodes do in it, a second or less. The same
-seed and the same calls give the same run. The code under test is ordinary asyncio; it must open its connections by
-the running loop, as aiohttp does, and look at the loop's clock.
+Time is virtual: a simulated minute takes a real second or less. The same seed and the same calls give the same run.
+The code under test is ordinary asyncio code. It must open connections through the running loop, as aiohttp does,
+and use the loop's clock.
 
-    run, sleep, until          let time pass
-    until_all_serve            let as much pass as the nodes take to serve, after `heal` for example
-    url, leader, nodes         what there is
-    failures                   nodes that ended by themselves, and errors that nobody handled
-    nodes["n1"]                what goes wrong with one: start, stop, kill, freeze, thaw, power_off, power_on,
+    run, sleep, until          advance the time
+    until_all_serve            advance the time until all nodes serve, for example after `heal`
+    url, leader, nodes         inspect the cluster
+    failures                   nodes that crashed, and unhandled errors
+    nodes["n1"]                faults of a node: start, stop, kill, freeze, thaw, power_off, power_on,
                                lose_disk, suspend, resume, clock_runs_at, clock_jumps
-    nodes["n1"].variables      settings that it has for itself, from its next start on
-    add_node                   one more, to be started, and then to be added with `POST /admin/members`
-    nodes["n1"].disk           hang, resume, is_full, fail_next_sync, delay_s
-    cut, isolate, mend, heal   the network, and all of it
+    nodes["n1"].variables      settings of one node, used from its next start
+    add_node                   creates a node; start it, and then add it with `POST /admin/members`
+    nodes["n1"].disk           faults of a disk: hang, resume, is_full, fail_next_sync, delay_s
+    cut, isolate, mend         partition and repair the network
+    heal                       remove all faults
 """
 
 from __future__ import annotations
@@ -52,26 +52,26 @@ Result = TypeVar("Result")
 
 CLIENT_PORT = 8000
 SECRET = "a secret of the world's own nodes"
-#: How long a call of `World.run` may take in virtual time, seconds.
+#: Default time limit of `World.run`, in virtual seconds.
 RUN_SECONDS_MAX = 3_600.0
-#: What the world remembers of what happened.
+#: Maximum number of lines in `World.story`, the event log.
 STORY_MAX = 10_000
 
 
 class WorldFailed(AssertionError):
-    """Something happened that never may."""
+    """An invariant was violated, or a time limit was exceeded."""
 
 
 class World:
-    """See the module.
+    """A simulated cluster with its network and its clients.
 
     Args:
-        nodes: how many there are at first: `n1`, `n2` and so on, each on a computer of its own.
-        groups: what each of them carries.
-        settings: of all nodes, by variable, as in the environment.
+        nodes: the initial number of nodes. They are named `n1`, `n2` and so on, and each has its own computer.
+        groups: the Raft groups that each node hosts.
+        settings: environment variables for all nodes.
     """
 
-    #: What stands before the number of a node in its name, and in its address.
+    #: Prefixes of a node's number in its name and in its address.
     NAME = "n"
     NETWORK = "10.0.0."
 
@@ -86,7 +86,7 @@ class World:
         self.seed = seed
         self.cover: Counter[str] = Counter()
         self.story: deque[tuple[int, str]] = deque(maxlen=STORY_MAX)
-        self.loop = WorldLoop(Random(f"loop {seed}"))  # type: ignore[abstract]  # what is not there nobody calls
+        self.loop = WorldLoop(Random(f"loop {seed}"))  # type: ignore[abstract]  # unused methods are omitted
         self.network = Network(self.loop, Random(f"network {seed}"))
         self.network.count = self.count
         self._sockets = self.loop.network = Sockets(self.network)
@@ -95,41 +95,41 @@ class World:
         self.groups = groups
         self._settings = dict(settings or {})
         self._clients = 0
-        #: Whom `cut` keeps from whom, until `mend`: also who comes later.
+        #: The active cuts, as (sender, receiver). They also apply to hosts that are added later.
         self.cuts: list[tuple[str, str]] = []
         self._ended: list[str] = []
-        #: Told of each node that ended by itself: (node, process, failure).
+        #: Called with (node, process, failure) when a node exits without being killed.
         self.on_exit: Callable[[Node, Process, BaseException | None], None] = self._tell_exit
         for _ in range(nodes):
             self._new_node()
         self._founders = tuple(self.nodes)
 
-    # For everybody
+    # Public interface
 
     def url(self, node: str) -> str:
-        """Where clients reach a node."""
+        """Returns the URL at which clients reach a node."""
         return f"http://{self.address(node)}"
 
     def address(self, node: str) -> str:
-        """`host:port` of it for clients."""
+        """Returns the `host:port` at which clients reach a node."""
         return f"{self.nodes[node].host.address}:{CLIENT_PORT}"
 
     def add_node(self) -> Node:
-        """Another computer with a node that may join the groups. It does not run yet."""
+        """Adds a computer with a node that is configured to join the groups. Does not start the node."""
         node = self._new_node()
         node.variables["MUFAKAT_JOIN"] = "true"
         return node
 
     def start(self) -> None:
-        """Start all nodes."""
+        """Starts all nodes."""
         for node in self.nodes.values():
             node.start()
 
     def run(self, work: Coroutine[Any, Any, Result], *, within_s: float = RUN_SECONDS_MAX) -> Result:
-        """Run this as a client's process of its own until it is done, and let the world go on meanwhile.
+        """Runs a coroutine in a new client process, advances the time until it is done, and returns its result.
 
         Raises:
-            WorldFailed: it is not done in time.
+            WorldFailed: the coroutine did not finish within `within_s`.
         """
         task = self.new_client().start(work, "run")
         if not self.loop.run_while(lambda: not task.done(), round(within_s * 1_000_000)):
@@ -137,14 +137,14 @@ class World:
         return task.result()
 
     def sleep(self, seconds: float) -> None:
-        """Let so much time pass."""
+        """Advances the time."""
         self.loop.run_for(round(seconds * 1_000_000))
 
     def until(self, holds: Callable[[], bool], within_s: float, what: str) -> None:
-        """Let time pass until this holds, looked at every few milliseconds.
+        """Advances the time until `holds()` is true. The condition is checked every 5 ms.
 
         Raises:
-            WorldFailed: it does not in time.
+            WorldFailed: the condition did not become true within `within_s`.
         """
         until_us = self.loop.now_us + round(within_s * 1_000_000)
         while not holds():
@@ -153,10 +153,10 @@ class World:
             self.loop.run_for(5_000)
 
     def until_all_serve(self, within_s: float = 60.0) -> None:
-        """Let time pass until every node serves and every group has a leader.
+        """Advances the time until every node serves and every group has a leader.
 
         Raises:
-            WorldFailed: it is not so in time.
+            WorldFailed: this did not happen within `within_s`.
         """
         self.until(self.all_serve, within_s, "every node serves, and every group has a leader")
 
@@ -172,16 +172,16 @@ class World:
 
     @property
     def failures(self) -> list[str]:
-        """What went wrong that no call is told of: nodes that ended by themselves, and errors that nobody handled."""
+        """The failures that no call has raised: nodes that crashed, and unhandled errors."""
         unhandled = [
-            f"{name}: nobody handled {context.get('message')}: {context.get('exception')!r}"
+            f"{name}: unhandled error: {context.get('message')}: {context.get('exception')!r}"
             for name, context in self.loop.unhandled
         ]
         return [*self._ended, *unhandled]
 
     def leader(self, group: str) -> Node | None:
-        """The node that leads the group; None where none that runs does. Of two that think so, the one of
-        the later term."""
+        """Returns the running, unfrozen leader of a group, or None. If two nodes claim to lead, the later term
+        wins."""
         leading = []
         for node in self.nodes.values():
             replica = node.context.nodes.get(group) if node.context is not None else None
@@ -190,8 +190,10 @@ class World:
         return max(leading, key=lambda each: each[0])[1] if leading else None
 
     def cut(self, one: str, other: str, *, both_ways: bool = True) -> None:
-        """From now on nothing of `one` reaches `other`, nor the other way round: names of nodes, or "clients", or
-        "nodes"."""
+        """Blocks the traffic from `one` to `other`, by default in both directions.
+
+        Each side is the name of a node, "clients" or "nodes".
+        """
         self.cuts += [(one, other), (other, one)] if both_ways else [(one, other)]
         self._cut_links()
 
@@ -203,16 +205,16 @@ class World:
                         self.network.cut(sender, to)
 
     def isolate(self, node: str) -> None:
-        """Cut a node from all others. Its clients still reach it."""
+        """Cuts a node off from all other nodes. Clients still reach it."""
         self.cut(node, "nodes")
 
     def mend(self) -> None:
-        """All links carry again."""
+        """Removes all cuts."""
         self.cuts.clear()
         self.network.mend_all()
 
     def hosts(self, name: str) -> list[Host]:
-        """The computer of a node, or those of all "nodes" or "clients"."""
+        """Returns the host of a node, or all hosts of "nodes" or "clients"."""
         if name == "nodes":
             return [node.host for node in self.nodes.values()]
         if name != "clients":
@@ -220,8 +222,11 @@ class World:
         return [host for host in self.network.hosts.values() if host.name.startswith("client")]
 
     def heal(self) -> None:
-        """Repair all links, disks and clocks, and start every node that does not run. It takes a while until they
-        serve (`until_all_serve`); one whose disk was lost does so once it is a member again."""
+        """Repairs all links, disks and clocks, and starts every node that is not running.
+
+        Use `until_all_serve` to wait for the nodes. A node that lost its disk serves only after it is a member
+        again.
+        """
         for link in self.network.links():
             link.loss_permille = link.split_permille = link.bytes_per_s = 0
             link.delay_us = (100, 500)
@@ -229,10 +234,10 @@ class World:
         for node in self.nodes.values():
             node.heal()
 
-    # For the campaign
+    # Interface for the fault campaign
 
     def new_client(self, name: str = "") -> Process:
-        """A process on a computer of its own, with a clock that is right."""
+        """Returns a new process on its own computer, with an accurate clock."""
         self._clients += 1
         number = self._clients
         process = self.loop.new_process(name or f"c{number}", ComputerClock())
@@ -244,17 +249,17 @@ class World:
         self.cover[name] += 1
 
     def tell(self, text: str) -> None:
-        """One line of the story."""
+        """Appends a line to `story`, the event log."""
         self.story.append((self.loop.now_us, text))
 
     def on_log(self, process: str, level: str, event: str, fields: Mapping[str, Any]) -> None:
-        """A node logs a line."""
+        """Records a log message of a node."""
         self.count(f"log: {event}")
         if level not in ("debug", "info"):
             self.tell(f"{process} logs: {event} " + " ".join(f"{name}={value}" for name, value in fields.items()))
 
     def close(self) -> None:
-        """Nothing happens any more."""
+        """Ends the simulation."""
         self.loop.close()
         close_real_sockets(self._sockets)
 
@@ -282,8 +287,8 @@ class World:
         return node
 
     def settings_of(self, name: str) -> Settings:
-        """What a node is started with."""
-        # As an operator would: who joins is named by its own settings alone.
+        """Returns the settings with which a node starts."""
+        # As in a real deployment, a joining node is listed only in its own settings.
         named = dict.fromkeys((*self._founders, name))
         return load_settings(
             {
@@ -301,7 +306,7 @@ class World:
 
 @contextmanager
 def logs_told_to(world: World) -> Iterator[None]:
-    """What nodes log is the world's to hear, and nobody else's. Lines of the application go where they went."""
+    """Redirects the log messages of nodes to the world. Messages of the application are not affected."""
     before = structlog.get_config()
 
     def tell(logger: Any, method: str, fields: structlog.typing.EventDict) -> structlog.typing.EventDict:
@@ -320,7 +325,7 @@ def logs_told_to(world: World) -> Iterator[None]:
 
 @contextmanager
 def open_world(world: World) -> Iterator[World]:
-    """Its nodes serve in the body, all groups with a leader, and nothing happens after it."""
+    """Starts the world, yields it when all nodes serve and all groups have a leader, and closes it on exit."""
     enabled = gc.isenabled()
     gc.disable()
     try:
@@ -335,5 +340,5 @@ def open_world(world: World) -> Iterator[World]:
 
 
 def mufakat_world(seed: int = 0, **options: Any) -> AbstractContextManager[World]:
-    """A `World` whose nodes serve, all groups with a leader."""
+    """Returns a context manager for a running `World`, in which all nodes serve and all groups have a leader."""
     return open_world(World(seed, **options))

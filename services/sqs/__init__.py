@@ -1,1 +1,1 @@
-"""SQS's protocol: queues for every program that has an SDK of Amazon's."""
+"""The Amazon SQS protocol, which lets any program with an AWS SDK use the queues."""

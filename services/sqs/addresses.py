@@ -1,7 +1,9 @@
-"""How SQS's clients name a queue: by its URL, and by its ARN.
+"""Converts between queue names and the URLs and ARNs that SQS clients use.
 
-The rule of the file: only the queue's name counts. A URL is made with the address that the client used, and read
-whatever its host, since the same queue is behind every node, proxy and port.
+    http://127.0.0.1:8100/000000000000/jobs      arn:aws:sqs:us-east-1:000000000000:jobs
+
+Only the name identifies a queue. A URL is built from the address that the client used. Parsing ignores the host,
+because every node, proxy and port leads to the same queue.
 """
 
 import re
@@ -9,7 +11,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from mufakat_server.services.sqs.errors import SqsError
 
-#: Tools take ARNs and URLs apart, and want a region and an account in them. There is only one of each here.
+#: Tools parse ARNs and URLs and expect a region and an account. Both are constant here.
 REGION = "us-east-1"
 ACCOUNT = "000000000000"
 
@@ -17,18 +19,18 @@ _ARN = re.compile(r"arn:[a-z-]+:sqs:[^:]*:[^:]*:(.+)", re.DOTALL)
 
 
 def url_of(origin: str, name: str) -> str:
-    """The queue at an address such as `http://127.0.0.1:8100`."""
+    """Returns the URL of a queue at an origin such as `http://127.0.0.1:8100`."""
     return f"{origin}/{ACCOUNT}/{quote(name, safe='')}"
 
 
 def queue_of_url(url: str) -> str:
-    """Raises: SqsError, it names no queue."""
+    """Returns the queue name in a URL. Raises `SqsError` if the URL has no name."""
     try:
         name = unquote(urlsplit(url).path.rpartition("/")[2], errors="strict")
     except ValueError:
         name = ""
     if not name:
-        raise SqsError("InvalidAddress", f"`{url[:200]}` is no queue's URL; GetQueueUrl tells the right one.")
+        raise SqsError("InvalidAddress", f"`{url[:200]}` is not a queue URL; GetQueueUrl returns the right one.")
     return name
 
 
@@ -37,8 +39,8 @@ def arn_of(name: str) -> str:
 
 
 def queue_of_arn(arn: str) -> str:
-    """Raises: SqsError, it names no queue."""
+    """Returns the queue name in an ARN. Raises `SqsError` if the ARN is invalid."""
     found = _ARN.fullmatch(arn)
     if found is None:
-        raise SqsError("InvalidParameterValue", f"`{arn[:200]}` is no queue's ARN; the attribute QueueArn has it.")
+        raise SqsError("InvalidParameterValue", f"`{arn[:200]}` is not a queue ARN; use the attribute QueueArn.")
     return found[1]

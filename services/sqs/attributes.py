@@ -1,7 +1,7 @@
-"""A queue's attributes, as SQS has them, and what they are here.
+"""Maps SQS queue attributes to the settings and labels of a queue.
 
-The rule of the file: what the queue itself acts on is its setting, so that it holds for all clients. The others are
-labels of the queue, named `sqs/` and the attribute, which only SQS's clients ask for. Tags are labels as they are.
+An attribute that the queue itself enforces becomes a setting, so it applies to all clients. Other attributes are
+stored as labels such as `sqs/DelaySeconds`, which only the SQS protocol reads. Tags are labels without a prefix.
 """
 
 import json
@@ -16,11 +16,11 @@ from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.sqs.addresses import arn_of, queue_of_arn
 from mufakat_server.services.sqs.errors import SqsError
 
-#: Before the name of an attribute that is a label.
+#: Prefix of the labels that store attributes.
 MARK = "sqs/"
 CREATED, MODIFIED = "CreatedTimestamp", "LastModifiedTimestamp"
 
-#: The lowest value, the highest, and the one of a queue where nobody said it.
+#: Numeric attributes: minimum, maximum and default.
 NUMBERS = {
     "DelaySeconds": (0, 900, 0),
     "MaximumMessageSize": (1_024, 1_048_576, 1_048_576),
@@ -35,13 +35,13 @@ CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
 }
-#: Kept and told, and nothing else: who may do what is decided by the roles of tokens, and the disk is the operator's.
+#: Stored and returned, but without effect. Token roles control access, and the operator handles disk encryption.
 TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
-#: Bytes of each of them: a queue's settings are in every snapshot, and nothing else counts them.
+#: Size limit of each text attribute. Settings are in every snapshot, and no other limit counts them.
 TEXT_BYTES_MAX = 8_192
-#: Those that only a queue has that keeps the order.
+#: Attributes that only FIFO queues have.
 OF_FIFO = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
-#: Told, and never set.
+#: Read-only attributes.
 TOLD: dict[str, Callable[[Queue], object]] = {
     "ApproximateNumberOfMessages": lambda queue: queue.ready,
     "ApproximateNumberOfMessagesNotVisible": lambda queue: len(queue.in_flight),
@@ -51,17 +51,17 @@ TOLD: dict[str, Callable[[Queue], object]] = {
     MODIFIED: lambda queue: label_of(queue, MODIFIED) or 0,
 }
 
-#: Highest `maxReceiveCount`.
+#: Maximum `maxReceiveCount`.
 RECEIVES_MAX = 1_000
 
 
 def label_of(queue: Queue, name: str) -> str | None:
-    """The text of an attribute that is a label."""
+    """Returns an attribute that is stored as a label, or None if it is not set."""
     return dict(queue.settings.labels).get(MARK + name)
 
 
 def number_of(queue: Queue, name: str) -> int:
-    """The value of a number that is a label."""
+    """Returns a numeric attribute that is stored as a label, or its default."""
     text = label_of(queue, name)
     return NUMBERS[name][2] if text is None else int(text)
 
@@ -71,11 +71,11 @@ def tags_of(queue: Queue) -> dict[str, str]:
 
 
 def attributes_of(queue: Queue) -> dict[str, str]:
-    """All that it has."""
+    """Returns all attributes of a queue."""
     settings = queue.settings
     found = {name: str(number_of(queue, name)) for name in NUMBERS if not name.startswith("Kms")}
     found["VisibilityTimeout"] = str(settings.visibility_ms // 1_000)
-    # One that did not begin by SQS may keep its messages for ever.
+    # A queue that was not created through SQS may have no TTL. Report the maximum in that case.
     longest_s = NUMBERS["MessageRetentionPeriod"][1]
     found["MessageRetentionPeriod"] = str(settings.message_ttl_ms // 1_000 or longest_s)
     if settings.dead_letter_queue:
@@ -89,10 +89,10 @@ def attributes_of(queue: Queue) -> dict[str, str]:
 
 
 def asked_for(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
-    """Those of a queue's attributes that are named.
+    """Returns the attributes that `names` selects.
 
     Raises:
-        SqsError: there is none of that name.
+        SqsError: a name is unknown.
     """
     for name in names:
         if name not in (*NUMBERS, *CHOICES, *TEXTS, *TOLD, "RedrivePolicy", "FifoQueue", "All"):
@@ -101,16 +101,16 @@ def asked_for(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]
 
 
 def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, Queue], now_s: int) -> Configure:
-    """What sets these attributes of an existing queue. An empty text takes a policy away.
+    """Returns the command that sets these attributes on an existing queue. An empty string removes a policy.
 
     Raises:
-        SqsError: an attribute or its value is none.
+        SqsError: an attribute name or value is invalid.
     """
     changes: dict[str, Any] = {}
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
         if attribute == "FifoQueue":
-            # It follows from the name. Tools say it again with each change.
+            # The name of the queue determines this attribute. Tools resend it with each change.
             if text != str(name.endswith(FIFO)).lower():
                 wanted = f"A FIFO queue has a name that ends with {FIFO}, and the attribute FifoQueue=true."
                 raise SqsError("InvalidParameterValue", wanted)
@@ -119,7 +119,7 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
         elif attribute in NUMBERS:
             value = _number(attribute, text)
             if attribute == "VisibilityTimeout":
-                # None is a time, too: whoever asks next gets the message.
+                # A timeout of 0 is valid and makes the message available again immediately. It is stored as 1 ms.
                 changes["visibility_ms"] = value * 1_000 or 1
             elif attribute == "MessageRetentionPeriod":
                 changes["message_ttl_ms"] = value * 1_000
@@ -145,11 +145,12 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
 
 def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str], queues: Mapping[str, Queue],
               now_s: int) -> Configure:  # fmt: skip
-    """What begins a queue with these attributes and those of SQS where nothing is said. Nothing of it becomes a dead
-    letter without a `RedrivePolicy`.
+    """Returns the command that creates a queue with these attributes, and with SQS's defaults for the others.
+
+    Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter.
 
     Raises:
-        SqsError: an attribute or its value is none.
+        SqsError: an attribute name or value is invalid.
     """
     usual = {each: str(NUMBERS[each][2]) for each in ("VisibilityTimeout", "MessageRetentionPeriod")}
     said = configure_of(name, {"FifoQueue": "false", **usual, **attributes}, queues, now_s)
@@ -174,7 +175,7 @@ def _redrive_policy(name: str, text: str, queues: Mapping[str, Queue]) -> dict[s
         raise _wrong_value("RedrivePolicy", text, f"with a maxReceiveCount from 1 to {RECEIVES_MAX}")
     to = queues.get(queue_of_arn(arn)) if isinstance(arn, str) else None
     if to is None or to.name == name:
-        raise _wrong_value("RedrivePolicy", text, "with the deadLetterTargetArn of another queue that is there")
+        raise _wrong_value("RedrivePolicy", text, "with the deadLetterTargetArn of another existing queue")
     if to.name.endswith(FIFO) != name.endswith(FIFO):
         raise _wrong_value("RedrivePolicy", text, "with the deadLetterTargetArn of a queue of the same type")
     return {"dead_letter_queue": to.name, "max_deliveries": int(receives)}
@@ -188,7 +189,7 @@ def _read_policy(name: str, text: str) -> dict[str, Any]:
 
 
 def policy_of(text: str) -> dict[str, Any] | None:
-    """What a policy says; None where the text is none."""
+    """Parses a policy. Returns None if the text is not a JSON object."""
     try:
         policy = json.loads(text)
     except (ValueError, RecursionError):

@@ -1,4 +1,4 @@
-"""What entries of a batch have in common, and numbers that several operations take."""
+"""Validates the entries of batch requests, and numeric parameters that several operations share."""
 
 import re
 from collections.abc import Callable, Sequence
@@ -8,7 +8,7 @@ from mufakat_server.services.sqs.attributes import NUMBERS
 from mufakat_server.services.sqs.errors import SqsError
 from mufakat_server.services.sqs.shapes import BatchResultErrorEntry
 
-#: Entries of a batch, and messages of one ReceiveMessage.
+#: Maximum number of entries in a batch, and of messages in one ReceiveMessage.
 BATCH_MAX = 10
 _ENTRY_ID = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
@@ -19,10 +19,10 @@ Read = TypeVar("Read")
 def read_entries(
     entries: Sequence[Entry], read: Callable[[Entry], Read]
 ) -> tuple[list[tuple[Entry, Read]], list[BatchResultErrorEntry]]:
-    """Those that are in order, and what is wrong with the others.
+    """Calls `read` for each entry. Returns the valid entries with their results, and the errors of the others.
 
     Raises:
-        SqsError: it is no batch.
+        SqsError: the batch is empty or too large, or an id is invalid or duplicated.
     """
     if not entries:
         raise SqsError("EmptyBatchRequest", "A batch must have an entry.")
@@ -50,13 +50,13 @@ def failed_entry(entry_id: str, error: SqsError) -> BatchResultErrorEntry:
 
 
 def check_range(name: str, value: int | None, highest: int, lowest: int = 0) -> None:
-    """Raises: SqsError, it is there, and none of them."""
+    """Raises `SqsError` if the value is given and out of range."""
     if value is not None and not lowest <= value <= highest:
         raise SqsError("InvalidParameterValue", f"{name} must be from {lowest} to {highest}, not {value}.")
 
 
 def visibility_ms_of(asked_s: int | None) -> int:
-    """0: the queue's own. None at all is a time, too: whoever asks next gets the message."""
+    """Converts a VisibilityTimeout to milliseconds. The result 0 selects the queue's default, so 0 s becomes 1 ms."""
     if asked_s is None:
         return 0
     check_range("VisibilityTimeout", asked_s, NUMBERS["VisibilityTimeout"][1])

@@ -1,4 +1,4 @@
-"""The MD5 sums by which SDKs check that a message came as it was sent."""
+"""Computes the MD5 checksums with which SDKs verify the integrity of a message."""
 
 from collections.abc import Mapping
 from hashlib import md5
@@ -9,12 +9,12 @@ _TEXT, _BINARY = b"\x01", b"\x02"
 
 
 def md5_of_text(text: str) -> str:
-    """Of a message's body."""
+    """Returns the checksum of a message body."""
     return md5(text.encode(), usedforsecurity=False).hexdigest()
 
 
 def md5_of_attributes(attributes: Mapping[str, MessageAttributeValue]) -> str:
-    """Of message attributes or of system attributes, whatever their order. Each part has its length before it."""
+    """Returns the checksum of message or system attributes, sorted by name and with a length before each field."""
     sum_ = md5(usedforsecurity=False)
     for name, value in sorted(attributes.items()):
         kind = _BINARY if value.binary_value else _TEXT

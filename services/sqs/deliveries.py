@@ -1,6 +1,6 @@
-"""SQS's operations on messages that were received: delete them, and say when they come again.
+"""The SQS operations on received messages: DeleteMessage, ChangeMessageVisibility and their batch forms.
 
-The rule of the file: a receipt handle is the message's id and the receipt of its delivery.
+A receipt handle is the message id and the receipt of the delivery, such as `17-42`.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ def handle_of(delivery: dict[str, Any]) -> str:
 
 
 async def delete_message(call: SqsCall, asked: shapes.DeleteMessage) -> None:
-    """A message that was delivered to somebody else meanwhile stays: as at Amazon's, that is no error."""
+    """Deletes a message. If it was redelivered to another consumer, it is kept without an error, as in Amazon SQS."""
     queue = await the_queue(call, asked.queue_url)
     await _delete(call, queue, [_delivery(call, queue, asked.receipt_handle)])
 
@@ -41,10 +41,11 @@ async def delete_message_batch(call: SqsCall, asked: shapes.DeleteMessageBatch) 
 
 
 async def _delete(call: SqsCall, queue: Queue, deliveries: Sequence[tuple[int, str]]) -> None:
-    """Without an idempotency key: to delete again changes nothing, and answers that are kept take room."""
+    """Deletes messages without an idempotency key. A repeat changes nothing, and stored responses use memory."""
     check(await call.replicate_anew(AckBatch(tuple(deliveries))))
     held = store_of(call.node()).messages
-    # Their visibility ended, but nobody has received them since. So their consumer, who is late, is the last.
+    # These messages are no longer in flight, but were not delivered again. So their late consumer may still delete
+    # them.
     late = tuple(
         message_id
         for message_id, receipt in deliveries
@@ -85,22 +86,22 @@ async def change_message_visibility_batch(
 
 
 async def _change_visibility(call: SqsCall, queue: Queue, handle: str, seconds: int | None) -> None:
-    """Raises: SqsError, the message is no longer with who asks."""
+    """Changes the visibility timeout of a delivery. Raises `SqsError` if the delivery has ended."""
     message_id, receipt = _delivery(call, queue, handle)
     visibility_ms = visibility_ms_of(seconds)
     command = Extend(message_id, receipt, visibility_ms) if seconds != 0 else Nack(message_id, receipt)
     result = await call.replicate_anew(command)
     check(result)
     if not result["ok"]:
-        message = "The message is no longer with you: its visibility ended, or it was deleted. Receive it again."
+        message = "The message is not in flight: its visibility ended, or it was deleted. Receive it again."
         raise SqsError("MessageNotInflight", message)
 
 
 def _delivery(call: SqsCall, queue: Queue, handle: str) -> tuple[int, str]:
-    """The message's id and the receipt. Raises: SqsError, it names no delivery of this queue."""
+    """Parses a handle into message id and receipt. Raises `SqsError` if it is invalid or belongs to another queue."""
     found = _HANDLE.fullmatch(handle)
     held = None if found is None else store_of(call.node()).messages.get(int(found[1]))
     if found is None or (held is not None and held.queue != queue.name and held.receipt):
-        message = f"`{handle[:100]}` is no receipt handle of this queue; take the one that came with the message."
+        message = f"`{handle[:100]}` is not a receipt handle of this queue; use the one that came with the message."
         raise SqsError("ReceiptHandleIsInvalid", message)
     return int(found[1]), found[2]

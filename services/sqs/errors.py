@@ -1,6 +1,6 @@
-"""How SQS refuses: each code as its two protocols have it, the status, and whose fault it is.
+"""SQS errors, with their HTTP status and their codes in the JSON protocol and in the query protocol.
 
-Code of ours refuses by raising `SqsError`, with a code of the table and a sentence that says what to do.
+To reject a request, raise `SqsError` with a code from `ERRORS` and a message that says what to do.
 """
 
 from dataclasses import dataclass
@@ -13,26 +13,26 @@ from mufakat_server.services.api.errors import from_raft
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One row of the table. Without codes of its own, an error has the same in both protocols."""
+    """One row of `ERRORS`. If a code is empty, that protocol uses the key of the row."""
 
     status: int = 400
-    #: In the query protocol. SDKs of the JSON protocol tell this one, too.
+    #: The code in the query protocol. SDKs that use the JSON protocol report this code, too.
     query: str = ""
     json: str = ""
 
     @property
     def is_senders(self) -> bool:
-        """Whether the request is to blame, and not the service."""
+        """True if the error is the fault of the request, not of the service."""
         return self.status < 500
 
 
 def _ours(name: str, status: int = 400) -> Kind:
-    """An error with the prefix that SQS's own have."""
+    """Returns a row with the SQS prefix in its query code."""
     return Kind(status, query=f"AWS.SimpleQueueService.{name}")
 
 
 ERRORS: dict[str, Kind] = {
-    # Of the service's model.
+    # Errors from the SQS service model.
     "BatchEntryIdsNotDistinct": _ours("BatchEntryIdsNotDistinct"),
     "BatchRequestTooLong": _ours("BatchRequestTooLong"),
     "EmptyBatchRequest": _ours("EmptyBatchRequest"),
@@ -61,7 +61,7 @@ ERRORS: dict[str, Kind] = {
     "ResourceNotFoundException": Kind(404),
     "TooManyEntriesInBatchRequest": _ours("TooManyEntriesInBatchRequest"),
     "UnsupportedOperation": _ours("UnsupportedOperation"),
-    # Of every service.
+    # Errors that all AWS services share.
     "AccessDenied": Kind(403, json="AccessDeniedException"),
     "IncompleteSignature": Kind(400, json="IncompleteSignatureException"),
     "InternalFailure": Kind(500),
@@ -75,7 +75,7 @@ ERRORS: dict[str, Kind] = {
     "SignatureDoesNotMatch": Kind(403, json="InvalidSignatureException"),
 }
 
-#: What SQS calls a reason of `services.api.errors`, where the status does not say enough.
+#: SQS codes for the reasons of `services.api.errors` that the HTTP status alone does not identify.
 _CODES = {
     "forbidden": "AccessDenied",
     "internal": "InternalFailure",
@@ -86,7 +86,7 @@ _CODES = {
 
 
 class SqsError(Exception):
-    """A refusal, as the client hears of it. `code` is one of `ERRORS`; `message` says in a sentence what to do."""
+    """An error response. `code` is a key of `ERRORS`, and `message` explains the fix."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{code}: {message}")
@@ -96,7 +96,7 @@ class SqsError(Exception):
 
     @property
     def query_code(self) -> str:
-        """What programs know the error by; also in the entry of a batch."""
+        """The code that applications see. Failed batch entries use it, too."""
         return self.kind.query or self.code
 
     @property
@@ -105,12 +105,12 @@ class SqsError(Exception):
 
     @property
     def whose(self) -> str:
-        """Whose fault it is, in SQS's words."""
+        """The party at fault, as SQS names it."""
         return "Sender" if self.kind.is_senders else "Receiver"
 
 
 def misread(error: BaseException | None, message: str) -> SqsError:
-    """The refusal of a request that msgspec could not read because of `error`."""
+    """Converts a decoding error of msgspec to an `SqsError`."""
     if not isinstance(error, ValidationError):
         return SqsError("MalformedInput", message)
     is_missing = str(error).startswith("Object missing required field")
@@ -118,7 +118,7 @@ def misread(error: BaseException | None, message: str) -> SqsError:
 
 
 def as_sqs(error: Exception) -> SqsError | None:
-    """What a client of SQS is told where `error` was raised on purpose; None where it was not."""
+    """Converts an expected error to an `SqsError`. Returns None for an unexpected error."""
     if isinstance(error, SqsError):
         return error
     known = error if isinstance(error, ApiError) else from_raft(error)
@@ -126,6 +126,6 @@ def as_sqs(error: Exception) -> SqsError | None:
 
 
 def from_api(error: ApiError) -> SqsError:
-    """A refusal of ours. What may go well later has a status or a code with which SDKs try again by themselves."""
+    """Converts an `ApiError`. A temporary error gets a status or a code that makes SDKs retry."""
     usual = "InvalidParameterValue" if error.status < 500 else "ServiceUnavailable"
     return SqsError(_CODES.get(error.reason, usual), error.detail)

@@ -1,8 +1,10 @@
-"""What a message has beside its body: attributes for SQS's clients, headers for all others.
+"""Converts between SQS message attributes and the JSON headers that other clients see.
 
-The rule of the file: a text is a JSON text, and a number a JSON number, so that clients of either kind read what the
-others wrote. What JSON has no word for (binary values, types with a label) is an object with the members that SQS
-gives it. What SQS itself notes of a message stands beside them, under names that no attribute may have.
+A String attribute is a JSON string and a Number is a JSON number, so both kinds of clients can read each other's
+messages. Other types (binary values, types with a custom label) are objects with SQS's member names. System
+attributes are stored in the same object under the prefix `AWS.`, which user attributes may not have:
+
+    {"color": "red", "size": 3, "icon": {"DataType": "Binary", "BinaryValue": "AQI="}, "AWS.SentTimestamp": 17}
 """
 
 import re
@@ -16,10 +18,10 @@ from mufakat_server.common.json import encode
 from mufakat_server.services.sqs.errors import SqsError
 from mufakat_server.services.sqs.shapes import MessageAttributes, MessageAttributeValue
 
-#: Attributes of one message.
+#: Maximum number of attributes in a message.
 ATTRIBUTES_MAX = 10
 
-#: Before the names of what SQS notes.
+#: Prefix of the headers that store system attributes.
 NOTED = "AWS."
 SENT, GROUP, DEDUP_ID, TRACE = (
     f"{NOTED}{name}" for name in ("SentTimestamp", "MessageGroupId", "MessageDeduplicationId", "TraceHeader")
@@ -29,17 +31,17 @@ _NAME = re.compile(r"(?!aws\.|amazon\.)(?!\.)(?!.*\.\.)[a-z0-9_.-]{1,256}(?<!\.)
 _TYPE = re.compile(r"(String|Number|Binary)(\..+)?")
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _JSON_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
-#: Letters of a type, its label included.
+#: Maximum length of a data type, including its label.
 TYPE_MAX = 256
 
 _decode = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
 def check_attributes(attributes: MessageAttributes) -> int:
-    """How many bytes they count for.
+    """Validates message attributes and returns the bytes that they add to the message size.
 
     Raises:
-        SqsError: one of them is none.
+        SqsError: an attribute is invalid.
     """
     if len(attributes) > ATTRIBUTES_MAX:
         raise _wrong(f"A message has at most {ATTRIBUTES_MAX} attributes, not {len(attributes)}.")
@@ -67,7 +69,7 @@ def _wrong(message: str) -> SqsError:
 
 
 def headers_of(attributes: MessageAttributes, noted: Mapping[str, str | int | None]) -> bytes:
-    """Both as one JSON object; what is None is left out."""
+    """Encodes message attributes and system attributes as one JSON object. Omits values that are None."""
     headers: dict[str, Any] = {name: _header(value) for name, value in attributes.items()}
     return encode(headers | {name: value for name, value in noted.items() if value is not None})
 
@@ -82,7 +84,7 @@ def _header(value: MessageAttributeValue) -> Any:
 
 
 def read_headers(headers: bytes) -> tuple[MessageAttributes, dict[str, str]]:
-    """The attributes, and what SQS noted."""
+    """Decodes headers into message attributes and system attributes."""
     attributes: MessageAttributes = {}
     noted: dict[str, str] = {}
     for name, value in _decode(headers).items() if headers else ():
@@ -100,11 +102,11 @@ def _attribute(value: bytes) -> MessageAttributeValue:
         try:
             return msgspec.json.decode(value, type=MessageAttributeValue)
         except msgspec.ValidationError:
-            # Another client's, and it means something to that one.
+            # A non-SQS client wrote this object. Return it as a string.
             pass
     return MessageAttributeValue(data_type="String", string_value=text_of(value))
 
 
 def text_of(value: bytes) -> str:
-    """What JSON says, as a text: a text is itself, and everything else its JSON."""
+    """Returns the content of a JSON string, or the JSON text of any other value."""
     return msgspec.json.decode(value, type=str) if value.startswith(b'"') else value.decode()

@@ -1,4 +1,7 @@
-"""The protocol that SDKs speak since 2023: AWS JSON 1.0, with the operation in the header `X-Amz-Target`."""
+"""The AWS JSON 1.0 protocol, which SDKs have used since 2023.
+
+The header `X-Amz-Target` names the operation, for example `AmazonSQS.SendMessage`.
+"""
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.json import encode
@@ -6,12 +9,12 @@ from mufakat_server.common.web import decode_body
 from mufakat_server.services.sqs.errors import SqsError, misread
 from mufakat_server.services.sqs.shapes import AnyShape, Shape
 
-#: The operation's name follows it.
+#: Prefix of the operation name in `X-Amz-Target`.
 TARGET = "AmazonSQS."
 
 
 class JsonRequest:
-    """A request with this `X-Amz-Target` and this body."""
+    """A request in the JSON protocol."""
 
     content_type = "application/x-amz-json-1.0"
 
@@ -20,10 +23,10 @@ class JsonRequest:
         self._body = body
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
-        """What is asked. Members that `kind` does not have are left out, as newer SDKs may send more.
+        """Decodes the body. Ignores unknown members, because newer SDKs may send more members.
 
         Raises:
-            SqsError: it says what is wrong where.
+            SqsError: the body is invalid.
         """
         try:
             return decode_body(self._body or b"{}", kind)
@@ -31,10 +34,10 @@ class JsonRequest:
             raise misread(error.__cause__, error.detail) from error
 
     def answer(self, result: Shape | None, request_id: str) -> bytes:
-        """The body of an answer. (The request's id is in a header.)"""
+        """Returns the body of a response. This protocol sends the request id only in a header."""
         return b"{}" if result is None else encode(result)
 
     @staticmethod
     def refuse(error: SqsError, request_id: str) -> bytes:
-        """The body of a refusal."""
+        """Returns the body of an error response."""
         return encode({"__type": f"com.amazonaws.sqs#{error.json_code}", "message": error.message})

@@ -1,4 +1,4 @@
-"""SQS's operations that move dead letters, by the moves of ours. The handle of a task is the id of a move."""
+"""The SQS operations that move dead letters. A message move task is a queue move, and its handle is the move's id."""
 
 from collections.abc import Mapping
 
@@ -15,7 +15,7 @@ from mufakat_server.services.sqs.batches import check_range
 from mufakat_server.services.sqs.errors import SqsError
 
 PER_SECOND_MAX = 500
-#: Tasks that are told at one time.
+#: Maximum number of tasks in one listing.
 TOLD_MAX = 10
 
 _FAILURE: dict[Trouble, str] = {
@@ -28,7 +28,7 @@ _FAILURE: dict[Trouble, str] = {
 async def start_message_move_task(
     call: Call, asked: shapes.StartMessageMoveTask
 ) -> shapes.StartMessageMoveTaskResult:
-    """Without a destination, each message goes back to the queue in which it was a dead letter."""
+    """Starts a move. Without a destination, each message returns to the queue in which it became a dead letter."""
     per_second = asked.max_number_of_messages_per_second
     check_range("MaxNumberOfMessagesPerSecond", per_second, PER_SECOND_MAX, 1)
     queues = (await call.linearizable()).store.queues
@@ -64,7 +64,7 @@ async def cancel_message_move_task(
 async def list_message_move_tasks(
     call: Call, asked: shapes.ListMessageMoveTasks
 ) -> shapes.ListMessageMoveTasksResult:
-    """The newest first; one, unless more are asked for."""
+    """Lists tasks, newest first. Returns only one task unless MaxResults is higher."""
     check_range("MaxResults", asked.max_results, TOLD_MAX, 1)
     store = (await call.linearizable()).store
     moves = store.moves.of(_named(store.queues, "SourceArn", asked.source_arn))

@@ -1,9 +1,9 @@
-"""The protocol that SDKs spoke before 2023: parameters as of a form, answered with XML.
+"""The AWS query protocol, which SDKs used before 2023. Requests are form-encoded, and responses are XML.
 
     Action=SendMessage&MessageBody=hello&MessageAttribute.1.Name=size&MessageAttribute.1.Value.DataType=Number...
 
-The rule of the file: names follow from `services.sqs.shapes`. A list has no name of its own: each of its items has
-the name of its kind, or the list's without the plural. The items of a map have a name and a value.
+Parameter names are derived from `services.sqs.shapes`. Lists and maps are flattened: an item is named after its
+struct, or else after its field without the plural "s". Each item of a map has a name and a value.
 """
 
 from base64 import b64encode
@@ -20,19 +20,19 @@ from mufakat_server.services.sqs.errors import SqsError, misread
 from mufakat_server.services.sqs.shapes import AnyShape, Shape
 from mufakat_server.services.sqs.texts import as_xml
 
-#: Ten messages with ten attributes each have fewer.
+#: Maximum number of parameters. It is enough for ten messages with ten attributes each.
 PARAMETERS_MAX = 1_000
-#: Parts of a parameter's name. What is deeper has a name that nobody looks for.
+#: Maximum nesting of a parameter name. Deeper parts stay joined, so they match no field.
 LEVELS_MAX = 16
 
 _NAMESPACE = "http://queue.amazonaws.com/doc/2012-11-05/"
 
-#: Parameters by the parts of their names: `A.1.B=x` is `{"A": {"1": {"B": "x"}}}`.
+#: Parameters nested by the parts of their names: `A.1.B=x` is `{"A": {"1": {"B": "x"}}}`.
 Tree = dict[str, Any]
 
 
 class QueryRequest:
-    """A request with this body to this path, which is that of a queue where the body names none."""
+    """A request in the query protocol. If the body has no QueueUrl, the path identifies the queue."""
 
     content_type = "text/xml"
 
@@ -46,19 +46,19 @@ class QueryRequest:
 
     @property
     def operation(self) -> str:
-        """What is asked for; empty where nothing is.
+        """The `Action` parameter, or an empty string if it is missing.
 
         Raises:
-            SqsError: the body is no form.
+            SqsError: the body is not a valid form.
         """
         action = self._parameters.get("Action", "")
         return action if isinstance(action, str) else ""
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
-        """What is asked.
+        """Decodes the parameters.
 
         Raises:
-            SqsError: it says what is wrong where.
+            SqsError: a parameter is missing or invalid.
         """
         asked = {"QueueUrl": self._path, **self._parameters} if self._path != "/" else self._parameters
         try:
@@ -67,7 +67,7 @@ class QueryRequest:
             raise misread(error, refusal_of(error, kind, noun="parameter", whole="request")) from error
 
     def answer(self, result: Shape | None, request_id: str) -> bytes:
-        """The body of an answer."""
+        """Returns the body of a response."""
         name = self.operation
         content = "" if result is None else _element(f"{name}Result", "".join(_members_as_xml(result)))
         metadata = _element("ResponseMetadata", _element("RequestId", request_id))
@@ -75,7 +75,7 @@ class QueryRequest:
 
     @staticmethod
     def refuse(error: SqsError, request_id: str) -> bytes:
-        """The body of a refusal."""
+        """Returns the body of an error response."""
         whose = _element("Type", error.whose)
         what = _element("Code", error.query_code) + _element("Message", as_xml(error.message)) + "<Detail/>"
         return _document("ErrorResponse", _element("Error", whose + what) + _element("RequestId", request_id))
@@ -96,8 +96,11 @@ def _tree(body: bytes) -> Tree:
 
 
 def _unescaped(text: bytes) -> str:
-    """Quoted-printable differs in the sign alone, and is read without a step of Python's for each escape. Each makes
-    one byte of three, and what is none is left or, at the end of a line, is dropped with it."""
+    """Decodes %-escapes with the quoted-printable decoder, which is fast because it is written in C.
+
+    The two encodings differ only in the escape character. A valid escape turns three bytes into one, so the length
+    reveals invalid escapes. A `%` at the end of a line is checked separately, because the decoder drops it.
+    """
     if b"%" in text or b"+" in text:
         plain = a2b_qp(text.replace(b"+", b" ").replace(b"=", b"=3D").replace(b"%", b"="))
         if len(plain) + 2 * text.count(b"%") != len(text) or b"%\n" in text or b"%\r" in text:
@@ -121,18 +124,18 @@ class Member(NamedTuple):
     """One field of a struct."""
 
     field: str
-    #: In JSON, and so in msgspec's eyes.
+    #: The name in JSON, which msgspec uses.
     name: str
-    #: In this protocol.
+    #: The name in the query protocol.
     query: str
     kind: inspect.Type
-    #: Of a map: what the name of an item is called.
+    #: For a map, the name of the key member: `Name` or `Key`.
     key: str
 
 
 @cache
 def members_of(kind: type[Shape]) -> tuple[Member, ...]:
-    """The fields of a struct as both protocols have them."""
+    """Returns the fields of a struct with their names in both protocols."""
     shown = inspect.type_info(kind)
     assert isinstance(shown, inspect.StructType)
     return tuple(_member(each) for each in shown.fields)
@@ -154,7 +157,7 @@ def _member(field: inspect.Field) -> Member:
 
 
 def _read(kind: inspect.Type, node: Any, key: str = "") -> Any:
-    """Parameters as JSON would have them. Nearly all that is wrong in them is left for msgspec to say."""
+    """Converts parameters to the structure of the JSON protocol. Leaves almost all validation to msgspec."""
     if isinstance(kind, inspect.ListType):
         return [_read(kind.item_type, each) for each in _items(node)]
     if isinstance(node, str):
@@ -162,7 +165,7 @@ def _read(kind: inspect.Type, node: Any, key: str = "") -> Any:
     if isinstance(kind, inspect.StructType):
         members = members_of(kind.cls)
         found = {each.name: _read(each.kind, node[each.query], each.key) for each in members if each.query in node}
-        # A batch without entries is sent as nothing.
+        # An empty batch has no parameter for its entries.
         return {"Entries": [], **found} if "Entries" in kind.cls.__struct_encode_fields__ else found
     if isinstance(kind, inspect.DictType):
         return _read_map(kind.value_type, _items(node), key)
@@ -170,7 +173,7 @@ def _read(kind: inspect.Type, node: Any, key: str = "") -> Any:
 
 
 def _read_map(kind: inspect.Type, items: list[Any], key: str) -> dict[str, Any]:
-    """Raises: SqsError, an item has no name of its own, which msgspec could not say."""
+    """Converts the items of a map. Raises `SqsError` for a missing or duplicate key, which msgspec cannot detect."""
     found: dict[str, Any] = {}
     for item in items:
         name = item.get(key) if isinstance(item, dict) else None
@@ -183,7 +186,7 @@ def _read_map(kind: inspect.Type, items: list[Any], key: str) -> dict[str, Any]:
 
 
 def _items(node: Any) -> list[Any]:
-    """The items of a list or a map, in their order. A single one may come without a number."""
+    """Returns the items of a list or a map, in order. A single item may have no number."""
     if isinstance(node, dict) and "member" in node:
         node = node["member"]
     if isinstance(node, str) or not all(map(str.isdecimal, node)):

@@ -1,4 +1,4 @@
-"""SQS's operations on queues, by the commands of ours."""
+"""The SQS operations that manage queues, their attributes, tags and permissions."""
 
 import json
 import re
@@ -30,7 +30,7 @@ from mufakat_server.services.sqs.batches import check_range
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.errors import SqsError
 
-#: Queues that are told at one time.
+#: Maximum number of queues in one listing.
 PAGE_MAX = 1_000
 TAGS_MAX = 50
 
@@ -39,10 +39,10 @@ _LABEL = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
 
 async def the_queue(call: SqsCall, url: str) -> Queue:
-    """As it stands at this node, which may not have heard yet of one that has just begun: then it asks.
+    """Returns a queue from the local replica, or by a linearizable read if the replica does not have it yet.
 
     Raises:
-        SqsError: there is none.
+        SqsError: the queue does not exist.
     """
     name = queue_of_url(url)
     queue = store_of(call.node()).queues.get(name)
@@ -50,10 +50,10 @@ async def the_queue(call: SqsCall, url: str) -> Queue:
 
 
 async def _present(call: SqsCall, name: str) -> Queue:
-    """As all that was answered before this call has left it, at whichever node.
+    """Returns a queue by a linearizable read.
 
     Raises:
-        SqsError: there is none.
+        SqsError: the queue does not exist.
     """
     queue: Queue | None = (await call.linearizable()).store.queues.get(name)
     if queue is None:
@@ -62,15 +62,15 @@ async def _present(call: SqsCall, name: str) -> Queue:
 
 
 def _none_of(name: str) -> SqsError:
-    return SqsError("QueueDoesNotExist", f"There is no queue `{name[:100]}`; CreateQueue begins one.")
+    return SqsError("QueueDoesNotExist", f"There is no queue `{name[:100]}`; CreateQueue creates one.")
 
 
 def check_of(name: str, result: dict[str, Any]) -> None:
-    """Of a command with `begins=False`.
+    """Checks the result of a command with `begins=False`, which does not create a missing queue.
 
     Raises:
-        ApiError: as `check`.
-        SqsError: the queue was deleted, and this node had not heard of it.
+        ApiError: see `check`.
+        SqsError: the queue was deleted, although the local replica still had it.
     """
     check(result)
     if result.get("reason") == "queue_gone":
@@ -78,7 +78,7 @@ def check_of(name: str, result: dict[str, Any]) -> None:
 
 
 async def create_queue(call: SqsCall, asked: shapes.CreateQueue) -> shapes.CreateQueueResult:
-    """Where there is one of that name, it is told if its attributes are those that are asked for."""
+    """Creates a queue. If it already exists with the requested attributes, returns its URL."""
     name, tags = asked.queue_name, asked.tags or {}
     if not _NAME.fullmatch(name):
         message = "A queue's name has 1 to 80 letters, digits, hyphens and underscores, and may end with .fifo."
@@ -90,7 +90,7 @@ async def create_queue(call: SqsCall, asked: shapes.CreateQueue) -> shapes.Creat
         command = new_queue(name, attributes, tags, queues, _now_s(call))
         result = await call.replicate_anew(command)
         check(result)
-    # Who began it between the two has said the same, or it is another queue.
+    # Another client may have created the queue concurrently, so always compare the attributes.
     queue = await _present(call, name)
     has = {"FifoQueue": "false"} | attributes_of(queue)
     for attribute, text in attributes.items():
@@ -100,11 +100,11 @@ async def create_queue(call: SqsCall, asked: shapes.CreateQueue) -> shapes.Creat
     return shapes.CreateQueueResult(queue_url=url_of(call.origin, name))
 
 
-def _is_same(has: str, asked: str) -> bool:
-    """Whether two values of an attribute say the same: numbers, or a policy, which is JSON in whatever order."""
+def _is_same(has: str, wanted: str) -> bool:
+    """Compares two values of an attribute. Ignores leading zeros in numbers and the order of keys in a policy."""
     if has.isdecimal():
-        return has == (asked.lstrip("0") or "0")
-    return has == asked or (has.startswith("{") and _said(has) == _said(asked))
+        return has == (wanted.lstrip("0") or "0")
+    return has == wanted or (has.startswith("{") and _said(has) == _said(wanted))
 
 
 def _said(text: str) -> dict[str, str] | None:
@@ -113,7 +113,7 @@ def _said(text: str) -> dict[str, str] | None:
         return None
     said = {name: str(value) for name, value in policy.items()}
     if "deadLetterTargetArn" in said:
-        # Whoever writes an ARN by hand has a region and an account of their own.
+        # A hand-written ARN may have any region and account, so compare only the name.
         said["deadLetterTargetArn"] = said["deadLetterTargetArn"].rpartition(":")[2]
     return said
 
@@ -125,8 +125,8 @@ async def delete_queue(call: SqsCall, asked: shapes.DeleteQueue) -> None:
     check(result)
     if not result["deleted"]:
         raise _none_of(name)
-    # A large queue goes by several entries, and what was sent between them begins a new one. Nobody has made that,
-    # unless this is another try of a request that was carried out before.
+    # Deleting a large queue takes several log entries, and a message sent between them recreates the queue. Delete
+    # that queue, too, unless this request is a retry of a completed request.
     call.key = None
     while "replayed" not in result and name in store_of(call.node()).queues:
         result = await swept(call, command, "purged")
@@ -163,7 +163,7 @@ async def list_dead_letter_source_queues(
 def _page(
     call: SqsCall, names: Sequence[str], after: str | None, count: int | None
 ) -> tuple[list[str], str | None]:
-    """The URLs of the next queues by name, and where to go on. Who asks for no number is told no place."""
+    """Returns a page of queue URLs, sorted by name, and the next cursor. Without `count` there is no cursor."""
     check_range("MaxResults", count, PAGE_MAX, 1)
     left = sorted(name for name in names if name > (after or ""))
     page = left[: count or PAGE_MAX]
@@ -225,7 +225,7 @@ def _check_tags(tags: dict[str, str]) -> None:
             )
 
 
-# Permissions: kept and told. What somebody may do is decided by the role of their token.
+# Permissions are stored and returned, but not enforced. The role of the token controls access.
 
 
 async def add_permission(call: SqsCall, asked: shapes.AddPermission) -> None:

@@ -1,4 +1,4 @@
-"""SQS's operation that takes messages, and what it tells of each."""
+"""The SQS operation ReceiveMessage."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ from mufakat_server.services.sqs.deliveries import handle_of
 from mufakat_server.services.sqs.queues import the_queue
 from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_of
 
-#: A long poll that finds no leader asks again after so long.
+#: Retry interval of a long poll while there is no leader.
 AGAIN_SECONDS = 0.5
 
 
@@ -37,8 +37,8 @@ async def receive_message(call: SqsCall, asked: shapes.ReceiveMessage) -> shapes
     keeps_order = queue.name.endswith(FIFO)
     attempt = asked.receive_request_attempt_id if keeps_order else None
     check_id("ReceiveRequestAttemptId", attempt)
-    # Without an id of its own, a request that is sent again wants what is there then. If the answer got lost, the
-    # messages come back when their visibility ends.
+    # Without an attempt id, a retry is a new request. If the first response was lost, its messages are redelivered
+    # after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     command = Dequeue(
         queue.name, count, visibility_ms_of(asked.visibility_timeout), waits=wait_s > 0, several=keeps_order,
@@ -55,9 +55,9 @@ async def receive_message(call: SqsCall, asked: shapes.ReceiveMessage) -> shapes
 
 
 async def _outlast(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
-    """As `consume`. A long poll does not end with its leader: workers of Celery do at an answer that says so.
+    """Like `consume`, but retries after a leader failure, because Celery workers exit on such an error.
 
-    What an entry of unknown outcome has taken comes back when its visibility ends.
+    If an attempt with an unknown outcome took messages, they are redelivered after their visibility timeout.
     """
     now = asyncio.get_running_loop().time
     give_up = now() + wait_s
@@ -91,7 +91,7 @@ def _received(
 
 
 def _is_chosen(name: str, wanted: Sequence[str]) -> bool:
-    """By its name, by a beginning such as `trace.*`, or with all others."""
+    """Returns True if `wanted` selects the attribute: by name, by a prefix such as `trace.*`, or by `All`."""
     return any(
         each in (name, "All", ".*") or (each.endswith(".*") and name.startswith(each.removesuffix("*")))
         for each in wanted
@@ -101,7 +101,7 @@ def _is_chosen(name: str, wanted: Sequence[str]) -> bool:
 def _system_attributes(
     call: SqsCall, delivery: dict[str, Any], held: Message | None, noted: Mapping[str, str]
 ) -> dict[str, str]:
-    """What the queue knows of a message. Where nobody noted when it was sent, its age tells."""
+    """Returns the system attributes of a message. A missing SentTimestamp is computed from the message's age."""
     now_ms = call.context.environment.wall_ms()
     age_ms = 0 if held is None else call.node().cluster_time_ms() - held.enqueued_ms
     details = None if held is None else held.details

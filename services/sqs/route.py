@@ -1,7 +1,7 @@
-"""How SQS's clients reach a node: `POST /`, or `POST /{account}/{queue}`, at the port of all other operations.
+"""Routes SQS requests, which arrive as `POST /` or `POST /{account}/{queue}` on the ordinary client port.
 
-The rule of the file: it knows no operation, and takes only what is SQS's. Whatever goes wrong is told in the protocol
-of the request, with a status or a code by which an SDK knows whether to try again.
+This module handles only SQS requests and has no code for specific operations. Every error is returned in the
+protocol of the request, with a status or a code that tells an SDK whether to retry.
 """
 
 import re
@@ -23,9 +23,9 @@ from mufakat_server.services.sqs.query_protocol import QueryRequest
 from mufakat_server.services.sqs.signatures import Signed, signer
 from mufakat_server.services.sqs.table import OPERATIONS, Row
 
-#: Where requests are counted that do not say in their head what they ask.
+#: The route in metrics for requests that do not name their operation in a header.
 ANY_OPERATION = "/{account}/{queue}"
-#: Where the others are, by operation.
+#: The routes in metrics for all other requests, by operation.
 OF_OPERATION = {name: f"/{TARGET}{name}" for name in OPERATIONS}
 ROUTES = (ANY_OPERATION, *OF_OPERATION.values())
 
@@ -37,7 +37,7 @@ Protocol = type[JsonRequest] | type[QueryRequest]
 
 
 class SqsResource(web.DynamicResource):
-    """Takes SQS's requests from among those to the same paths."""
+    """Matches SQS requests, and leaves other requests for the same paths to other resources."""
 
     def __init__(self, context: NodeContext, guard: Guard) -> None:
         super().__init__(ANY_OPERATION)
@@ -50,7 +50,7 @@ class SqsResource(web.DynamicResource):
         }
 
     async def resolve(self, request: web.Request) -> tuple[web.UrlMappingMatchInfo | None, set[str]]:
-        """Who answers; else the methods by which somebody would, for a refusal that is not ours."""
+        """Returns the route for an SQS request. For other requests, returns no route and no allowed methods."""
         target = request.headers.get(_TARGET, "")
         is_form = request.content_type == _FORM and _PATH.fullmatch(request.rel_url.raw_path) is not None
         if request.method != hdrs.METH_POST or not (target.startswith(TARGET) or is_form):
@@ -64,12 +64,12 @@ class SqsResource(web.DynamicResource):
         try:
             return await self._answer(request, protocol, request_id, headers)
         except (web.HTTPMethodNotAllowed, ConnectionError):
-            # It is not for SQS, or nobody is there to be told.
+            # The request is not an SQS request, or the client has disconnected.
             raise
         except Exception as error:
             route = request.match_info.route.resource or self
             refusal = as_sqs(error) or from_api(unforeseen(error, route.canonical))
-            # SDKs tell programs the code of the older protocol in both.
+            # SDKs report the code of the query protocol to applications, even if they use the JSON protocol.
             headers["x-amzn-query-error"] = f"{refusal.query_code};{refusal.whose}"
             return web.Response(
                 body=protocol.refuse(refusal, request_id), status=refusal.kind.status, headers=headers
@@ -81,7 +81,7 @@ class SqsResource(web.DynamicResource):
         self._guard.check(request.headers, "public")
         body = await self._read(request)
         if protocol is QueryRequest and request.path == "/" and b"Action=" not in body:
-            # Some other form, as curl sends what it is not told to be JSON.
+            # Not an SQS request. curl, for example, sends any body as a form by default.
             raise web.HTTPMethodNotAllowed(request.method, {hdrs.METH_GET})
         role = self._role_of(request, body)
         asked = protocol(request.headers.get(_TARGET, request.rel_url.raw_path), body)
@@ -114,7 +114,7 @@ class SqsResource(web.DynamicResource):
         return body
 
     def _role_of(self, request: web.Request, body: bytes) -> str | None:
-        """The role of who asks; None where no tokens are in use."""
+        """Authenticates the request and returns its role, or None if authentication is off."""
         settings, now_s = self._context.settings, self._context.environment.wall_us() / 1_000_000
         if not settings.auth_tokens:
             return None

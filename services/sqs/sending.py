@@ -1,7 +1,7 @@
-"""SQS's operations that put messages in.
+"""The SQS operations SendMessage and SendMessageBatch.
 
-The rule of the file: a batch is one command, and an entry of it that is wrong is told by itself, while the others are
-put in. What another try of the same request would say otherwise does not count for its idempotency key.
+A batch is one command. An invalid entry is reported individually, and the other entries are still enqueued. The
+fingerprint for the idempotency key omits fields that differ between retries.
 """
 
 import re
@@ -25,18 +25,18 @@ from mufakat_server.services.sqs.errors import SqsError
 from mufakat_server.services.sqs.queues import check_of, the_queue
 from mufakat_server.services.sqs.texts import check_text
 
-#: Letters of a group, and of the ids by which what is sent again is known.
+#: Maximum length of a message group id, a deduplication id or a receive attempt id.
 ID_MAX = 128
 _ID = re.compile(rf"[!-~]{{1,{ID_MAX}}}")
 
 
 class New(NamedTuple):
-    """A message that is to be put in."""
+    """A validated message that is ready to be enqueued."""
 
     fields: NewFields
     more: More
-    #: The same as `more`, without what another try of the same request would say otherwise.
-    asked: More
+    #: `more` without the send time, which differs between retries.
+    fingerprint: More
     size: int
     result: dict[str, Any]
 
@@ -64,8 +64,8 @@ async def send_message_batch(call: SqsCall, asked: shapes.SendMessageBatch) -> s
 async def _put_in(call: SqsCall, name: str, new: Sequence[New]) -> list[dict[str, Any]]:
     messages = tuple(each.fields for each in new)
     command = EnqueueBatch(messages, tuple(each.more for each in new), begins=False)
-    asked = EnqueueBatch(messages, tuple(each.asked for each in new))
-    answer = await call.replicate_at(call.node(), command, asked)
+    fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in new))
+    answer = await call.replicate_at(call.node(), command, fingerprint)
     check_of(name, answer)
     count_put(call, len(new))
     results = []
@@ -78,32 +78,34 @@ async def _put_in(call: SqsCall, name: str, new: Sequence[New]) -> list[dict[str
 
 
 def check_id(name: str, text: str | None) -> None:
-    """Raises: SqsError, it is there, and none."""
+    """Raises `SqsError` if the id is given and invalid."""
     if text is not None and not _ID.fullmatch(text):
         raise SqsError("InvalidParameterValue", f"{name} must have 1 to {ID_MAX} letters, digits or signs.")
 
 
 def uuid_of(call: SqsCall, message_id: str) -> str:
-    """The `MessageId`. Frameworks read it as a UUID, and consumers of several clusters remember by it what they have
-    done. It ends with the message's id here."""
+    """Returns the `MessageId`: a hash of the cluster id, followed by the message's own id.
+
+    Frameworks parse it as a UUID. It must differ between clusters, because consumers use it to detect duplicates.
+    """
     digits = message_id.zfill(18)
     return f"{_mark_of(call.context.cluster.id)}-8{digits[:3]}-8{digits[3:6]}-{digits[6:]}"
 
 
 @lru_cache(maxsize=1)
 def _mark_of(cluster: str) -> str:
-    """The first half of its UUIDs, which are of version 8: each service has its own way to make them."""
+    """Returns the cluster's prefix of message ids. They are UUIDs of version 8, which allows a custom layout."""
     digits = sha256(cluster.encode()).hexdigest()
     return f"{digits[:8]}-{digits[8:12]}"
 
 
 def sequence_number(message_id: str) -> str:
-    """Rises with each message, as a text, too."""
+    """Returns the SequenceNumber. It is padded with zeros, so it also increases when compared as a string."""
     return message_id.zfill(20)
 
 
 def _new(call: SqsCall, queue: Queue, asked: shapes.MessageToSend) -> New:
-    """Raises: SqsError, it cannot be put into this queue."""
+    """Validates and converts a message. Raises `SqsError` if this queue cannot accept it."""
     body, attributes = asked.message_body, asked.message_attributes or {}
     system = asked.message_system_attributes or {}
     if not body:
@@ -155,8 +157,10 @@ def _delay_ms(queue: Queue, asked_s: int | None) -> int:
 
 
 def _order_of(queue: Queue, asked: shapes.MessageToSend) -> tuple[str, str]:
-    """The group whose order is kept, and the id that comes once; empty where there is none. In a standard queue, a
-    group is only told to who receives the message."""
+    """Returns the message group and the deduplication id of a message.
+
+    Both are empty for a standard queue, which only passes the message group id on to the receiver.
+    """
     group, dedup_id = asked.message_group_id, asked.message_deduplication_id
     for name, text in (("MessageGroupId", group), ("MessageDeduplicationId", dedup_id)):
         check_id(name, text)

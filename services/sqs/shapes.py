@@ -1,8 +1,8 @@
-"""What SQS's operations take and answer, as the service's published model has it.
+"""Request and response types of the SQS operations, following Amazon's published service model.
 
-The rule of the file: each name is said once. A member's name follows from its field's, and what the query protocol
-calls it from both. Where one is named against the rule, its field says so. Members that a client need not send, or
-that an answer need not have, are None.
+Each name is written once. The JSON name is derived from the field name (`queue_url` is `QueueUrl`), and
+`query_protocol` derives its names from that. A field with an irregular name states it explicitly. Optional members
+default to None.
 """
 
 from typing import Annotated, TypeVar
@@ -18,20 +18,20 @@ def _model_name(name: str) -> str:
 
 
 class Shape(Struct, rename=_model_name, omit_defaults=True):
-    """What one has is sent; what is None is left out."""
+    """Base class of all requests and responses. Members that are None are not encoded."""
 
 
-#: What is asked of one operation, or answered.
+#: The request or the response of an operation.
 AnyShape = TypeVar("AnyShape", bound=Shape)
 
 Integer = Annotated[int, Meta(ge=-(2**31), le=2**31 - 1)]
 Long = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
-#: A tag has a key where attributes have a name.
+#: In the query protocol, a tag has a `Key` member, while an attribute has a `Name` member.
 Tags = Annotated[dict[str, str], Meta(extra={"key": "Key"})]
 
 
 class MessageAttributeValue(Shape):
-    """Of what a sender wrote beside the body, for the receiver or for the service (`MessageSystemAttributeValue`)."""
+    """The value of a message attribute. Also used for the model's `MessageSystemAttributeValue`."""
 
     data_type: str
     string_value: str | None = None
@@ -139,7 +139,7 @@ class RemovePermission(Shape):
 
 
 class MessageToSend(Shape):
-    """What a message is, whether it is sent alone or with others."""
+    """The fields that SendMessage and an entry of SendMessageBatch have in common."""
 
     message_body: str
     delay_seconds: Integer | None = None

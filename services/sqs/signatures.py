@@ -1,8 +1,7 @@
-"""Who signed a request: AWS's signature version 4, in the header `Authorization`.
+"""Verifies AWS Signature Version 4 in the `Authorization` header.
 
-An access key is a role, and its secret is a token of that role in the settings. What is signed is the method, the
-address, some of the headers and the body, so none of them was changed on the way. A proxy must leave the path and the
-`Host` as they are.
+The access key is the name of a role, and the secret is one of that role's tokens in the settings. The signature
+covers the method, the path and query, some headers and the body. So a proxy must not change the path or `Host`.
 """
 
 import re
@@ -20,7 +19,7 @@ from multidict import CIMultiDictProxy
 from mufakat_server.services.sqs.errors import SqsError
 
 ALGORITHM = "AWS4-HMAC-SHA256"
-#: How far the clocks of a client and of a node may be apart.
+#: Maximum difference between the clocks of a client and a node.
 CLOCKS_APART_SECONDS_MAX = 15 * 60
 
 _PART = re.compile(r"(Credential|SignedHeaders|Signature)=([^\s,]+)")
@@ -28,20 +27,20 @@ _MOMENT = "%Y%m%dT%H%M%SZ"
 
 
 class Signed(NamedTuple):
-    """What a signature is of."""
+    """The parts of a request that a signature covers."""
 
     method: str
-    #: As it came: path and query, with their escapes.
+    #: The raw path and query, with their escapes.
     address: str
     headers: CIMultiDictProxy[str]
     body: bytes
 
 
 def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> str:
-    """The role of the token by which a request is signed. `tokens` are those of the settings: role and token.
+    """Returns the role of the token that signed the request. `tokens` has the configured (role, token) pairs.
 
     Raises:
-        SqsError: it is not signed, or by none of them; or long ago.
+        SqsError: the signature is missing, invalid or expired.
     """
     authorization = request.headers.get("Authorization", "")
     if not authorization.startswith(ALGORITHM):
@@ -53,7 +52,7 @@ def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> 
     key_id, *scope = said.get("Credential", "").split("/")
     moment = request.headers.get("X-Amz-Date", "")
     signed = said.get("SignedHeaders", "").split(";")
-    # Date, region, service, and always the same word. A header that is named often would be read as often.
+    # The scope is date, region, service and `aws4_request`. Repeated header names would multiply the work.
     is_whole = len(scope) == 4 and "host" in signed and len(set(signed)) == len(signed) and "Signature" in said
     if not is_whole or not authorization.isascii():
         raise _incomplete("Authorization needs Credential, SignedHeaders with host, and Signature.")
@@ -80,7 +79,8 @@ def _check_moment(moment: str, day: str, now_s: float) -> None:
 
 @lru_cache(maxsize=16)
 def _seconds_of(moment: str) -> int | None:
-    """Since 1970; None for what is no moment. Many requests are signed in one second."""
+    """Parses `X-Amz-Date` to Unix time, or returns None. Cached, because many requests are signed in the same
+    second."""
     try:
         return timegm(strptime(moment, _MOMENT))
     except ValueError:
@@ -92,12 +92,12 @@ def _incomplete(message: str) -> SqsError:
 
 
 def _digest_of(request: Signed, signed: Sequence[str]) -> str:
-    """Of the request in its canonical form."""
+    """Returns the hash of the canonical request."""
     path, _, query = request.address.partition("?")
     parameters = sorted(each if "=" in each else f"{each}=" for each in query.split("&") if each)
     canonical = (
         request.method,
-        # Escaped once more.
+        # The signature escapes the already escaped path a second time.
         quote(path, safe="/~", errors="surrogateescape"),
         "&".join(parameters),
         *(f"{name}:{','.join(map(_trimmed, request.headers.getall(name, ())))}" for name in signed),

@@ -1,4 +1,4 @@
-"""All operations of SQS: what is asked, who may, and who carries it out."""
+"""The table of SQS operations, with the request type, the required role and the handler of each."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, get_type_hints
@@ -14,14 +14,14 @@ class Row(NamedTuple):
     """One operation."""
 
     asked: type[Shape]
-    #: Who may ask, as for the queues' own operation that does the same.
+    #: The required role. It is the same as for the equivalent native queue operation.
     right: Right
     carry_out: CarryOut
 
 
 def _rows(right: Right, *operations: CarryOut) -> dict[str, Row]:
-    """By the name that SQS has for each: that of what it is asked with."""
-    asked = [get_type_hints(carry_out)["asked"] for carry_out in operations]
+    """Builds rows from handlers. The type of a handler's `params` parameter gives the operation its name."""
+    asked = [get_type_hints(carry_out)["params"] for carry_out in operations]
     return {kind.__name__: Row(kind, right, each) for kind, each in zip(asked, operations, strict=True)}
 
 

@@ -1,4 +1,4 @@
-"""Which texts a message may have: those that XML can hold, since every client must be able to receive it."""
+"""Restricts message text to the characters that XML allows, so that clients of both protocols can receive it."""
 
 import re
 
@@ -8,7 +8,7 @@ _NOT_IN_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]
 
 
 def check_text(text: str) -> None:
-    """To be called for each message that is sent: of a batch, the others are sent all the same.
+    """Validates one text of a message. Call it per message, so that the rest of a batch is still sent.
 
     Raises:
         SqsError: `InvalidMessageContents`.
@@ -17,13 +17,13 @@ def check_text(text: str) -> None:
     if found is not None:
         raise SqsError(
             "InvalidMessageContents",
-            f"The character #x{ord(found[0]):X} at position {found.start()} cannot be in a message, as XML has none "
-            "such; encode the message, as base64 perhaps.",
+            f"The character #x{ord(found[0]):X} at position {found.start()} cannot be in a message, because XML "
+            "forbids it; encode the message, for example as base64.",
         )
 
 
 def as_xml(text: str) -> str:
-    """The text between two tags. What XML cannot hold is replaced: it came in another way than by SQS."""
+    """Escapes text for XML. Replaces characters that XML forbids, which messages from other protocols may have."""
     text = _NOT_IN_XML.sub("\ufffd", text).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
-    # A parser makes one line feed of the two characters that end a line, and the checksum would be wrong.
+    # An XML parser would turn CR LF into LF, which would break the checksum.
     return text.replace("\r", "&#xD;")

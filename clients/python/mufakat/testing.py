@@ -1,17 +1,17 @@
-"""A real cluster for the tests of an application, whose nodes can fail::
+"""Starts a real cluster for the tests of an application, and lets the tests make its nodes fail::
 
     @pytest.fixture
     def cluster():
         with mufakat.testing.cluster() as nodes:
             yield nodes
 
-With `async with` its methods are to be awaited, and the event loop goes on meanwhile. The nodes come from the server
-distribution, `mufakat-server`, and run on this machine with data of their own.
+With `async with`, the methods are coroutines that do not block the event loop. The nodes need the package
+`mufakat-server`. They run on this host, with temporary data directories.
 
-`simulated_cluster` is for what happens tomorrow at 08:00: hours pass in a moment there.
+`simulated_cluster` runs on virtual time, so hours pass in a moment. Use it to test delays and schedules.
 
-The rule of the file: no node outlives the process that runs the tests, however that ends. All nodes are in one group
-of processes, and where nobody else ends that, `_guard` does.
+No node outlives the test process, even if that process is killed. All nodes are in one process group, which the
+helper process `_guard` kills if the normal cleanup does not run.
 """
 
 from __future__ import annotations
@@ -40,24 +40,24 @@ from tempfile import mkdtemp
 from types import TracebackType
 from typing import Any, Literal, Protocol, TypeVar
 
-#: The distribution that the nodes come from.
+#: The package that provides the nodes.
 SERVER = "mufakat-server"
-#: What a cluster has a leader for.
+#: The Raft groups of a cluster. Each has its own leader.
 GROUPS = ("lock", "queue", "cache")
 HOST = "127.0.0.1"
-#: A cluster claims this many ports in a row, and as many that are higher by `PEER_PORT_OFFSET`, for its nodes among
-#: themselves. All are below those that systems give to connections.
+#: A cluster claims this many consecutive ports, and as many peer ports at `PEER_PORT_OFFSET` above them. All are
+#: below the range of ephemeral ports.
 PORTS_EACH = 10
 PORTS = range(10_000, 20_000, PORTS_EACH)
 PEER_PORT_OFFSET = 10_000
 CLAIMS_MAX = 100
-#: How long the nodes may take to be ready, or to elect a leader. Only a test that fails waits so long.
+#: Timeout for the nodes to become ready or to elect a leader. Only a failing test waits this long.
 WAIT_SECONDS_MAX = 60.0
-#: How long a node may take to end in good order.
+#: Timeout for a graceful shutdown.
 STOP_SECONDS_MAX = 15.0
 ANSWER_SECONDS_MAX = 1.0
 POLL_SECONDS = 0.01
-#: So much of what a node wrote last is told where it ended.
+#: Number of log lines in the error for a node that exited.
 LOG_LINES = 8
 
 Found = TypeVar("Found")
@@ -66,17 +66,17 @@ _Moment = datetime
 
 
 class ClusterFailed(RuntimeError):
-    """The cluster cannot be what the test asks for; the text says why, and what to do."""
+    """The test cluster cannot perform the requested action. The message gives the reason and the fix."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """What `kill_leader` did.
+    """The result of `kill_leader`.
 
     Attributes:
-        old: the node that led and was killed. `start` brings it back.
-        new: the node that leads now.
-        seconds: from the kill until the new leader was found.
+        old: the leader that was killed. `start` restarts it.
+        new: the new leader.
+        seconds: time from the kill until the new leader was found.
     """
 
     old: str
@@ -85,11 +85,11 @@ class Failover:
 
 
 class Cluster:
-    """Nodes that a test may do with as it likes. `cluster` makes one.
+    """Real nodes that a test can kill, stop and freeze. `cluster` returns an instance.
 
     Attributes:
-        nodes: their names, `node1` and so on.
-        addresses: where they are reached, in the same order, for `mufakat.connect`.
+        nodes: the names of the nodes: `node1`, `node2` and so on.
+        addresses: the addresses of the nodes in the same order, for `mufakat.connect`.
     """
 
     def __init__(self, count: int) -> None:
@@ -99,18 +99,18 @@ class Cluster:
         self._secret = token_hex(16)
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._frozen: set[str] = set()
-        #: Nobody waits any more for it to be ready.
+        #: True if the start was cancelled or has failed. The thread that starts the nodes then stops.
         self._is_given_up = False
 
     def kill(self, node: str) -> None:
-        """End a node at once, as a power cut would. It keeps what it has stored."""
+        """Ends a node immediately with SIGKILL. The node keeps its stored data."""
         process = self._process(node)
         self._frozen.discard(node)
         process.kill()
         process.wait()
 
     def stop(self, node: str) -> None:
-        """End a node in good order: it hands over what it leads."""
+        """Shuts a node down gracefully. The node transfers its leaderships first."""
         self.thaw(node)
         self._process(node).terminate()
         try:
@@ -119,36 +119,36 @@ class Cluster:
             self.kill(node)
 
     def start(self, node: str) -> None:
-        """Start a node that was killed or stopped, and wait until it answers."""
+        """Starts a node that was killed or stopped, and waits until it responds."""
         if not self._runs(node):
             self._spawn(node)
         self._wait(partial(self._status, node), f"{node} answers")
 
     def freeze(self, node: str) -> None:
-        """Let a node stand still, with all its connections open, as a machine does that is out of memory."""
+        """Pauses a node with SIGSTOP. Its connections stay open, as on a host that has run out of memory."""
         self._process(node).send_signal(signal.SIGSTOP)
         self._frozen.add(node)
 
     def thaw(self, node: str) -> None:
-        """Let a frozen node go on."""
+        """Resumes a frozen node."""
         self._process(node).send_signal(signal.SIGCONT)
         self._frozen.discard(node)
 
     def leader(self, group: str) -> str:
-        """The node that leads `lock`, `queue` or `cache`, once there is one.
+        """Waits until `lock`, `queue` or `cache` has a leader, and returns the leader's name.
 
         Raises:
-            ClusterFailed: there can be none, because too few nodes run.
-            ValueError: there is no such group.
+            ClusterFailed: too few nodes are running to elect a leader.
+            ValueError: the group does not exist.
         """
         return self._leader(group, 0)[1]
 
     def kill_leader(self, group: str) -> Failover:
-        """Kill the node that leads `lock`, `queue` or `cache`, and wait for the next leader.
+        """Kills the leader of `lock`, `queue` or `cache`, and waits for the next leader.
 
         Raises:
-            ClusterFailed: there can be none, because too few nodes run.
-            ValueError: there is no such group.
+            ClusterFailed: too few nodes are running to elect a leader.
+            ValueError: the group does not exist.
         """
         term, old = self._leader(group, 0)
         killed_s = time.monotonic()
@@ -178,7 +178,7 @@ class Cluster:
         except BaseException:
             self._is_given_up = True
             try:
-                # A node that it starts in this moment is not among those yet that are ended below.
+                # Wait for the thread. Otherwise `_end` could miss a node that the thread is starting.
                 await asyncio.gather(starting, return_exceptions=True)
             finally:
                 self._end()
@@ -188,13 +188,13 @@ class Cluster:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # It takes a moment only, and nobody can cancel it.
+        # `_end` is fast, and a synchronous call cannot be cancelled.
         self._end()
 
     # Processes
 
     def _begin(self) -> None:
-        """All that a cluster needs before its first node."""
+        """Claims the ports, creates the temporary folder and starts the guard process."""
         self._command = _command()
         self._claim, first = _claim_ports(len(self.nodes))
         self._ports = {node: first + number for number, node in enumerate(self.nodes)}
@@ -219,7 +219,7 @@ class Cluster:
         self._claim.close()
 
     def _spawn(self, node: str) -> None:
-        # What the shell says about another cluster is not for this one.
+        # Drop the user's MUFAKAT_ variables, which are meant for another cluster.
         environ = {name: text for name, text in os.environ.items() if not name.startswith("MUFAKAT_")}
         environ |= {
             "MUFAKAT_NODE_ID": node,
@@ -245,18 +245,18 @@ class Cluster:
         return self._process(node).poll() is None
 
     def _process(self, node: str) -> subprocess.Popen[bytes]:
-        """Raises: ValueError: there is no such node."""
+        """Returns the process of a node. Raises `ValueError` if the node does not exist."""
         if node not in self._processes:
             raise ValueError(f"There is no node `{node}`; there are: {', '.join(self._processes) or 'none yet'}.")
         return self._processes[node]
 
-    # What the nodes say
+    # Status of the nodes
 
     def _is_ready(self, node: str) -> bool:
         return self._status(node).get("not_ready") == {}
 
     def _wait(self, condition: Callable[[], Found], what: str) -> Found:
-        """What `condition` finds, once that is something."""
+        """Polls `condition` until its result is truthy, and returns that result."""
         until_s = time.monotonic() + WAIT_SECONDS_MAX
         while not (found := condition()):
             if time.monotonic() > until_s or self._is_given_up:
@@ -265,7 +265,8 @@ class Cluster:
         return found
 
     def _leader(self, group: str, term_min: int) -> tuple[int, str]:
-        """The latest term in which a node leads, and that node."""
+        """Waits for a leader with a term of at least `term_min`. Returns the term and the name of the latest
+        leader."""
         if group not in GROUPS:
             raise ValueError(f"There is no group `{group}`; there are: {', '.join(GROUPS)}.")
 
@@ -281,14 +282,14 @@ class Cluster:
             return max((each for each in leading if each[0] >= term_min), default=None)
 
         found = self._wait(find, f"`{group}` has a leader")
-        assert found is not None, "it was waited for"
+        assert found is not None, "_wait returns a truthy value"
         return found
 
     def _status(self, node: str) -> dict[str, Any]:
-        """What a node says about itself; nothing where it does not answer.
+        """Returns the `/status` of a node, or an empty dict if the node does not respond.
 
         Raises:
-            ClusterFailed: it has ended by itself.
+            ClusterFailed: the node has exited.
         """
         if not self._runs(node):
             lines = self._log(node).read_text("utf-8", "replace").splitlines()[-LOG_LINES:]
@@ -305,7 +306,7 @@ class Cluster:
 
 
 class AsyncCluster:
-    """`Cluster`, for tests with asyncio."""
+    """The asyncio version of `Cluster`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.nodes: tuple[str, ...] = cluster.nodes
@@ -313,41 +314,41 @@ class AsyncCluster:
         self._cluster = cluster
 
     async def kill(self, node: str) -> None:
-        """End a node at once, as a power cut would."""
+        """Ends a node immediately with SIGKILL. The node keeps its stored data."""
         await asyncio.to_thread(self._cluster.kill, node)
 
     async def stop(self, node: str) -> None:
-        """End a node in good order."""
+        """Shuts a node down gracefully."""
         await asyncio.to_thread(self._cluster.stop, node)
 
     async def start(self, node: str) -> None:
-        """Start a node that was killed or stopped, and wait until it answers."""
+        """Starts a node that was killed or stopped, and waits until it responds."""
         await asyncio.to_thread(self._cluster.start, node)
 
     async def freeze(self, node: str) -> None:
-        """Let a node stand still, with all its connections open."""
+        """Pauses a node with SIGSTOP. Its connections stay open."""
         await asyncio.to_thread(self._cluster.freeze, node)
 
     async def thaw(self, node: str) -> None:
-        """Let a frozen node go on."""
+        """Resumes a frozen node."""
         await asyncio.to_thread(self._cluster.thaw, node)
 
     async def leader(self, group: str) -> str:
-        """The node that leads `lock`, `queue` or `cache`, once there is one."""
+        """Waits until `lock`, `queue` or `cache` has a leader, and returns the leader's name."""
         return await asyncio.to_thread(self._cluster.leader, group)
 
     async def kill_leader(self, group: str) -> Failover:
-        """Kill the node that leads `lock`, `queue` or `cache`, and wait for the next leader."""
+        """Kills the leader of `lock`, `queue` or `cache`, and waits for the next leader."""
         return await asyncio.to_thread(self._cluster.kill_leader, group)
 
 
 def cluster(nodes: Literal[1, 3] = 3) -> Cluster:
-    """A cluster that is to be entered, by `with` or `async with`. It is ready then, and gone after the body.
+    """Returns a cluster for `with` or `async with`. It is ready on entry, and is stopped and deleted on exit.
 
-    One node starts faster, and is enough for tests in which none fails.
+    A single node starts faster, and is enough for tests without node failures.
 
     Raises:
-        ClusterFailed: on entry, where the server distribution is missing, or a node ends at once.
+        ClusterFailed: on entry, if the server package is missing or a node exits during its start.
     """
     return Cluster(nodes)
 
@@ -412,18 +413,18 @@ class SimulatedCluster(Protocol):
 def simulated_cluster(
     nodes: Literal[1, 3] = 3, *, seed: int = 0, now: datetime | None = None
 ) -> AbstractContextManager[SimulatedCluster]:
-    """A cluster in this process, in which hours pass in a moment, to be used in a `with`::
+    """Returns a context manager for a cluster that runs in this process on virtual time::
 
         with mufakat.testing.simulated_cluster(now=datetime(2026, 3, 1, 22)) as nodes:
             nodes.run(story(nodes))
 
     Args:
         seed: the same seed and the same test give the same run.
-        now: how late it is there at first; without a time zone, by this machine's. None: 2026 begins, by UTC.
+        now: the virtual start time. A naive value uses this host's time zone. The default is 2026-01-01 00:00 UTC.
 
     Raises:
-        ClusterFailed: the server distribution is missing, or its extra `world`; an event loop runs here already; on
-            exit, where something failed of which no `run` was told.
+        ClusterFailed: the server package or its extra `world` is missing, or an event loop is already running. Also
+            raised on exit for a failure that no `run` reported.
     """
     try:
         (found,) = metadata.entry_points(group="mufakat.testing", name="simulated_cluster")
@@ -437,15 +438,15 @@ def simulated_cluster(
 
 
 def _command() -> Path:
-    """The program that runs a node: the one that belongs to this Python.
+    """Returns the `mufakat` program of this Python environment.
 
     Raises:
-        ClusterFailed: there is none.
+        ClusterFailed: the server package is not installed, or the system is not supported.
     """
     if os.name != "posix":
         raise ClusterFailed("Nodes run as processes on Linux and macOS only. Elsewhere, test in a container.")
     path = Path(sysconfig.get_path("scripts"), "mufakat")
-    # The library may bring a program of that name, too, which runs no nodes.
+    # The library alone also installs a `mufakat` program, which cannot run nodes.
     if not any(metadata.distributions(name=SERVER)) or not path.is_file():
         raise ClusterFailed(
             f"A cluster for tests needs the server distribution beside {sys.executable}: "
@@ -455,8 +456,10 @@ def _command() -> Path:
 
 
 def _claim_ports(count: int) -> tuple[socket.socket, int]:
-    """The first of so many free ports, and what keeps them from other test clusters as long as it is open: each takes
-    the port before its own."""
+    """Finds `count` consecutive free ports. Returns a socket that claims them, and the first port.
+
+    The socket is bound to the port just below the range. Other test clusters skip the range while it is open.
+    """
     for _ in range(CLAIMS_MAX):
         claimed = PORTS[randrange(len(PORTS))]
         claim = socket.socket()
@@ -472,8 +475,8 @@ def _claim_ports(count: int) -> tuple[socket.socket, int]:
 
 
 def _check_free(port: int) -> None:
-    """Raises: OSError."""
+    """Raises `OSError` if the port is in use."""
     with socket.socket() as probe:
-        # Connections that ended there a moment ago do not matter.
+        # Ignore connections in TIME_WAIT.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.bind((HOST, port))

@@ -1,30 +1,30 @@
-"""The command `mufakat`: the commands for data here, those that run a cluster from the server distribution.
+"""The `mufakat` command. This package has the data commands; the server package adds those that run a cluster.
 
-    entry                     who answers a command line
-    lock, queue, cache, ...   the commands: their names and arguments, and what they print
-    asking                    where a command finds its cluster, and how it asks
-    site                      all nodes, each asked for itself, and what they say put together
-    elections, findings       what became of leaders, and what may be wrong
-    running                   a command that runs while a lock is held, or for each message of a queue
-    guard, guarded            the process that ends the command of `lock run` when the lock ends
-    periods                   to which period a call with `--once` belongs
-    live                      views that are drawn anew, and `--watch`
-    showing                   tables, values and JSON, in which names from users do nothing to a terminal
-    values                    what a user gives to be stored
-    ended                     exit codes, each with its sentence
+    entry, commands           entry point, and dispatch of a command line
+    lock, queue, cache, ...   the commands: their arguments and their output
+    connection                finds the cluster and sends requests to it
+    site                      queries every node and combines the responses
+    elections, findings       the election timeline of `watch`, and the checks of `doctor`
+    running                   runs a program while a lock is held, or for each message of a queue
+    guard, guarded            the process that ends the program of `lock run` when the lock ends
+    periods                   decides to which period a call with `--once` belongs
+    live                      views that refresh, and `--watch`
+    output                    prints tables, values and JSON, and escapes control characters
+    values                    parses durations, commands and values
+    errors                    errors and their exit codes
 
-The package stands beside `mufakat`, for whatever is in there waits until aiohttp is imported.
+This package is not part of `mufakat`, because importing `mufakat` imports aiohttp, which is slow.
 """
 
-#: The commands for data, each a module of this package with a click command `command`, and what `mufakat --help`
-#: says of it.
+#: The data commands and their summaries in `mufakat --help`. Each name is a module of this package that defines a
+#: click command named `command`.
 COMMANDS = {
-    "lock": "Take locks, give them back, see who has them.",
-    "queue": "Send messages, take them, look after queues.",
+    "lock": "Acquire, release and inspect locks.",
+    "queue": "Send and receive messages, and manage queues.",
     "cache": "Read and write values, and watch them.",
-    "status": "Show every node: whether it is ready, and who leads.",
+    "status": "Show the state and the role of every node.",
     "watch": "Show the nodes and their elections, live.",
     "top": "Show how busy the cluster is, live.",
-    "doctor": "Say what is wrong with a cluster, and what to do.",
-    "completion": "Print what lets a shell complete these commands.",
+    "doctor": "Find problems in a cluster and suggest fixes.",
+    "completion": "Print the completion script for a shell.",
 }

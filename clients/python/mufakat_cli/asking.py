@@ -1,8 +1,7 @@
-"""Where a command finds its cluster, and how it asks.
+"""Finds the cluster for a command and sends requests to it.
 
-    --node, MUFAKAT_NODES ──else──> the cluster that runs on this machine ──else──> a sentence
-
-The rule of the file: a command asks through the library, which tries again and finds the nodes that serve.
+`--node` or MUFAKAT_NODES gives the addresses. Without them, the command uses the cluster on this host. Requests go
+through the client library, which retries them and finds the nodes that can serve them.
 """
 
 import functools
@@ -21,20 +20,19 @@ if TYPE_CHECKING:
 
     from mufakat import Client, MufakatError
 
-#: The entry points by which the server tells of this machine: `here` returns where its cluster is reached, a `Here`,
-#: or None where none runs; `examine` is for `mufakat doctor`.
+#: Entry point group of the server package. `here` returns a `Here` for the cluster on this host, or None if no
+#: cluster is running. `examine` checks a data directory for `mufakat doctor`.
 GROUP = "mufakat.clusters"
-#: How long a question may take beyond what it lets the cluster wait: enough for an election.
+#: Timeout of a request, in addition to its `wait`. It is long enough for an election.
 TIMEOUT_SECONDS = 5.0
-#: Rows that one question may ask for.
+#: Maximum number of rows in one request.
 PAGE_MAX = 1_000
 
 Found = TypeVar("Found")
 
 
 class Here(NamedTuple):
-    """A cluster on this machine: where it is reached, a token where it asks for one, and the file with the
-    authorities of its certificates where it names one."""
+    """The addresses of a cluster, with its access token and its CA file if it needs them."""
 
     addresses: tuple[str, ...]
     token: str | None
@@ -42,7 +40,7 @@ class Here(NamedTuple):
 
 
 def find_here() -> Here | None:
-    """The cluster on this machine, as far as somebody is installed who knows it."""
+    """Returns the cluster on this host, or None if no cluster is running or the server package is not installed."""
     from importlib.metadata import entry_points
 
     for each in entry_points(group=GROUP, name="here"):
@@ -53,7 +51,7 @@ def find_here() -> Here | None:
 
 @contextmanager
 def _given_by(option: str) -> Iterator[None]:
-    """Name the option whose value the library refuses."""
+    """Reports a `ValueError` as an invalid value of `option`."""
     try:
         yield
     except ValueError as error:
@@ -61,16 +59,16 @@ def _given_by(option: str) -> Iterator[None]:
 
 
 class Cluster:
-    """A cluster, as one command asks it.
+    """The connection of one command to a cluster.
 
     Args:
-        nodes: addresses, each text perhaps several with commas between them; none: the cluster on this machine.
+        nodes: addresses; each item may be a comma-separated list. If empty, the cluster on this host is used.
     """
 
     def __init__(self, nodes: tuple[str, ...], token: str | None, ca: str | None = None) -> None:
-        #: Whether answers are printed as JSON.
+        #: True if responses are printed as JSON.
         self.is_json = False
-        #: Whether the user said which cluster is meant.
+        #: True if the user gave the addresses of the cluster.
         self.is_named = bool(nodes)
         self._nodes = nodes
         self._token = token
@@ -88,13 +86,13 @@ class Cluster:
 
     @functools.cached_property
     def where(self) -> Here:
-        """How the cluster is reached.
+        """The validated addresses, token and CA file.
 
         Raises:
-            NoCluster: nobody says it.
-            click.BadParameter: one is no address, the token is none, or nobody is trusted.
+            NoCluster: no address was given, and no cluster is running on this host.
+            click.BadParameter: an address, the token or the CA file is invalid.
         """
-        # Imported here: it takes a moment, and help needs none of it.
+        # Imported late, so that `--help` stays fast.
         from mufakat._arguments import addresses_of, token_of, trusting
 
         here = None if self._nodes else find_here()
@@ -114,7 +112,7 @@ class Cluster:
 
     @functools.cached_property
     def client(self) -> "Client":
-        """Of the library. Raises as `where`."""
+        """The library client. Raises the same errors as `where`."""
         from mufakat import Client
 
         where = self.where
@@ -123,11 +121,11 @@ class Cluster:
         )
 
     def run(self, work: "Callable[[Client], Coroutine[Any, Any, Found]]") -> Found:
-        """What comes of work with the library.
+        """Calls `work` with the library client and returns its result.
 
         Raises:
-            CommandFailed: a `MufakatError`, in the words of commands.
-            click.UsageError: the library does not take what the user gave.
+            CommandFailed: the library raised a `MufakatError`.
+            click.UsageError: the library rejected an argument.
         """
         client = self.client
         from mufakat import MufakatError
@@ -142,7 +140,7 @@ class Cluster:
             raise click.UsageError(str(error)) from None
 
     def finish(self, work: "Coroutine[Any, Any, Found]") -> "Found":
-        """What comes of a coroutine. All of one command run in one event loop."""
+        """Runs a coroutine and returns its result. All calls of one command share an event loop."""
         from asyncio import Runner
 
         self._runner = self._runner or Runner()
@@ -157,10 +155,10 @@ class Cluster:
         idempotency_key: str | None = None,
         **fields: Any,
     ) -> dict[str, Any]:
-        """The answer to an operation, whose `ok` may be false. Fields that are None are left out.
+        """Calls an operation and returns the response, in which `ok` may be false. Omits fields that are None.
 
         Raises:
-            CommandFailed: there is none.
+            CommandFailed: the request failed.
         """
         body = {name: value for name, value in fields.items() if value is not None}
         if wait:
@@ -168,29 +166,29 @@ class Cluster:
         answer = self.run(
             lambda client: client.ask(operation, body, changes=changes, wait=wait, key=idempotency_key)
         )
-        # Nodes of an earlier release answer with a value or a message, or with none, and do not say `ok`.
+        # Older releases send no `ok`. Their response is a success if it contains a value or a message.
         return {"ok": bool(answer.get("hit") or answer.get("msg_id")), **answer}
 
     def read(self, operation: str, **fields: Any) -> dict[str, Any]:
-        """As `ask`, for what only looks."""
+        """Like `ask`, for a read-only operation."""
         return self.ask(operation, changes=False, **fields)
 
     def listed(
         self, operation: str, rows: str, limit: int, *, page_max: int | None = None, **fields: Any
     ) -> dict[str, Any]:
-        """An answer with up to so many rows, from as many pages as that takes; `next` is where more follow."""
+        """Reads pages until it has `limit` rows, and merges them into one response. `next` is the cursor for more."""
         found: list[Any] = []
         after = fields.pop("after", None)
         while True:
             answer = self.read(operation, limit=min(limit - len(found), page_max or PAGE_MAX), after=after, **fields)
             found += answer[rows]
-            # Nodes of an earlier release show some lists in one page, and say nothing of a next one.
+            # Older releases return some lists in a single page, without `next`.
             after = answer.get("next")
             if after is None or len(found) >= limit:
                 return {**answer, rows: found, "next": after}
 
     def tell(self, answer: Mapping[str, Any], people: Callable[[], object]) -> None:
-        """Print the answer: as JSON where that is asked for, else as `people` prints it, and where a list goes on."""
+        """Prints the response as JSON with `--json`. Otherwise calls `people`, and mentions the next page, if any."""
         if self.is_json:
             print_json(answer)
             return
@@ -200,8 +198,7 @@ class Cluster:
 
 
 def reaches(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command the options that say whom it asks, and the cluster as its first argument. What click passes by
-    place comes behind that."""
+    """Decorator that adds the connection options and passes a `Cluster` as the first positional argument."""
 
     @click.option(
         "--node",
@@ -210,14 +207,14 @@ def reaches(command: Callable[..., None]) -> Callable[..., None]:
         metavar="URL",
         multiple=True,
         envvar="MUFAKAT_NODES",
-        help="Any node of the cluster; several with commas between them. Else MUFAKAT_NODES, else what runs here.",
+        help="Any node, or a comma-separated list. Default: MUFAKAT_NODES, then the cluster on this host.",
     )
-    @click.option("--token", "password", envvar="MUFAKAT_TOKEN", help="If the cluster wants one. Else MUFAKAT_TOKEN.")
+    @click.option("--token", "password", envvar="MUFAKAT_TOKEN", help="Access token. Default: MUFAKAT_TOKEN.")
     @click.option(
         "--ca",
         metavar="FILE",
         envvar="MUFAKAT_TLS_CA",
-        help="File with the authorities to trust at https:// addresses. Else MUFAKAT_TLS_CA, else the system's.",
+        help="CA certificates for https:// addresses. Default: MUFAKAT_TLS_CA, then those of the system.",
     )
     @functools.wraps(command)
     def call(*passed: Any, nodes: tuple[str, ...], password: str | None, ca: str | None, **given: Any) -> None:
@@ -228,9 +225,9 @@ def reaches(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def asks(command: Callable[..., None]) -> Callable[..., None]:
-    """As `reaches`, for a command that can print its answer as JSON."""
+    """Like `reaches`, but also adds `--json`."""
 
-    @click.option("--json", "is_json", is_flag=True, help="Print the whole answer as JSON.")
+    @click.option("--json", "is_json", is_flag=True, help="Print the whole response as JSON.")
     @reaches
     @functools.wraps(command)
     def call(cluster: Cluster, *passed: Any, is_json: bool, **given: Any) -> None:
@@ -246,7 +243,7 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def ended_by(error: "MufakatError") -> CommandFailed:
-    """How a command ends for which the library raised this."""
+    """Converts an error of the library to the command error that has the right exit code."""
     from mufakat import Deadlock, Fenced, OutcomeUnknown, Unavailable, VersionMismatch
 
     answer = {"ok": False, "reason": error.reason, "detail": error.detail, **error.facts}

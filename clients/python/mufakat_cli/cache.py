@@ -1,4 +1,4 @@
-"""`mufakat cache`: its names and arguments, and what it prints."""
+"""The `mufakat cache` commands."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -13,8 +13,8 @@ from mufakat_cli.values import HELP, Seconds, value_of
 if TYPE_CHECKING:
     from mufakat import Client
 
-_TTL = click.option("--ttl", type=Seconds(above=True), help="Then it goes.")
-_IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Only that version.")
+_TTL = click.option("--ttl", type=Seconds(above=True), help="Time until the value expires.")
+_IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version.")
 
 
 @click.group("cache", cls=Verbs)
@@ -26,7 +26,7 @@ def command() -> None:
 @click.argument("key")
 @asks
 def get_command(cluster: Cluster, key: str) -> None:
-    """Print the value of KEY: text as it is, all else as JSON. Exit code 5 means that there is none."""
+    """Print the value of KEY: a string as it is, other values as JSON. Exit code 5: the key does not exist."""
     answer = cluster.ask("cache.get", changes=False, key=key)
     if not answer["ok"]:
         raise NotFound(f"There is no value for `{key}`.", answer)
@@ -35,15 +35,15 @@ def get_command(cluster: Cluster, key: str) -> None:
 
 @command.command(
     "put",
-    help="Write VALUE under KEY, and print its version. The time and the tags of the value before go: say them again."
+    help="Write VALUE under KEY, and print its version. The TTL and the tags of the old value are not kept."
     f"\n\n{HELP}",
 )
 @click.argument("key")
 @click.argument("value")
-@click.option("--text", "is_text", is_flag=True, help="VALUE is text, also where it looks like JSON.")
+@click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
 @_TTL
-@click.option("--tag", "tags", multiple=True, help="A name for `invalidate`; several times.")
-@click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Only over that one; 0: if absent.")
+@click.option("--tag", "tags", multiple=True, help="A tag for `invalidate`. Can be repeated.")
+@click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version; 0: key is absent.")
 @asks
 def put_command(
     cluster: Cluster,
@@ -65,7 +65,7 @@ def put_command(
 @_IF_VERSION
 @asks
 def delete_command(cluster: Cluster, key: str, if_version: int | None) -> None:
-    """Remove the value of KEY. Exit code 5 means that there was none."""
+    """Delete KEY. Exit code 5: the key does not exist."""
     answer = cluster.ask("cache.delete", key=key, if_version=if_version)
     if not answer["deleted"]:
         raise NotFound(f"There is no value for `{key}`.", answer)
@@ -76,7 +76,7 @@ def delete_command(cluster: Cluster, key: str, if_version: int | None) -> None:
 @click.argument("tag")
 @asks
 def invalidate_command(cluster: Cluster, tag: str) -> None:
-    """Remove all values that were put with --tag TAG, and print how many. Exit code 5 means that there was none."""
+    """Delete all values that were put with --tag TAG, and print their number. Exit code 5: no value has the tag."""
     answer = cluster.ask("cache.invalidate", tag=tag)
     if not answer["invalidated"]:
         raise NotFound(f"No value has the tag `{tag}`.", answer)
@@ -89,7 +89,7 @@ def invalidate_command(cluster: Cluster, tag: str) -> None:
 @_TTL
 @asks
 def incr_command(cluster: Cluster, key: str, by: int, ttl: float | None) -> None:
-    """Add to the number under KEY, which begins at 0, and print the sum."""
+    """Add to the number under KEY and print the sum. A missing key counts as 0."""
     answer = cluster.ask("cache.incr", key=key, by=by, ttl=ttl)
     cluster.tell(answer, lambda: click.echo(answer["value"]))
 
@@ -98,9 +98,9 @@ def incr_command(cluster: Cluster, key: str, by: int, ttl: float | None) -> None
 @click.argument("key")
 @asks
 def line_command(cluster: Cluster, key: str) -> None:
-    """Show which nodes have KEY in their memory, and in which state.
+    """Show which nodes cache KEY, and in which MESI state.
 
-    M: it wrote the value last. E: only it has it. S: others may have it, too.
+    M: the node wrote the value last. E: only this node has a copy. S: other nodes may have a copy, too.
     """
     answer = cluster.read("cache.line", key=key)
     if not answer["ok"]:
@@ -109,31 +109,32 @@ def line_command(cluster: Cluster, key: str) -> None:
 
 
 @command.command("lines")
-@click.option("--prefix", default="", help="Those whose keys begin so.")
-@click.option("--after", metavar="KEY", help="Those behind this key.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="So many at most.")
+@click.option("--prefix", default="", help="Only keys with this prefix.")
+@click.option("--after", metavar="KEY", help="Start after this key.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @asks
 def lines_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
-    """List keys, and which nodes have them in their memory (see `line`)."""
+    """List keys and the nodes that cache them (see `line`)."""
     answer = cluster.listed("cache.lines", "lines", limit, prefix=prefix, after=after)
     cluster.tell(answer, lambda: _print_lines(answer["lines"]))
 
 
 @command.command("watch")
 @click.argument("key", required=False)
-@click.option("--prefix", default="", help="All keys that begin so.")
+@click.option("--prefix", default="", help="Watch all keys with this prefix.")
 @asks
 def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
-    """Print what happens to KEY, or to all keys, until you press Ctrl-C. With --json, a document a line.
+    """Print the changes of KEY, or of all keys, until you press Ctrl-C. With --json, print one document per line.
 
-    `gap` says that changes may have been missed: read again what matters. It begins with one.
+    The event `gap` means that changes may have been missed, so read the values that you need again. The first event
+    is always `gap`.
     """
     if key is not None and prefix:
         raise click.UsageError("Give a KEY or a --prefix.")
 
     async def watch(client: "Client") -> None:
         async for change in client.cache(prefix=prefix).watch(key):
-            # The prefix belongs to the key for whoever reads this.
+            # The library strips the prefix, but the user expects the full key.
             name = prefix + change.key if change.cause != "gap" else ""
             if cluster.is_json:
                 told = {"event": change.cause, "key": name, "version": change.version, "id": change.position}

@@ -1,10 +1,10 @@
-"""The commands of `mufakat`, and who answers which.
+"""Dispatches a command line to this package or to the server package.
 
     lock, queue, cache ...   a module of this package (`COMMANDS`)
-    up, down, serve ...      the server distribution, where it is installed: it registers its commands in `GROUP`
+    up, down, serve ...      the server package, if installed; it registers its commands in `GROUP`
     --help, completion       both together
 
-The rule of the file: nothing is imported that the command does not need.
+Only the modules that the command needs are imported.
 """
 
 import os
@@ -20,10 +20,11 @@ import click
 from mufakat_cli import COMMANDS
 from mufakat_cli.errors import CommandFailed
 
-#: The entry points in which another distribution registers its commands, a click group. There is one: the server's.
+#: Entry point group in which the server package registers its commands, as one click group.
 GROUP = "mufakat.commands"
 
-#: What other systems call a command, where click would find none by the letters, or another one.
+#: Command names from other systems, mapped to ours. A search by similar spelling would find no match or a wrong
+#: one.
 _ELSEWHERE = {
     "lock": {"lock": "acquire", "unlock": "release"},
     "queue": {"publish": "send", "push": "send", "enq": "send", "get": "receive", "pop": "receive", "deq": "receive",
@@ -36,7 +37,7 @@ _SERVER = "Those that run a cluster (up, serve and more) come with the server: p
 
 
 def installed_server() -> click.Group | None:
-    """The server's commands, where it is installed."""
+    """Returns the commands of the server package, or None if it is not installed."""
     from importlib.metadata import entry_points
 
     for each in entry_points(group=GROUP):
@@ -45,7 +46,7 @@ def installed_server() -> click.Group | None:
 
 
 def choose(find_server: Callable[[], click.Group | None]) -> click.Group:
-    """The commands that this command line is for."""
+    """Returns the click group that handles the current command line."""
     asked = "".join(sys.argv[1:2])
     if asked in COMMANDS:
         _replace_closed_streams()
@@ -59,32 +60,33 @@ def choose(find_server: Callable[[], click.Group | None]) -> click.Group:
 
 
 def _replace_closed_streams() -> None:
-    """Whoever starts a command with `<&-` or `>&-` hears that it cannot read or print, once it wants to."""
-    # Opened the wrong way round, a file refuses just that. Nobody can be told what happens to standard error.
+    """Replaces standard streams that were closed with `<&-` or `>&-`, so that using them raises a clear error."""
+    # stdin and stdout are opened in the opposite mode, so reads and writes fail. stderr only discards its output,
+    # because its failure could not be reported.
     streams = (("stdin", "r", os.O_WRONLY), ("stdout", "w", os.O_RDONLY), ("stderr", "w", os.O_WRONLY))
     for name, mode, flags in streams:
         if getattr(sys, name) is None:
             file = FileIO(os.open(os.devnull, flags), mode)
-            # Python would write once more at its end what it had to keep.
+            # With a buffer, Python would retry the failed write at exit.
             setattr(sys, name, TextIOWrapper(cast(BinaryIO, file), "utf-8", write_through=True))
 
 
 def _prepare(stream: TextIOWrapper) -> None:
-    """Files and programs get UTF-8, which `@FILE` and `-` take back. Windows would make another text of it."""
+    """Writes UTF-8 to files and pipes, also on Windows, so that `@FILE` and `-` can read the output again."""
     if not stream.isatty() and "PYTHONIOENCODING" not in os.environ:
         stream.reconfigure(encoding="utf-8", newline="\n")
-    # What a terminal cannot show is no reason to fail.
+    # Escape characters that the terminal cannot show, instead of failing.
     stream.reconfigure(errors="backslashreplace")
 
 
 def _suggest(context: click.Context, name: str, *near: str) -> None:
-    """Raises: click.UsageError: there is no such command, but there are some near it."""
+    """Raises a `click.UsageError` that suggests the commands in `near`, if there are any."""
     if near and not context.resilient_parsing:
         context.fail(f"No such command {name!r}. Did you mean {' or '.join(map(repr, near))}?")
 
 
 class Verbs(click.Group):
-    """What can be done with locks, with queues or with the cache."""
+    """The subcommands of `lock`, `queue` or `cache`. Adds hints to common usage errors."""
 
     def resolve_command(
         self, context: click.Context, args: list[str]
@@ -99,12 +101,12 @@ class Verbs(click.Group):
         except click.NoSuchOption as error:
             if not error.option_name[1:].isdigit():
                 raise
-            hint = "A number below 0 stands at the end, behind `--`."
+            hint = "Put a negative number at the end, after `--`."
             raise click.UsageError(f"{error.format_message()} {hint}", error.ctx) from None
 
 
 class Data(click.Group):
-    """The commands for data, each imported when it is asked for."""
+    """The data commands. Each is imported on first use."""
 
     def list_commands(self, context: click.Context) -> list[str]:
         return [*COMMANDS]
@@ -118,21 +120,22 @@ class Data(click.Group):
         except KeyboardInterrupt:
             context.exit(130)
         except UnicodeEncodeError:
-            raise click.UsageError("A name or a value that you gave is no text in UTF-8.") from None
+            raise click.UsageError("A name or a value that you gave is not valid UTF-8.") from None
         except BrokenPipeError:
-            # Who read the output has seen enough: click ends this in silence.
+            # The reader closed the pipe. click exits silently in this case.
             raise
         except OSError as error:
             raise CommandFailed(f"{error.filename or 'The output'}: {error.strerror or error}.") from error
 
 
 class All(click.CommandCollection):
-    """All commands that are installed: for help, for completion, and for whoever mistypes one."""
+    """All installed commands. Used for help, for completion and for mistyped commands."""
 
     def __init__(self, server: click.Group | None) -> None:
         version = click.Option(
-            ["--version"], is_flag=True, expose_value=False, is_eager=True, callback=_print_versions, help="Show it."
-        )
+            ["--version"], is_flag=True, expose_value=False, is_eager=True, callback=_print_versions,
+            help="Show the version.",
+        )  # fmt: skip
         sources: list[click.Group] = [DATA] if server is None else [DATA, server]
         super().__init__(
             "mufakat",
@@ -160,7 +163,7 @@ class All(click.CommandCollection):
         if self.get_command(context, args[0]) is None:
             from difflib import get_close_matches
 
-            # click looks among a group's own commands alone, and these are of its sources.
+            # click suggests only a group's own commands, not those of the sources of a collection.
             _suggest(context, args[0], *get_close_matches(args[0], self.list_commands(context), 2))
         return super().resolve_command(context, args)
 
@@ -176,7 +179,7 @@ def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) 
     from mufakat_cli.version import running_version
 
     server = "mufakat-server"
-    # An installed server brings the library along (server_wheel.py).
+    # The server wheel bundles the library (server_wheel.py).
     library = server if "mufakat_server" in Path(__file__).parts else "mufakat"
     click.echo(f"mufakat, version {running_version(library)}")
     if any(distributions(name=server)):

@@ -1,4 +1,4 @@
-"""`mufakat completion`: the lines by which a shell asks this program how a command may go on."""
+"""The `mufakat completion` command, which prints a shell completion script."""
 
 import click
 from click.shell_completion import get_completion_class
@@ -9,7 +9,7 @@ SHELLS = ("bash", "zsh", "fish", "powershell")
 @click.command("completion")
 @click.argument("shell", type=click.Choice(SHELLS))
 def command(shell: str) -> None:
-    """Print what lets a shell complete these commands. Let it read that when it starts:
+    """Print the completion script for a shell. To load it when the shell starts:
 
     \b
       bash        echo 'eval "$(mufakat completion bash)"' >> ~/.bashrc
@@ -20,5 +20,5 @@ def command(shell: str) -> None:
     kind = get_completion_class(shell)
     if kind is None:
         raise click.ClickException(f"Your version of click does not know {shell}: pip install --upgrade click")
-    # The shell calls the program by its name, which then answers for all that is installed.
+    # The script calls `mufakat` by name, so completion covers all installed commands, not only this one.
     click.echo(kind(command, {}, "mufakat", "_MUFAKAT_COMPLETE").source())

@@ -1,7 +1,6 @@
-"""`mufakat doctor`: asks a site, or looks at a data directory, and says what is wrong and what to do.
+"""The `mufakat doctor` command, which checks a cluster or a data directory and suggests fixes.
 
-What counts as wrong is in `mufakat_cli.findings`. Data directories are the server's: where it is installed, it looks
-at them.
+`mufakat_cli.findings` has the checks for a cluster. The server package has those for a data directory.
 """
 
 import sys
@@ -18,7 +17,7 @@ from mufakat_cli.showing import visible
 if TYPE_CHECKING:
     from mufakat_cli.findings import Finding
 
-#: Queues that are looked at.
+#: Maximum number of queues that are checked.
 QUEUES_MAX = 10_000
 
 
@@ -26,11 +25,11 @@ QUEUES_MAX = 10_000
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    help="Look at this data directory instead, whose node need not run. This needs the server's distribution.",
+    help="Check this data directory instead. Its node may be stopped. Requires the package mufakat-server.",
 )
 @asks
 def command(cluster: Cluster, data_dir: Path | None) -> None:
-    """Say what is wrong with a cluster, and what to do about it. The exit code is 1 if something is."""
+    """Find problems in a cluster and suggest fixes. The exit code is 1 if there is a problem."""
     if data_dir is not None:
         found, well = _examine()(data_dir), f"Nothing is wrong with {data_dir}."
     else:
@@ -50,8 +49,8 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
 
 
 def _look(cluster: Cluster) -> "tuple[list[Finding], str]":
-    """What is wrong with a site, and what to say where nothing is."""
-    # Imported here: it takes a moment, and help needs none of it.
+    """Returns the problems of the cluster, and the message to print if there are no problems."""
+    # Imported late, so that `--help` stays fast.
     from mufakat_cli.findings import findings_of
     from mufakat_cli.site import Site, Told
 
@@ -63,17 +62,17 @@ def _look(cluster: Cluster) -> "tuple[list[Finding], str]":
     try:
         queues: list[Mapping[str, Any]] = cluster.listed("queue.list", "queues", QUEUES_MAX)["queues"]
     except CommandFailed:
-        # Why nobody answers for the queues is among the findings.
+        # The other findings explain why the queue group is unavailable.
         queues = []
     found = findings_of(status, elections, queues, cluster.where.addresses, groups)
     return found, f"Nothing is wrong: {len(status)} nodes answer and are ready."
 
 
 def _examine() -> "Callable[[Path], list[Finding]]":
-    """What looks at data directories. Raises: Ended: it is not installed."""
+    """Returns the server's function that checks a data directory. Raises `CommandFailed` if it is not installed."""
     from importlib.metadata import entry_points
 
     for each in entry_points(group=GROUP, name="examine"):
         found: Callable[[Path], list[Finding]] = each.load()
         return found
-    raise CommandFailed("Data directories are the server's. To look at one: pip install mufakat-server")
+    raise CommandFailed("Checking a data directory requires the server package: pip install mufakat-server")

@@ -1,13 +1,15 @@
-"""The elections of a site, put together from what each node remembers of them (`node.elections`), and drawn: a lane
-for each node, and the steps in milliseconds.
+"""Combines the election histories of all nodes (`node.elections`) and draws an election as a timeline.
+
+Each node has one lane:
 
     node1  ██████
     node2  ──────────────····▒▒████
     node3  ──────────────····──────
            0 ms      200 ms    400 ms
 
-Each node tells its own steps by its own clock. Those that ended in the same term of a group are one election. What a
-node says that the time is corrects its clock. The letters of a lane say what its colour says.
+Records with the same group and final term belong to one election. A node reports its steps by its own clock,
+together with its current time, which is used to correct the clock offset. Each state has its own character as well
+as its own colour.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,19 +22,19 @@ from rich.text import Text
 from mufakat_cli.showing import visible
 from mufakat_cli.site import Told
 
-#: Columns of a lane.
+#: Width of a lane, in columns.
 WIDTH = 60
-#: So much of the time is shown after the end.
+#: Time shown after the end of an election, as a fraction of its duration.
 AFTER_SHARE = 0.08
 
 
 class Step(NamedTuple):
-    """What one node did or saw.
+    """An event that one node recorded during an election.
 
     Attributes:
-        at_s: by this machine's clock.
-        by: the node that tells it.
-        of: whom it is about.
+        at_s: time by this host's clock.
+        by: the node that reported the event.
+        of: the node that the event is about.
     """
 
     at_s: float
@@ -43,11 +45,11 @@ class Step(NamedTuple):
 
 @dataclass(slots=True)
 class Election:
-    """One election of a group.
+    """One election of a Raft group. Times are by this host's clock.
 
     Attributes:
-        began_s: when the lost leader was last heard, or the first step; by this machine's clock.
-        ended_s: when the group took writes again; None where it does not yet.
+        began_s: time of the last message from the old leader, or else of the first step.
+        ended_s: time at which the group accepted writes again; None if it does not accept them yet.
     """
 
     group: str
@@ -63,10 +65,10 @@ class Election:
 
 
 def elections_of(told: Told, now_s: float) -> list[Election]:
-    """All that the nodes remember, the newest first.
+    """Returns all elections that the nodes report, newest first.
 
     Args:
-        now_s: when they told it, in seconds since 1970 by this machine's clock.
+        now_s: Unix time at which the responses arrived, by this host's clock.
     """
     found: dict[tuple[str, int], Election] = {}
     for by, answer, group, each in _remembered(told):
@@ -92,7 +94,7 @@ def _remembered(told: Told) -> Iterator[tuple[str, Mapping[str, Any], str, Mappi
 
 
 class Look(NamedTuple):
-    """How a lane shows what its node is."""
+    """The character and colour for one state of a node."""
 
     letter: str
     style: str
@@ -103,7 +105,7 @@ CANDIDATE, LOST, GONE = Look("▒", "yellow"), Look("·", "red"), Look(" ", "")
 
 
 def after(step: Step) -> Look:
-    """What the node that tells a step is after it."""
+    """Returns the state of the reporting node after the step."""
     is_itself = step.by == step.of
     looks = {
         "leader_lost": LOST,
@@ -118,7 +120,7 @@ def after(step: Step) -> Look:
 
 
 def in_words(step: Step) -> str:
-    """A step as a sentence."""
+    """Describes a step in one sentence."""
     by, of = step.by, step.of
     sentences = {
         "leader_lost": f"{by} no longer leads" if by == of else f"{by} no longer hears {of}",
@@ -133,11 +135,11 @@ def in_words(step: Step) -> str:
 
 
 def drawn(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
-    """The lanes of these nodes, and up to so many steps below them."""
+    """Renders a lane for each node, and at most `steps_max` steps below the lanes."""
     last_s = max((step.at_s for step in election.steps if step.name == "elected"), default=election.began_s)
     end_s = max(election.ended_s or 0.0, last_s, election.began_s + 0.001)
     length_s = (end_s - election.began_s) * (1 + AFTER_SHARE)
-    # A node may hear of the end late; that it does is no part of the picture.
+    # Leave out the steps of nodes that learned the result late.
     steps = [step for step in election.steps if step.at_s <= election.began_s + length_s]
     name_width = max(map(len, nodes), default=0)
     lanes = []
@@ -147,7 +149,7 @@ def drawn(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
             lane.append(look.letter, look.style)
         lanes.append(lane)
     axis = Text(" " * (name_width + 2) + _axis(length_s * 1000), "dim")
-    # How it began and how it ended, where there is no room for what was in between.
+    # If the steps do not fit, show the first and the last ones.
     ends = steps_max // 2
     shown = steps if len(steps) <= steps_max else [*steps[: steps_max - ends], *steps[len(steps) - ends :]]
     told = [Text(visible(f"+{(step.at_s - election.began_s) * 1000:>5.0f} ms  {in_words(step)}")) for step in shown]
@@ -155,9 +157,9 @@ def drawn(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
 
 
 def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[Look]:
-    """What the node was in each column."""
+    """Yields the state of the node for each column."""
     own = [step for step in steps if step.by == node]
-    # One that was not there says nothing, and one that came back meanwhile remembers no leader that it has lost.
+    # A node that was down has no steps. A node that restarted during the election has no step for the lost leader.
     was_there = bool(own) and own[0].name in ("leader_lost", "transfer")
     look = GONE if not was_there else LEADER if node == election.previous else FOLLOWER
     was_killed = not was_there and node == election.previous
@@ -171,7 +173,7 @@ def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float)
 
 
 def _axis(length_ms: float) -> str:
-    """Marks at a quarter of the width each."""
+    """Returns the time axis, with a label at each quarter of the width."""
     quarter = WIDTH // 4
     marks = (f"{length_ms * column / WIDTH:.0f} ms" for column in range(0, WIDTH, quarter))
     return "".join(f"{mark:<{quarter}}" for mark in marks)

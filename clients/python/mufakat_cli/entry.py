@@ -1,7 +1,7 @@
-"""The program `mufakat`: where every command line begins.
+"""Entry point of the `mufakat` command.
 
-The rule of the file: it imports next to nothing. Imports take a moment, and Ctrl-C in that moment ends the process as
-it ends any other, without a traceback.
+This module imports almost nothing. It first restores the default SIGINT action, so that Ctrl-C during the slow
+imports ends the process without a traceback.
 """
 
 import signal
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
-    """Run the command line. `find_server` gives the server's commands, where somebody knows them."""
+    """Runs the command line. `find_server` returns the server's commands; by default, entry points are searched."""
     was_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if was_default:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -27,5 +27,5 @@ def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
         commands.main(prog_name="mufakat", obj=find_server)
     finally:
         if was_default:
-            # The command has ended, and Python clears up: Ctrl-C does not change how it ended.
+            # Ctrl-C during the interpreter's shutdown must not change the exit code.
             signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -1,13 +1,14 @@
-"""How commands for data end: their exit codes, each with a sentence on stderr.
+"""Errors of the data commands. Each error prints one message on stderr and sets the exit code.
 
-    Ended              exit 1: the cluster refused, or could not
-    ├── Wrong          exit 2: the cluster does not take what the user gave
-    ├── Conflict       exit 3: something is in the way (somebody else's lock, another version of the value)
-    ├── NoCluster      exit 4: no cluster was reached, or it has no leader
-    ├── Nothing        exit 5: there is nothing (an empty queue, an absent key, a lock that is not held)
-    └── UnknownOutcome       exit 6: it may or may not have been done
+    CommandFailed        exit 1: the cluster rejected the request or could not perform it
+    ├── BadUsage         exit 2: the cluster rejected an argument
+    ├── Conflict         exit 3: for example, another owner holds the lock, or the value has another version
+    ├── NoCluster        exit 4: no node was reached, or there is no leader
+    ├── NotFound         exit 5: for example, an empty queue, a missing key, or a lock that is not held
+    └── UnknownOutcome   exit 6: the request may or may not have taken effect
 
-0 is done, 2 wrong arguments, 130 Ctrl-C. Commands that run a cluster have the same numbers up to 4.
+Other exit codes are 0 for success, 2 for invalid arguments and 130 for Ctrl-C. The commands that run a cluster use
+the same codes up to 4.
 """
 
 from collections.abc import Mapping
@@ -17,15 +18,15 @@ import click
 
 from mufakat_cli.showing import visible
 
-TOKEN_WANTED = "The cluster wants a token that it knows: --token, or MUFAKAT_TOKEN."
+TOKEN_WANTED = "The cluster requires a valid token. Use --token or MUFAKAT_TOKEN."
 
 
 class CommandFailed(click.ClickException):
-    """The command was not done.
+    """The command failed.
 
     Args:
-        sentence: what is so, and what to do.
-        answer: of the cluster, for `--json`.
+        sentence: the message, which states the problem and the fix.
+        answer: the response of the cluster, which `--json` prints.
     """
 
     exit_code = 1
@@ -35,40 +36,40 @@ class CommandFailed(click.ClickException):
         self.answer = {"ok": False, "reason": "", "detail": sentence} if answer is None else answer
 
     def show(self, file: IO[Any] | None = None) -> None:
-        """Say it, and nothing else."""
+        """Prints the message without click's "Error:" prefix."""
         click.echo(visible(self.message), file=file, err=True)
 
 
 class BadUsage(CommandFailed):
-    """What the user gave cannot be meant."""
+    """An argument is invalid."""
 
     exit_code = 2
 
 
 class Conflict(CommandFailed):
-    """Somebody else was there first."""
+    """The request conflicts with the current state, such as a lock of another owner."""
 
     exit_code = 3
 
 
 class NoCluster(CommandFailed):
-    """Nobody could be asked."""
+    """The cluster is unavailable."""
 
     exit_code = 4
 
 
 class NotFound(CommandFailed):
-    """What was asked for is not there."""
+    """The requested key, message or hold does not exist."""
 
     exit_code = 5
 
 
 class UnknownOutcome(CommandFailed):
-    """Nobody can say what became of it."""
+    """The request may or may not have taken effect."""
 
     exit_code = 6
 
 
 def paused(queue: str, answer: Mapping[str, Any] | None = None) -> Conflict:
-    """Nobody gets the messages that a queue has."""
+    """Returns the error for a queue that has messages but is paused."""
     return Conflict(f"`{queue}` is paused, and messages wait there. `mufakat queue resume` lets it go on.", answer)

@@ -1,7 +1,7 @@
-"""What may be wrong with a site, judged by what its nodes say. `mufakat doctor` asks them.
+"""The checks of `mufakat doctor`, which find problems in the status that the nodes report.
 
-Each check is a function of what was told, and finds nothing where all is well. The rule of the file: a finding says
-what is so and what to do, in words that need no knowledge of Raft.
+Each check is a pure function of the responses. A finding states the problem and the fix, and must be
+understandable without knowledge of Raft.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -14,20 +14,20 @@ from mufakat_cli.showing import in_bytes, seconds
 from mufakat_cli.site import Away, Seat, Told, leader_of, seats_of
 from mufakat_cli.version import differing
 
-#: A disk with less room than this share of it, or than so many bytes, is nearly full.
+#: A disk is nearly full if its free space is below both this fraction and this number of bytes.
 DISK_FREE_SHARE = 0.1
 DISK_FREE_BYTES = 1 << 30
-#: A certificate that ends sooner should have been made anew.
+#: A certificate that expires within this time is reported.
 CERTIFICATE_SECONDS = 14 * 86_400.0
-#: Clocks that differ by more are told of: an answer takes its time, too.
+#: A larger clock difference is reported. The margin allows for the latency of the responses.
 CLOCKS_SECONDS = 5.0
-#: So many elections of one group within so long are more than somebody who stops nodes one by one brings about.
+#: This many elections of one group within this time are more than a rolling restart causes.
 ELECTIONS_MANY = 5
 ELECTIONS_SECONDS = 600.0
-#: So many dead letters are no accident any more.
+#: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
 
-#: What to do about a node that is not ready, by a part of its reason; empty where the reason says it.
+#: Advice for a node that is not ready, by a substring of the reason. Empty if the reason already includes advice.
 _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
@@ -36,20 +36,20 @@ _ADVICE = (
     ("snapshot", "It goes on by itself. If that takes long, look at its log: `mufakat logs {node}`."),
     ("learner", "Wait until it has caught up."),
 )
-#: Where a majority of the disks is lost.
+#: Advice for a group that has lost a majority of its disks.
 _RECOVER = (
-    "Bring a lost disk back if you can. Else `mufakat recover` goes on from one that is left, and `mufakat restore` "
-    "from a backup."
+    "Bring a lost disk back if you can. Otherwise use `mufakat recover` with a remaining disk, or `mufakat restore` "
+    "with a backup."
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that is wrong.
+    """One problem.
 
     Attributes:
-        what: a sentence.
-        advice: what to do; empty where `what` says it.
+        what: a sentence that describes the problem.
+        advice: how to fix it; empty if `what` already includes advice.
     """
 
     what: str
@@ -63,13 +63,13 @@ def findings_of(
     addresses: Sequence[str],
     groups: Iterable[str],
 ) -> list[Finding]:
-    """All that is wrong, the worst first.
+    """Returns all problems, the most serious first.
 
     Args:
-        status, elections: what each node says.
-        queues: with their figures.
-        addresses: where the site was reached.
-        groups: that it has.
+        status, elections: the responses of each node to `node.status` and `node.elections`.
+        queues: the rows of `queue.list`.
+        addresses: the addresses at which the cluster was reached.
+        groups: all Raft groups of the cluster.
     """
     seats = seats_of(status)
     answers = {node: answer for node, answer in status.items() if isinstance(answer, dict)}
@@ -99,12 +99,14 @@ def _silent(seats: Sequence[Seat], groups: Iterable[str]) -> Iterator[Finding]:
 
 
 def _leaders(seats: Sequence[Seat]) -> Iterator[Finding]:
-    # A ready node shows that a majority is there, also where that cannot be asked: it may be of an earlier release.
+    # A ready node proves that a majority is running, even if that majority is of an older release and cannot be
+    # queried.
     ready = {seat.group for seat in seats if seat.state == "running"}
     for group in dict.fromkeys(seat.group for seat in seats if seat.group not in ready):
         voters = [seat for seat in seats if seat.group == group and seat.member == "voter"]
         away = [seat.node for seat in voters if seat.state == "away"]
-        # Damaged, or wiped where others hold something: before a group begins, nobody does.
+        # A node has lost its data if the data is damaged, or if its log is empty while other logs are not. In a new
+        # group, all logs are empty.
         has_begun = any(seat.known and seat.known["last_index"] for seat in voters)
         here = [seat for seat in voters if seat.state != "away"]
         lost = [seat.node for seat in here if not seat.known or (has_begun and not seat.known["last_index"])]
@@ -116,7 +118,7 @@ def _leaders(seats: Sequence[Seat]) -> Iterator[Finding]:
             advice = f"Start {', '.join(away)} again." if away else _RECOVER
             yield Finding(f"`{group}` refuses all requests: {why}.", advice)
         elif leader_of(seats, group) is None:
-            what = f"Nobody leads `{group}`, so it refuses requests."
+            what = f"`{group}` has no leader, so it refuses requests."
             yield Finding(what, "An election takes a second. Look again.")
 
 
@@ -124,15 +126,15 @@ def _away(status: Told, seats: Sequence[Seat], answers: Mapping[str, Mapping[str
     learners = {seat.node for seat in seats if seat.member == "learner"}
     for node, answer in status.items():
         if isinstance(answer, Away):
-            advice = f"`mufakat start {node}` starts it on the machine where `mufakat up` did."
+            advice = f"`mufakat start {node}` starts it, on the host where you ran `mufakat up`."
             if node in learners:
-                # It may never have been there.
+                # The learner may have been added with a wrong address.
                 advice = f"Start it. {_move(node, answers)}"
             yield Finding(f"{node} {answer.why}.", advice)
 
 
 def _unheard(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    """Members that answer here, and not to who leads: they know another secret, or a firewall is between them."""
+    """Finds members that respond to us but not to their leader, for example due to a wrong secret or a firewall."""
     leaders: dict[str, dict[str, str]] = {}
     for leader, answer in answers.items():
         for group, known in answer["groups"].items():
@@ -140,12 +142,12 @@ def _unheard(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
             for node in members & answers.keys() - {leader, *known["connected"]}:
                 leaders.setdefault(node, {})[group] = leader
     for node, by_group in sorted(leaders.items()):
-        what = f"{node} answers, but not to who leads {', '.join(f'`{group}`' for group in by_group)}."
+        what = f"{node} answers, but not to the leader of {', '.join(f'`{group}`' for group in by_group)}."
         yield Finding(what, f"`mufakat logs {min(by_group.values())}` says why. {_move(node, answers)}")
 
 
 def _move(node: str, answers: Mapping[str, Mapping[str, Any]]) -> str:
-    """What to do about a member that was added with a wrong address."""
+    """Returns the advice for a member that was added with a wrong address."""
     address = next((found for answer in answers.values() if (found := answer["members"].get(node))), "this")
     again = f"`mufakat member remove {node}`, then `mufakat member add {node} HOST:PORT`"
     return f"If {address} is not its address: {again}."
@@ -154,7 +156,7 @@ def _move(node: str, answers: Mapping[str, Mapping[str, Any]]) -> str:
 def _not_ready(seats: Sequence[Seat]) -> Iterator[Finding]:
     groups: dict[tuple[str, str], list[str]] = {}
     for seat in seats:
-        # That nobody leads was told already.
+        # A missing leader is already reported by `_leaders`.
         if seat.state == "unready" and leader_of(seats, seat.group) is not None:
             groups.setdefault((seat.node, seat.why), []).append(f"`{seat.group}`")
     for (node, why), named in groups.items():
@@ -167,17 +169,17 @@ def _disks(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
         disk = answer["disk"]
         if disk and disk["free_bytes"] < min(DISK_FREE_SHARE * disk["total_bytes"], DISK_FREE_BYTES):
             what = f"The disk of {node} is nearly full: {in_bytes(disk['free_bytes'])} are left."
-            yield Finding(what, f"Free some around {answer['data_dir']}. A node with a full disk refuses changes.")
+            yield Finding(what, f"Free space for {answer['data_dir']}. A node with a full disk refuses changes.")
 
 
 def _certificates(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
     for node, answer in answers.items():
-        # Nodes of an earlier release say nothing of them.
+        # Older releases do not report certificates.
         for served, left_s in answer.get("certificates", {}).items():
             if left_s < CERTIFICATE_SECONDS:
                 when = f"ends in {seconds(left_s)}" if left_s > 0 else "has ended"
                 what = f"The certificate that {node} shows to {served} {when}."
-                yield Finding(what, "Put a new one in its place. The node takes it without a restart.")
+                yield Finding(what, "Replace the file. The node loads it without a restart.")
 
 
 def _alone(seats: Sequence[Seat]) -> Iterator[Finding]:
@@ -188,13 +190,13 @@ def _alone(seats: Sequence[Seat]) -> Iterator[Finding]:
             alone.setdefault(voters[0], []).append(f"`{group}`")
     for node, groups in alone.items():
         what = f"{node} alone has {', '.join(groups)}: if its disk is lost, all is lost."
-        yield Finding(what, "`mufakat member add` takes in more nodes. Three go on when one dies.")
+        yield Finding(what, "`mufakat member add` adds nodes. Three nodes survive the loss of one.")
 
 
 def _authentication(answers: Mapping[str, Mapping[str, Any]], addresses: Sequence[str]) -> Iterator[Finding]:
     open_to_others = [each for each in addresses if not _is_this_machine(each)]
     if open_to_others and any(not answer["authentication"] for answer in answers.values()):
-        what = f"Whoever reaches {open_to_others[0]} may do anything: authentication is off."
+        what = f"Anyone who can reach {open_to_others[0]} may do anything: authentication is off."
         yield Finding(what, "Set MUFAKAT_AUTH_TOKENS on all nodes.")
 
 
@@ -205,7 +207,7 @@ def _is_this_machine(address: str) -> bool:
 
 def _versions(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
     if what := differing({node: answer["version"] for node, answer in answers.items()}):
-        yield Finding(what, "Bring all of them to the newest one.")
+        yield Finding(what, "Upgrade all nodes to the newest release.")
 
 
 def _elections(elections: Told) -> Iterator[Finding]:
@@ -226,7 +228,7 @@ def _clocks(elections: Told) -> Iterator[Finding]:
     if clocks and clocks[-1][0] - clocks[0][0] > CLOCKS_SECONDS:
         (behind_s, behind), (ahead_s, ahead) = clocks[0], clocks[-1]
         what = f"The clock of {ahead} is {seconds(ahead_s - behind_s)} ahead of that of {behind}."
-        yield Finding(what, "The cluster works, but times in logs mislead. Let both follow a time server.")
+        yield Finding(what, "The cluster works, but times in logs mislead. Synchronize both with a time server.")
 
 
 def _dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:

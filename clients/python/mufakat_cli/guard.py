@@ -8,7 +8,7 @@ of `lock run` does not reach it. It reacts to these events:
 | event | the command and all its descendants get |
 |---|---|
 | the socket closes, because `lock run` was killed | SIGKILL |
-| the lock's time is over | SIGTERM, and SIGKILL after the grace time |
+| the lock expires | SIGTERM, and SIGKILL after the grace time |
 | a signal ends the command | SIGTERM, unless the signal has reached them; the guard waits while the lock is held |
 
 Each line on the socket is a word and a number. The guard receives `held SECONDS`, `signal NUMBER` for the command,
@@ -34,7 +34,7 @@ HANDED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 #: Interval at which the process table is read while processes are ending.
 POLL_SECONDS = 0.02
-#: The same for a wait without a time limit. On Linux, SIGCHLD ends that wait earlier.
+#: The polling interval for a wait without a time limit. On Linux, SIGCHLD ends that wait earlier.
 SLOW_POLL_SECONDS = 0.5
 #: Id of the init process. It and the kernel (0) are ancestors of all processes, and never belong to a command.
 INIT_PID = 1
@@ -71,7 +71,7 @@ def _processes_by_proc() -> list[tuple[int, int, int]]:
 
 
 def _processes_by_ps() -> list[tuple[int, int, int]]:
-    """The same for systems without /proc."""
+    """Like `_processes_by_proc`, for systems without /proc."""
     words = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as ps:
         rows = [line.split() for line in ps.communicate()[0].splitlines()]
@@ -82,8 +82,8 @@ def descendants(known: Collection[int] = (), *, group: int = 0, spared: Collecti
     """Returns the running descendants of this process.
 
     Args:
-        known: processes that count as descendants, whatever their parent is now.
-        group: a process group whose members count, too; 0: none.
+        known: processes that count as descendants even if their parent has changed.
+        group: the members of this process group count, too; 0 means no group.
         spared: processes that are left out, with their own descendants.
     """
     children: dict[int, list[int]] = {}
@@ -104,7 +104,7 @@ def descendants(known: Collection[int] = (), *, group: int = 0, spared: Collecti
 
 
 def _signal_all(pids: Collection[int], number: int) -> set[int]:
-    """Returns the processes that got the signal. Those of another user do not get it."""
+    """Sends a signal and returns the processes that received it. Processes of other users do not receive it."""
     reached = set()
     # Parents usually have lower ids. A shell must not start its next step because its current step was killed first.
     for pid in sorted(pid for pid in pids if pid > INIT_PID):
@@ -115,7 +115,7 @@ def _signal_all(pids: Collection[int], number: int) -> set[int]:
 
 
 def kill_descendants(known: Collection[int] = (), *, group: int = 0, spared: Collection[int] = ()) -> None:
-    """Kills the `descendants`, also those that start meanwhile, and returns when they have ended."""
+    """Kills the `descendants`, including those that start in the meantime, and returns when all have ended."""
     while known := _signal_all(descendants(known, group=group, spared=spared), signal.SIGKILL):
         # waitpid() works only for children, so the process table is polled.
         time.sleep(POLL_SECONDS)
@@ -165,7 +165,7 @@ class Guard:
         self._leads_a_group = leads_a_group
         self._held_until_s = time.monotonic() + held_s
         self._grace_s = grace_s
-        #: The beginning of a line whose end has not arrived.
+        #: An incomplete line from the socket.
         self._unread = b""
         self._is_parent_gone = self._was_signalled = False
         #: Process id and process group of the command.
@@ -226,7 +226,7 @@ class Guard:
         os.close(permission)
 
     def _is_held(self) -> bool:
-        """Whether `lock run` exists and has the lock. Reports to it if the lock's time is over."""
+        """Returns True if `lock run` is alive and holds the lock. Notifies `lock run` if the lock has expired."""
         if time.monotonic() >= self._held_until_s:
             self._report("expired", 0)
             return False
@@ -263,7 +263,7 @@ class Guard:
         kill_descendants(left, group=group)
 
     def _wait(self, seconds: float) -> None:
-        """Waits for a line or a signal, and handles what has happened."""
+        """Waits for a line or a signal, and handles it."""
         watched = [self._wakeup] if self._is_parent_gone else [self._wakeup, self._channel]
         ready = select.select(watched, [], [], max(seconds, 0.0))[0]
         if self._wakeup in ready:
@@ -298,7 +298,7 @@ class Guard:
             os.write(self._channel, f"{word} {number}\n".encode())
 
     def _signal_parent(self, number: int, _frame: object) -> None:
-        """A command that signals its parent means `lock run`."""
+        """Forwards a signal to `lock run`, which is the intended target when the command signals its parent."""
         if os.getppid() == self._parent:
             with suppress(ProcessLookupError):
                 os.kill(self._parent, number)

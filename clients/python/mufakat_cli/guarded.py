@@ -1,4 +1,4 @@
-"""A command that runs under a guard, as `mufakat lock run` sees it. `guard` describes the protocol."""
+"""Starts and controls the guard process for `mufakat lock run`. `guard` describes the protocol."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from mufakat import Held
 from mufakat.locks import lost_error
 from mufakat_cli import guard
 
-#: The guard gets the lock's remaining time again after this share of it, so it learns of each renewal in time.
+#: The lock's remaining time is sent again after this fraction of it, so the guard learns of each renewal in time.
 REFRESH_SHARE = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
 
@@ -31,12 +31,12 @@ class Guarded:
         self._grace_s = grace_s
         self._channel, self._guard_end = socket.socketpair()
         self._channel.setblocking(False)
-        #: What the guard has sent so far.
+        #: All bytes received from the guard.
         self._received = b""
 
     @property
     def has_started(self) -> bool:
-        """Whether the guard has started the command."""
+        """True if the guard has started the command."""
         return b"started" in self._reports()
 
     def send_signal(self, number: int) -> None:
@@ -51,7 +51,7 @@ class Guarded:
         """Returns the exit code of the command. If this is cancelled, it ends the command first.
 
         Raises:
-            LockLost: the guard ended the command because the lock's time was over.
+            LockLost: the guard ended the command because the lock expired.
         """
         guard.adopt_orphans()
         # A shell that starts this process with `exec` leaves its own children to it.

@@ -1,4 +1,4 @@
-"""Views that stay: what is drawn anew as long as somebody looks."""
+"""Views that refresh until the user stops them: `--watch`, `mufakat watch` and `mufakat top`."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -15,23 +15,23 @@ if TYPE_CHECKING:
 
     from mufakat_cli.site import Site
 
-#: How often `--watch` looks.
+#: Refresh interval of `--watch`.
 WATCH_SECONDS = 2.0
 
 Seen = TypeVar("Seen")
 
-#: Gives a command the option.
+#: Decorator that adds `--watch` to a command.
 watches = click.option(
-    "--watch", is_flag=True, help=f"Show it anew every {WATCH_SECONDS:.0f} s until you press Ctrl-C."
+    "--watch", is_flag=True, help=f"Refresh every {WATCH_SECONDS:.0f} s until you press Ctrl-C."
 )
 
 
 def repeat(look: Callable[[], Seen], tell: Callable[[Seen], object], *, watch: bool) -> None:
-    """Look and tell: once, or with `watch` without end. On a terminal it stands still."""
+    """Fetches and prints once, or forever with `watch`. On a terminal, each output replaces the previous one."""
     while True:
         seen = look()
         if watch:
-            # Only now: what was told before can be read until there is more.
+            # Clear only after the fetch, so that the old output stays readable until then.
             click.clear()
         tell(seen)
         if not watch:
@@ -40,28 +40,28 @@ def repeat(look: Callable[[], Seen], tell: Callable[[Seen], object], *, watch: b
 
 
 class View(Protocol, Generic[Seen]):
-    """What can be looked at again and again."""
+    """A view that is refreshed periodically."""
 
     async def look(self) -> Seen:
-        """Ask the cluster. Raises: Ended."""
+        """Fetches the data from the cluster. Raises `CommandFailed` on failure."""
         ...
 
     def document(self, seen: Seen) -> Mapping[str, Any]:
-        """For scripts."""
+        """Returns the data for `--json`."""
         ...
 
     def picture(self, seen: Seen, height: int) -> "RenderableType":
-        """For people, on a screen of so many lines."""
+        """Renders the data for a screen with `height` lines."""
         ...
 
 
 def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: float) -> None:
-    """Show a view of all nodes until somebody ends it.
+    """Shows a view of all nodes until the user stops it.
 
     Raises:
-        CommandFailed: the first look failed.
+        CommandFailed: the first poll failed.
     """
-    # Imported here: it takes a moment, and help needs none of it.
+    # Imported late, so that `--help` stays fast.
     from mufakat_cli.site import Site
 
     async def look() -> None:
@@ -72,11 +72,10 @@ def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: floa
 
 
 async def _show(view: View[Any], every_s: float, *, is_json: bool) -> None:
-    """Show a view until somebody ends it. Without a terminal there is one picture; with `is_json`, a document a line
-    until the reader has gone.
+    """Refreshes a view forever. Without a terminal, renders it once. With `is_json`, prints one document per line.
 
     Raises:
-        CommandFailed: the first look failed. Later ones say so in the picture, and are tried again.
+        CommandFailed: the first poll failed. On a terminal, a later `NoCluster` is displayed and polling continues.
     """
     import asyncio
 

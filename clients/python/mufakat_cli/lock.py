@@ -1,7 +1,7 @@
-"""`mufakat lock`: its names and arguments, and what it prints. What `lock run` does is in `mufakat_cli.running`.
+"""The `mufakat lock` commands. `mufakat_cli.running` implements `lock run`.
 
-A lock that a command takes is held by nobody who lives. So it ends by its `--ttl`, or when somebody gives it back.
-Each `acquire` is an owner of its own: two scripts of one user on one machine keep each other out.
+No process keeps running for a lock from `lock acquire`, so the lock ends only by its `--ttl` or by a release. Each
+`acquire` uses a new owner name, so two scripts of the same user on the same host exclude each other.
 """
 
 import asyncio
@@ -29,12 +29,12 @@ from mufakat_cli.waiting import Waiting, deadlock
 if TYPE_CHECKING:
     from mufakat import Client, Lock
 
-#: The longest time for which the cluster lets anybody wait.
+#: The longest wait that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0
-#: How long Ctrl-C waits until the cluster knows that the lock is free.
+#: Timeout for releasing the lock after Ctrl-C.
 RELEASE_SECONDS = 2.0
 
-_OWNER = "Whose it is, instead of a name made for this call."
+_OWNER = "The owner of the hold. Makes TOKEN optional."
 _PERIOD_START = click.option(
     "--period-start",
     metavar="HH:MM",
@@ -43,35 +43,35 @@ _PERIOD_START = click.option(
 
 
 def _with_slots(command: Callable[..., None]) -> Callable[..., None]:
-    """Adds the options for a lock that several may have."""
-    take = click.option("--take", type=click.IntRange(1), default=1, help="So many of the --slots. By default one.")
+    """Adds the options for a lock with slots (a semaphore)."""
+    take = click.option("--take", type=click.IntRange(1), default=1, help="Number of slots to take. Default: 1.")
     slots = click.option(
-        "--slots", type=click.IntRange(1), help="So many may have it at one time. All say the same number."
+        "--slots", type=click.IntRange(1), help="Number of slots (a semaphore). All callers must agree on it."
     )
     return slots(take(command))
 
 
 @click.group("lock", cls=Verbs)
 def command() -> None:
-    """Take locks, give them back, see who has them.
+    """Acquire, release and inspect locks.
 
-    To hold a lock while a command runs, and no longer, use `mufakat lock run`.
+    To hold a lock only while a command runs, use `mufakat lock run`.
     """
 
 
 @command.command("acquire")
 @click.argument("key")
-@click.option("--ttl", type=Seconds(above=True), help="When it ends by itself.")
+@click.option("--ttl", type=Seconds(above=True), help="Time until the lock expires.")
 @click.option(
     "--wait",
     type=Seconds(most=WAIT_SECONDS_MAX),
     default=0.0,
-    help="For the lock, if somebody has it. By default not at all.",
+    help="Time to wait if the lock is held. Default: do not wait.",
 )
-@click.option("--shared", is_flag=True, help="Together with others who ask so, too, and with nobody else.")
+@click.option("--shared", is_flag=True, help="Shared mode: other shared holders are allowed.")
 @_with_slots
-@click.option("--owner", metavar="NAME", help="Who asks, instead of a name made for this call.")
-@click.option("--period", help="As `run --once`: not if it was released with --done for that.")
+@click.option("--owner", metavar="NAME", help="Owner name. Default: a new name for each call.")
+@click.option("--period", help="Like `run --once`: fail if the lock was released with --done in this period.")
 @_PERIOD_START
 @asks
 def acquire_command(
@@ -87,10 +87,10 @@ def acquire_command(
     period: str | None,
     period_start: str | None,
 ) -> None:
-    """Take the lock KEY, and print its token.
+    """Acquire the lock KEY and print its token.
 
-    Nobody renews it: it is held for --ttl seconds, or without --ttl until somebody releases it. Exit code 3 means
-    that somebody else has it, or that its --period is done.
+    The lock is not renewed. It is held for --ttl seconds, or without --ttl until it is released. Exit code 3 means
+    that another owner holds it, or that its --period is done.
     """
     name = f"{_me()}:{token_hex(3)}" if owner is None else owner
     asked: dict[str, Any] = {"key": key, "client_id": name, "mode": "shared" if shared else "exclusive"}
@@ -99,7 +99,7 @@ def acquire_command(
     once = period_of(period, period_start)
     if slots is not None or take > 1:
         asked |= {"slots": slots, "take": take}
-    # `_take` changes what Ctrl-C does.
+    # `_take` changes the SIGINT handler; restore it afterwards.
     click.get_current_context().call_on_close(partial(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT)))
 
     def tell(answer: Mapping[str, Any]) -> None:
@@ -122,13 +122,13 @@ def acquire_command(
 @click.argument("key")
 @click.argument("token", type=int, required=False)
 @click.option("--owner", metavar="NAME", help=_OWNER)
-@click.option("--done", is_flag=True, help="Nobody else gets it for the --period that it was acquired with.")
+@click.option("--done", is_flag=True, help="Mark the --period of this hold as done.")
 @asks
 def release_command(cluster: Cluster, key: str, token: int | None, owner: str | None, *, done: bool) -> None:
-    """Give the lock KEY back.
+    """Release the lock KEY.
 
-    TOKEN is what `acquire` printed. With --owner it may be left out. Exit code 5 means that there is no such hold any
-    more, and 3 that somebody else has the lock.
+    TOKEN is the token that `acquire` printed. It is optional with --owner. Exit code 5 means that the hold has
+    already ended, and 3 that another owner holds the lock.
     """
     owner, token = _hold(cluster, key, token, owner)
     answer = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
@@ -140,11 +140,11 @@ def release_command(cluster: Cluster, key: str, token: int | None, owner: str | 
 @command.command("renew")
 @click.argument("key")
 @click.argument("token", type=int, required=False)
-@click.option("--ttl", type=Seconds(above=True), required=True, help="From now on.")
+@click.option("--ttl", type=Seconds(above=True), required=True, help="New TTL, counted from now.")
 @click.option("--owner", metavar="NAME", help=_OWNER)
 @asks
 def renew_command(cluster: Cluster, key: str, token: int | None, ttl: float, owner: str | None) -> None:
-    """Let the lock KEY end --ttl seconds from now. Which hold, and the exit codes, are as for `release`."""
+    """Make the lock KEY expire --ttl seconds from now. TOKEN, --owner and the exit codes are as for `release`."""
     owner, token = _hold(cluster, key, token, owner)
     answer = cluster.ask("lock.renew", key=key, client_id=owner, token=token, ttl=ttl)
     if not answer["ok"]:
@@ -156,12 +156,12 @@ def renew_command(cluster: Cluster, key: str, token: int | None, ttl: float, own
 @click.argument("key")
 @asks
 def status_command(cluster: Cluster, key: str) -> None:
-    """Show who holds the lock KEY, and who waits for it."""
+    """Show the holders and the waiters of the lock KEY."""
     answer = cluster.read("lock.status", key=key)
 
     def show() -> None:
         period = answer.get("done_period")
-        # One that nobody holds may be kept for who waits for several.
+        # A lock without a holder may be reserved for a waiter that needs several locks.
         if not answer["held"] and not answer["waiters"]:
             click.echo(visible(f"free, and done for {period}") if period else "free")
             return
@@ -179,11 +179,11 @@ def status_command(cluster: Cluster, key: str) -> None:
 
 
 @command.command("list")
-@click.option("--prefix", default="", help="Those whose keys begin so.")
-@click.option("--contains", metavar="TEXT", help="Those with this in their keys.")
-@click.option("--sort", type=click.Choice(("waiting",)), help="The longest lines first; only locks with one.")
-@click.option("--after", metavar="KEY", help="Those behind this key.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="So many at most.")
+@click.option("--prefix", default="", help="Only keys with this prefix.")
+@click.option("--contains", metavar="TEXT", help="Only keys that contain this text.")
+@click.option("--sort", type=click.Choice(("waiting",)), help="Only locks with waiters, most waiters first.")
+@click.option("--after", metavar="KEY", help="Start after this key.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @asks
 def list_command(
     cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
@@ -207,15 +207,15 @@ def list_command(
 
 @command.command("graph")
 @click.argument("key", required=False)
-@click.option("--owner", metavar="NAME", help="What is around this owner.")
-@click.option("--after", metavar="KEY", help="The locks behind this one.")
-@click.option("--limit", type=click.IntRange(1, PAGE_MAX), default=100, show_default=True, help="So many at most.")
+@click.option("--owner", metavar="NAME", help="Only the locks related to this owner.")
+@click.option("--after", metavar="KEY", help="Start after this key.")
+@click.option("--limit", type=click.IntRange(1, PAGE_MAX), default=100, show_default=True, help="Maximum locks.")
 @asks
 def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: str | None, limit: int) -> None:
-    """Show who holds up whom.
+    """Show which owners block which other owners.
 
-    That is everywhere, around the lock KEY, or around an owner. Below stand requests that were refused lately,
-    because they would have waited for each other for ever.
+    Shows all locks, or only those related to the lock KEY or to --owner. Requests that were recently rejected
+    because they would have caused a deadlock are listed below.
     """
     answer = cluster.read("lock.graph", key=key, client_id=owner, after=after, limit=limit)
 
@@ -233,12 +233,12 @@ def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: s
 
 @command.command("force-release")
 @click.argument("key")
-@click.option("--owner", metavar="NAME", help="Only this owner's hold. Else everybody's.")
+@click.option("--owner", metavar="NAME", help="End only this owner's hold. Default: all holds.")
 @asks
 def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None:
-    """Take the lock KEY from whoever holds it. The next in line has it at once.
+    """Take the lock KEY away from its holders. The next waiter gets it immediately.
 
-    The holder is not asked, and may still be at work. With tokens in use this needs one of the role `admin`.
+    The holder may still be working. If authentication is on, this requires the role `admin`.
     """
     answer = cluster.ask("lock.force_release", key=key, client_id=owner)
     if not answer["ok"]:
@@ -253,30 +253,28 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None
 
 @command.command(
     "run",
-    # What stands behind KEY is the command's, whatever it looks like.
+    # Everything after KEY belongs to the command, even if it looks like an option.
     context_settings={"allow_interspersed_args": False},
     options_metavar="[OPTIONS]",
 )
 @click.argument("key")
 @click.argument("words", metavar="-- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
-@click.option(
-    "--wait", type=Seconds(), help="For the lock; 0: not at all. By default without end."
-)
+@click.option("--wait", type=Seconds(), help="Time to wait for the lock; 0: do not wait. Default: no limit.")
 @click.option(
     "--ttl",
     type=Seconds(above=True),
     default=30.0,
     show_default=True,
-    help="Until others get the lock if this machine vanishes.",
+    help="Time until the lock expires if this host dies.",
 )
-@click.option("--shared", is_flag=True, help="Together with others who ask so, too, and with nobody else.")
-@click.option("--also", metavar="KEY", multiple=True, help="Another lock, in the same moment. May be given again.")
+@click.option("--shared", is_flag=True, help="Shared mode: other shared holders are allowed.")
+@click.option("--also", metavar="KEY", multiple=True, help="Another lock to acquire atomically. Can be repeated.")
 @_with_slots
 @click.option(
     "--once",
     metavar="PERIOD",
-    help="Only if nobody has done it in this hour, or day, week or month by this machine's date; or a text with a "
-    "number, such as a date.",
+    help="Run only once per period: hour, day, week, month (by this host's clock), or any text with a number, such "
+    "as a date.",
 )
 @_PERIOD_START
 @reaches
@@ -294,28 +292,28 @@ def run_command(
     once: str | None,
     period_start: str | None,
 ) -> None:
-    """Wait for the lock KEY, run COMMAND, and give the lock back.
+    """Wait for the lock KEY, run COMMAND, and release the lock.
 
     The lock is renewed as long as COMMAND runs. If it is lost, or this process is killed, COMMAND and its child
     processes are ended.
 
-    With --once, exit code 0 of COMMAND says that it is done, for all machines. If it was done already, COMMAND is not
-    run, and the exit code is 0. If it failed, or its machine died, the next one runs it. Calls shortly before and
-    after the start of a period count as one.
+    With --once, exit code 0 of COMMAND marks the period as done for all hosts. If the period is already done, COMMAND
+    is not run, and the exit code is 0. If COMMAND failed or its host died, the next caller runs it. Calls shortly
+    before and after the start of a period count for the same period.
 
-    The exit code is that of COMMAND (128 and its number for a signal that ended it), or
+    The exit code is that of COMMAND (128 plus the signal number if a signal ended it), or
 
     \b
       123  the lock was lost while COMMAND ran
       124  the lock was not free in time; COMMAND was not run
-      125  the cluster was not reached, or refused; COMMAND was not run
+      125  the cluster was not reached or rejected the request; COMMAND was not run
       126  COMMAND cannot be run
       127  COMMAND was not found
         2  wrong arguments
     """
     words = command_of(words)
     period = period_of(once, period_start)
-    # Imported here: it takes a moment, and help needs none of it.
+    # Imported late, so that `--help` stays fast.
     from mufakat_cli.running import NOT_ASKED, Locked
 
     try:
@@ -332,7 +330,7 @@ def run_command(
 
     try:
         if also and (once or slots or take > 1):
-            raise ValueError("`--also` goes with neither --once nor --slots.")
+            raise ValueError("`--also` cannot be combined with --once or --slots.")
         lock_with(wait)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -346,14 +344,14 @@ async def _take(
     period: Period | None,
     tell: Callable[[Mapping[str, Any]], None],
 ) -> dict[str, Any]:
-    """Ask for a lock that stays held when this process has ended. The answer, whose `ok` may be false.
+    """Acquires a lock that stays held after this process exits. Returns the response, in which `ok` may be false.
 
-    No lock stays held whose token nobody was told: it is given back on Ctrl-C, or where `tell` fails. Once the token
-    is told, Ctrl-C is ignored: what follows takes a moment, and the lock is held.
+    A lock must not stay held if its token was not printed, so it is released on Ctrl-C or if `tell` fails. After
+    the token is printed, Ctrl-C is ignored, because the command has succeeded and is about to exit.
 
     Args:
-        asked: the fields of `lock.acquire` but for `wait` and `period`.
-        tell: prints the answer, where the lock is held.
+        asked: the fields of `lock.acquire`, except `wait` and `period`.
+        tell: prints the response if the lock was granted.
 
     Raises:
         MufakatError: see `mufakat.errors`.
@@ -361,7 +359,7 @@ async def _take(
     """
     from mufakat import MufakatError
 
-    # This tells also within seconds that no node can be reached, however long the lock may be waited for.
+    # This request also fails within seconds if no node can be reached, even with a long `wait`.
     status = await client.ask("lock.status", {"key": asked["key"]}, changes=False)
     had_it = any(each["owner"] == asked["client_id"] for each in status["holders"])
     try:
@@ -369,7 +367,7 @@ async def _take(
         if answer["ok"]:
             tell(answer)
             signal.signal(signal.SIGINT, signal.SIG_IGN)
-            # A Ctrl-C that came before is heard here.
+            # Deliver a pending Ctrl-C while the lock can still be released.
             await asyncio.sleep(0)
     except MufakatError:
         raise
@@ -383,7 +381,7 @@ async def _take(
 async def _acquire(
     client: "Client", asked: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
-    """Returns the answer to `lock.acquire`. Asks again if the call turns out to belong to another period."""
+    """Returns the response to `lock.acquire`. Retries if the call turns out to belong to another period."""
     from mufakat import MufakatError
 
     until_s = time.monotonic() + wait
@@ -409,33 +407,33 @@ async def _give_back(client: "Client", key: str, owner: str) -> None:
         async with asyncio.timeout(RELEASE_SECONDS):
             await client.ask("lock.release", {"key": key, "client_id": owner})
     except (MufakatError, TimeoutError):
-        told = f"`{key}` may be held still. To give it back: mufakat lock release {key} --owner {owner}"
+        told = f"`{key}` may still be held. To release it: mufakat lock release {key} --owner {owner}"
         click.echo(visible(told), err=True)
 
 
 def _me() -> str:
-    """How people know who sits here: user and machine."""
+    """Returns `user@host`, the readable part of an owner name."""
     try:
         user = getpass.getuser()
     except (ImportError, KeyError, OSError):
-        # In a container, a number may have no name. A service of Windows may have neither.
+        # In a container, the user id may have no name. A Windows service may have no user id either.
         user = str(os.getuid()) if hasattr(os, "getuid") else "service"
     return f"{user}@{socket.gethostname()}"
 
 
 def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> tuple[str, int | None]:
-    """The owner and the token of the hold that is meant.
+    """Returns the owner and the token of the hold that the user specified.
 
     Raises:
-        NotFound: there is none.
-        click.UsageError: nobody said which one.
+        NotFound: the hold with this token has ended.
+        click.UsageError: neither a token nor an owner was given.
     """
     if owner is not None:
         return owner, token
     if token is None:
-        # Whoever is the same user may have taken the lock since: only a token tells the holds apart.
+        # The same user may have acquired the lock again since then, so only the token identifies the hold.
         raise click.UsageError(
-            f"Say which hold, by the token that `lock acquire` printed. `mufakat lock status {key}` shows it, too."
+            f"Give the token that `lock acquire` printed. `mufakat lock status {key}` shows it, too."
         )
     answer = cluster.read("lock.validate", key=key, token=token)
     if not answer["ok"]:
@@ -444,15 +442,15 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
 
 
 def _mode(each: Mapping[str, Any]) -> str:
-    """How somebody has a lock, or wants it."""
+    """Describes the mode or the slots of a holder or waiter."""
     return f"{each['take']} of {each['slots']} slots" if "slots" in each else str(each["mode"])
 
 
 def _holders(answer: Mapping[str, Any]) -> str:
-    """Who has a lock, in words."""
+    """Describes the holders of a lock for an error message."""
     holders = answer.get("holders", ())
     if not holders:
-        return "others, who gave it back in this moment"
+        return "another owner, which has just released it"
     first = holders[0]
     left = "" if first["expires_in_s"] is None else f" for {seconds(first['expires_in_s'])} more"
     others = answer["holder_count"] - 1

@@ -1,4 +1,4 @@
-"""`mufakat queue move`, `moves` and `cancel-move`: messages that go from one queue to another."""
+"""The commands `mufakat queue move`, `moves` and `cancel-move`, which move messages between queues."""
 
 import click
 
@@ -10,13 +10,13 @@ from mufakat_cli.showing import NONE, print_table
 @click.command("move")
 @click.argument("queue")
 @click.argument("to", required=False)
-@click.option("--per-second", type=click.IntRange(1), help="So many at most.")
+@click.option("--per-second", type=click.IntRange(1), help="Maximum number of messages per second.")
 @asks
 def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: int | None) -> None:
-    """Move what is ready in QUEUE now to the queue TO.
+    """Move the messages that are now ready in QUEUE to the queue TO.
 
-    Without TO, each message goes back to the queue in which it was a dead letter. Prints the id of the move, with
-    which the cluster goes on. With tokens in use this needs one of the role `admin`.
+    Without TO, each message returns to the queue in which it became a dead letter. Prints the id of the move, which
+    continues in the background. If authentication is on, this requires the role `admin`.
     """
     answer = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second)
     if not answer["ok"]:
@@ -28,7 +28,7 @@ def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: in
 @click.argument("queue")
 @asks
 def moves_command(cluster: Cluster, queue: str) -> None:
-    """List the last moves from QUEUE, and how far they came."""
+    """List the recent moves from QUEUE and their progress."""
     answer = cluster.read("queue.moves", queue=queue)
 
     def show() -> None:
@@ -49,7 +49,7 @@ def _state(move: dict[str, str]) -> str:
 @click.argument("id", metavar="ID")
 @asks
 def cancel_move_command(cluster: Cluster, id: str) -> None:
-    """End the move ID. What was moved stays where it is."""
+    """Cancel the move ID. Messages that were already moved are not moved back."""
     answer = cluster.ask("queue.cancel_move", move_id=id)
     if not answer["ok"]:
         raise NotFound(f"The move {id} does not run.", answer)

@@ -32,9 +32,9 @@ class Unit(NamedTuple):
 
     #: Format of its names, for `strftime`.
     format: str
-    #: Calls that are at most this far apart come from the same timer.
+    #: Calls that are at most this far apart count as the same firing of a timer.
     margin: timedelta
-    #: None for a month, whose length varies.
+    #: None for a month, because its length varies.
     length: timedelta | None
 
 
@@ -58,14 +58,14 @@ class Attempt(NamedTuple):
     """The first attempt in a period."""
 
     at: datetime
-    #: It came before the start of its period.
+    #: True if the attempt came before the start of its period.
     is_early: bool = False
     #: Another call for the period came after the margin, so the job is not started by just one timer.
     is_polled: bool = False
 
 
 def now() -> datetime:
-    """Returns the time of this machine."""
+    """Returns the current time of this host."""
     return datetime.now(UTC)
 
 
@@ -142,13 +142,13 @@ class ClockPeriod(Period):
         self._called = called
         self._margin = UNITS[unit].margin
         self._own = self.name
-        #: The name of the next period if that starts within the margin, otherwise the own name.
+        #: The name of the next period if it starts within the margin, otherwise the name of the current period.
         self._soon = _name(unit, called + self._margin)
         wall = _wall(unit, called)
         self._length = UNITS[unit].length or timedelta(days=monthrange(wall.year, wall.month)[1])
 
     async def choose(self, client: "Client", key: str) -> None:
-        # An early call would not reach `confirm`, because the cluster refuses the lock for its own period.
+        # An early call would not reach `confirm`, because the cluster rejects the lock for a period that is done.
         if self._soon != self._own:
             self.name = self._decide(await _done_period(client, key), await _read(client, key))
 
@@ -184,7 +184,7 @@ class ClockPeriod(Period):
     def _decide(self, done: str, first: Attempt | None) -> str:
         """Returns the name of the period that this call counts for."""
         if done == self._soon:
-            # The cluster knows one period only. A run for an earlier one would let the later one run again.
+            # The cluster stores only one period. A run for an earlier period would let the later period run again.
             return done
         if first is None:
             return self._own
@@ -216,7 +216,7 @@ async def _read(client: "Client", key: str) -> Attempt | None:
     """Returns the recorded attempt, or None if there is no valid record."""
     from mufakat import Refused
 
-    # A node with a low limit for names refuses the key.
+    # A node with a low limit on name length rejects the key.
     with suppress(Refused, ValueError):
         text = await _done_period(client, _record_key(key))
         return Attempt(datetime.strptime(text.partition(" ")[0], _TIME_FORMAT), _EARLY in text, _POLLED in text)

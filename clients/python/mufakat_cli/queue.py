@@ -1,7 +1,7 @@
-"""`mufakat queue`: its names and arguments, and what it prints.
+"""The `mufakat queue` commands.
 
-A message that was taken is named `ID:RECEIPT`: whoever took it too long ago cannot acknowledge what somebody else has
-now.
+A received message is identified as `ID:RECEIPT`. The receipt prevents a slow consumer from acknowledging a message
+that was redelivered to another consumer.
 """
 
 import os
@@ -22,25 +22,25 @@ from mufakat_cli.showing import NONE, as_text, in_bytes, note, print_table, prin
 from mufakat_cli.values import HELP, Seconds, command_of, value_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
-#: Messages that one question may ask for.
+#: Maximum number of messages in one `queue.peek` request.
 PEEK_MAX = 100
-#: Messages that one request takes.
+#: Maximum number of messages in one `queue.deq` request.
 TAKEN_MAX = 1_000
-#: The longest time for which the cluster lets anybody wait.
+#: The longest wait that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0
-#: The longest delay, and the longest time for which a message is kept.
+#: Maximum delay and maximum TTL of a message.
 DELAY_SECONDS_MAX = 366 * 86_400.0
-#: The longest time for which others do not get a message.
+#: Maximum visibility timeout.
 VISIBILITY_SECONDS_MAX = 12 * 3600.0
-#: Why a message was not taken back, by what the cluster says of it.
+#: Explanations for a failed cancellation, by the state that the cluster reports.
 NOT_CANCELLED = {
-    "in_flight": "somebody works on it, and is told to stop",
-    "not_found": "it does not wait: it is done, cancelled or a dead letter",
+    "in_flight": "a consumer is working on it and is asked to stop",
+    "not_found": "it is already done, cancelled or a dead letter",
 }
 
 
-class Moment(click.ParamType):  # type: ignore[type-arg]  # it has none before click 8.5
-    """A time of the day, which is the next one, or a date with a time. Without a zone, it is that of this machine."""
+class Moment(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
+    """A date with a time, or the next occurrence of a time of day. The default time zone is that of this host."""
 
     name = "moment"
 
@@ -48,7 +48,7 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # it has none before c
         try:
             return _moment(value).astimezone(UTC).isoformat()
         except (ValueError, OverflowError, OSError):
-            self.fail(f"{value!r} is no moment such as 08:00 or 2026-12-21T08:00:00+01:00.", param, context)
+            self.fail(f"{value!r} is not a time such as 08:00 or 2026-12-21T08:00:00+01:00.", param, context)
 
 
 def _moment(text: str) -> datetime:
@@ -62,7 +62,7 @@ def _moment(text: str) -> datetime:
 
 @click.group("queue", cls=Verbs)
 def command() -> None:
-    """Send messages, take them, look after queues."""
+    """Send and receive messages, and manage queues."""
 
 
 for _each in (*COMMANDS, *MOVES):
@@ -72,15 +72,15 @@ for _each in (*COMMANDS, *MOVES):
 @command.command("send", help=f"Put VALUE into QUEUE, and print the id of the message.\n\n{HELP}")
 @click.argument("queue")
 @click.argument("value")
-@click.option("--text", "is_text", is_flag=True, help="VALUE is text, also where it looks like JSON.")
-@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Until somebody can get it.")
-@click.option("--at", type=Moment(), help="When somebody can get it: 08:00, or 2026-12-21T08:00:00+01:00.")
+@click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
+@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before delivery.")
+@click.option("--at", type=Moment(), help="Earliest delivery time: 08:00, or 2026-12-21T08:00:00+01:00.")
 @click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
-@click.option("--ttl", type=Seconds(above=True, most=DELAY_SECONDS_MAX), help="Then nobody gets it.")
-@click.option("--group", metavar="NAME", help="One after the other with the others of this group.")
-@click.option("--once", "dedup_id", metavar="NAME", help="Not while there is another one with this name.")
-@click.option("--header", "headers", metavar="NAME=TEXT", multiple=True, help="What goes along. Can be repeated.")
-@click.option("--key", metavar="NAME", help="Sent again with the same name within ten minutes, it is put in once.")
+@click.option("--ttl", type=Seconds(above=True, most=DELAY_SECONDS_MAX), help="Time until the message expires.")
+@click.option("--group", metavar="NAME", help="Message group. Its messages are delivered one at a time.")
+@click.option("--once", "dedup_id", metavar="NAME", help="Skip if the queue has a message with this name.")
+@click.option("--header", "headers", metavar="NAME=TEXT", multiple=True, help="A message header. Can be repeated.")
+@click.option("--key", metavar="NAME", help="Idempotency key: a repeat within ten minutes enqueues nothing.")
 @asks
 def send_command(
     cluster: Cluster,
@@ -98,7 +98,7 @@ def send_command(
     is_text: bool,
 ) -> None:
     if at is not None and delay is not None:
-        raise click.UsageError("--at and --delay do not go together: both say when somebody can get it.")
+        raise click.UsageError("--at and --delay cannot be combined: both set the delivery time.")
     message: dict[str, Any] = {"payload": value_of(value, is_text=is_text), "delay": delay, "priority": priority}
     message |= {"group": group, "dedup_id": dedup_id, "headers": dict(map(_header, headers)) or None}
     answer = cluster.ask("queue.push", idempotency_key=key, queue=queue, ttl=ttl, not_before=at, **message)
@@ -112,30 +112,28 @@ def send_command(
 def _header(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     if not equals or not name:
-        raise click.UsageError(f"`{text}` is no NAME=TEXT, such as trace=4bf9.")
+        raise click.UsageError(f"`{text}` is not NAME=TEXT, such as trace=4bf9.")
     return name, value
 
 
 @command.command("receive")
 @click.argument("queue")
-@click.option(
-    "--wait", type=Seconds(most=WAIT_SECONDS_MAX), default=0.0, help="For one to come."
-)
-@click.option("--max", "count", type=click.IntRange(1, TAKEN_MAX), default=1, help="Take so many, if there are.")
+@click.option("--wait", type=Seconds(most=WAIT_SECONDS_MAX), default=0.0, help="Time to wait for a message.")
+@click.option("--max", "count", type=click.IntRange(1, TAKEN_MAX), default=1, help="Maximum number of messages.")
 @click.option(
     "--visibility",
     type=Seconds(above=True, most=VISIBILITY_SECONDS_MAX),
-    help="Until others get it; else 30.",
+    help="Time until the message is redelivered. Default: 30.",
 )
-@click.option("--ack", "is_done", is_flag=True, help="Print the values alone, then acknowledge them.")
+@click.option("--ack", "is_done", is_flag=True, help="Print only the values, then acknowledge them.")
 @asks
 def receive_command(
     cluster: Cluster, queue: str, wait: float, count: int, visibility: float | None, *, is_done: bool
 ) -> None:
-    """Take a message from QUEUE. It comes back unless it is acknowledged in time.
+    """Receive a message from QUEUE. It is redelivered unless it is acknowledged in time.
 
-    Prints the name of this delivery, for `ack` and `nack`, and the value behind it. Exit code 5 means that there is
-    none, and 3 that the queue is paused.
+    Prints ID:RECEIPT, which `ack` and `nack` need, followed by the value. Exit code 5 means that no message is
+    ready, and 3 that the queue is paused.
     """
     if is_done and sys.stdout is None:
         raise click.UsageError("Standard output is closed, and --ack would lose what it cannot print.")
@@ -155,14 +153,14 @@ def receive_command(
             if is_done:
                 print_value(each["payload"])
             else:
-                # One line for each, whatever the text has.
+                # Escape line breaks, so that each message takes one line.
                 click.echo(f"{name} {visible(as_text(each['payload']))}")
         if not is_done:
             note(f"When it is done: `mufakat queue ack {' '.join(names)}`. Else it comes back.")
 
     cluster.tell(answer, show)
     if is_done:
-        # Only now: what could not be printed comes back.
+        # Acknowledge only after printing, so that a message that could not be printed is redelivered.
         done = [{"msg_id": each["msg_id"], "receipt": each["receipt"]} for each in messages]
         _check_delivered([each["msg_id"] for each in messages], cluster.ask("queue.ack", messages=done))
 
@@ -170,22 +168,22 @@ def receive_command(
 @command.command("run", context_settings={"allow_interspersed_args": False}, options_metavar="[OPTIONS]")
 @click.argument("queue")
 @click.argument("words", metavar="-- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
-@click.option("--concurrency", type=click.IntRange(1), default=1, show_default=True, help="So many at one time.")
-@click.option("--idle", type=Seconds(), help="End once there was nothing to do for so long. By default never.")
+@click.option("--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands.")
+@click.option("--idle", type=Seconds(), help="Exit after this time without work. Default: never.")
 @reaches
 def run_command(
     cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None
 ) -> None:
     """Run COMMAND for each message of QUEUE.
 
-    It gets the value as a line on standard input. If its exit code is 0, the message is done. Else it comes again
-    after a while, to this machine or another one, and so it does if this machine vanishes.
+    COMMAND receives the value as a line on standard input. If it exits with 0, the message is acknowledged. If it
+    fails or this host dies, the message is redelivered after a delay, possibly to another host.
     """
     words = command_of(words)
     if shutil.which(words[0]) is None:
         is_there = os.path.dirname(words[0]) and os.path.exists(words[0])
         raise click.UsageError(f"`{words[0]}` cannot be run." if is_there else f"There is no command `{words[0]}`.")
-    # Imported here: it takes a moment, and help needs none of it.
+    # Imported late, so that `--help` stays fast.
     from mufakat_cli.running import Worker
 
     sys.exit(cluster.run(lambda client: Worker(words, concurrency, idle).run(client, queue)))
@@ -195,9 +193,10 @@ def run_command(
 @click.argument("messages", metavar="MESSAGE...", nargs=-1, required=True)
 @asks
 def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
-    """Say that messages are done.
+    """Acknowledge messages.
 
-    Each is named by what `receive` printed of it. Exit code 5 means that one is done already, or came back.
+    MESSAGE is the ID:RECEIPT that `receive` printed. Exit code 5 means that a message was already acknowledged or
+    requeued.
     """
     answer = cluster.ask("queue.ack", messages=[_delivery(each) for each in messages])
     _check_delivered(messages, answer)
@@ -206,17 +205,17 @@ def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
 
 @command.command("nack")
 @click.argument("message")
-@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Until somebody can get it again.")
-@click.option("--reason", metavar="TEXT", help="Why, for who looks at the message.")
-@click.option("--dead", "is_dead", is_flag=True, help="Put it to the dead letters: nobody can do it.")
+@click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before redelivery.")
+@click.option("--reason", metavar="TEXT", help="Reason for the failure, stored with the message.")
+@click.option("--dead", "is_dead", is_flag=True, help="Make it a dead letter instead of redelivering it.")
 @asks
 def nack_command(cluster: Cluster, message: str, delay: float | None, reason: str | None, *, is_dead: bool) -> None:
-    """Give a message back: the next one gets it at once.
+    """Return a message to its queue, by default for immediate redelivery.
 
-    It is named by what `receive` printed of it.
+    MESSAGE is the ID:RECEIPT that `receive` printed.
     """
     if is_dead and delay is not None:
-        raise click.UsageError("--dead and --delay do not go together: nobody gets a dead letter.")
+        raise click.UsageError("--dead and --delay cannot be combined: a dead letter is not redelivered.")
     operation = "queue.reject" if is_dead else "queue.nack"
     answer = cluster.ask(operation, delay=delay, reason=reason, **_delivery(message))
     _check_delivered((message,), answer)
@@ -227,9 +226,10 @@ def nack_command(cluster: Cluster, message: str, delay: float | None, reason: st
 @click.argument("ids", metavar="ID...", nargs=-1, required=True)
 @asks
 def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
-    """Take messages back: nobody gets them any more.
+    """Cancel messages, so that they are not delivered.
 
-    `send` printed their ids. Exit code 3 means that somebody works on one, and 5 that one is done already.
+    ID is the id that `send` printed. Exit code 3 means that a consumer is working on a message, and 5 that a
+    message is already done.
     """
     answer = cluster.ask("queue.cancel", msg_ids=ids)
     states = [each["state"] for each in answer["results"]]
@@ -242,15 +242,15 @@ def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
 @command.command("peek")
 @click.argument("queue")
 @click.option("--state", type=click.Choice(STATES), default="ready", show_default=True)
-@click.option("--contains", metavar="TEXT", help="Those that have this text in their value.")
-@click.option("--id", "message", metavar="ID", help="This message alone, whatever its state.")
-@click.option("--after", metavar="PLACE", help="Go on where a list ended.")
-@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="So many at most.")
+@click.option("--contains", metavar="TEXT", help="Only messages whose value contains this text.")
+@click.option("--id", "message", metavar="ID", help="Only this message, in any state.")
+@click.option("--after", metavar="CURSOR", help="Continue a previous listing.")
+@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Maximum number of rows.")
 @asks
 def peek_command(
     cluster: Cluster, queue: str, state: str, contains: str | None, message: str | None, after: str | None, limit: int
 ) -> None:
-    """Look at messages of QUEUE, and leave them where they are."""
+    """Show messages of QUEUE without receiving them."""
     asked = {"queue": queue, "state": state, "contains": contains, "msg_id": message, "after": after}
     answer = cluster.listed("queue.peek", "messages", limit, page_max=PEEK_MAX, **asked)
     if message and not answer["messages"]:
@@ -280,11 +280,11 @@ def peek_command(
 
 
 @command.command("list")
-@click.option("--prefix", default="", help="Those whose names begin so.")
-@click.option("--contains", metavar="TEXT", help="Those with this in their names.")
-@click.option("--sort", type=click.Choice((*STATES, "oldest")), help="First those with the most of it.")
-@click.option("--after", metavar="QUEUE", help="Those behind this one.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="So many at most.")
+@click.option("--prefix", default="", help="Only names with this prefix.")
+@click.option("--contains", metavar="TEXT", help="Only names that contain this text.")
+@click.option("--sort", type=click.Choice((*STATES, "oldest")), help="Sort by this value, highest first.")
+@click.option("--after", metavar="QUEUE", help="Start after this queue.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @asks
 def list_command(
     cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
@@ -311,7 +311,7 @@ def list_command(
 @click.argument("queue")
 @asks
 def stats_command(cluster: Cluster, queue: str) -> None:
-    """Show how QUEUE stands: what it has, what it did, how it is set."""
+    """Show the message counts, the counters and the settings of QUEUE."""
     answer = cluster.read("queue.stats", queue=queue)
 
     def show() -> None:
@@ -332,12 +332,12 @@ def stats_command(cluster: Cluster, queue: str) -> None:
 @click.argument("settings", metavar="SETTING=VALUE...", nargs=-1, required=True)
 @asks
 def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None:
-    """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows what it has."""
+    """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows the current settings."""
     changes: dict[str, Any] = {}
     for each in settings:
         name, equals, value = each.partition("=")
         if not equals or name in ("", "queue"):
-            raise click.UsageError(f"`{each}` is no SETTING=VALUE, such as retry_delay=5.")
+            raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
         changes[name] = value_of(value, is_text=False)
     _note_new(cluster, queue)
     cluster.tell(cluster.ask("queue.config", queue=queue, **changes), lambda: None)
@@ -348,9 +348,10 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @asks
 def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
-    """Put the dead letters of QUEUE back as if they were new.
+    """Requeue the dead letters of QUEUE as new messages.
 
-    All, or those with these ids. Prints how many there were. With tokens in use this needs one of the role `admin`.
+    Requeues the given ids, or all dead letters, and prints their number. If authentication is on, this requires the
+    role `admin`.
     """
     _stats_of(cluster, queue)
     answer = cluster.ask("queue.redrive", queue=queue, msg_ids=ids or None)
@@ -359,13 +360,13 @@ def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
 
 @command.command("purge")
 @click.argument("queue")
-@click.option("--state", type=click.Choice(STATES), help="Only these. Else all but those that somebody has.")
-@click.option("--yes", "is_agreed", is_flag=True, help="Go on without being asked.")
+@click.option("--state", type=click.Choice(STATES), help="Only this state. Default: all except in_flight.")
+@click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
 @asks
 def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed: bool) -> None:
-    """Drop the messages of QUEUE for good.
+    """Delete the messages of QUEUE permanently.
 
-    Prints how many there were. With tokens in use this needs one of the role `admin`.
+    Prints their number. If authentication is on, this requires the role `admin`.
     """
     stats = _stats_of(cluster, queue)
     if not is_agreed:
@@ -376,13 +377,13 @@ def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed:
 
 @command.command("delete")
 @click.argument("queue")
-@click.option("--force", "is_forced", is_flag=True, help="Also where somebody has messages.")
-@click.option("--yes", "is_agreed", is_flag=True, help="Go on without being asked.")
+@click.option("--force", "is_forced", is_flag=True, help="Delete even if messages are in flight.")
+@click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
 @asks
 def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: bool) -> None:
-    """Drop QUEUE with all that it holds, its settings and its counters.
+    """Delete QUEUE with its messages, settings and counters.
 
-    Prints how many messages there were. With tokens in use this needs one of the role `admin`.
+    Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
     """
     stats = _stats_of(cluster, queue)
     if not is_agreed and (is_forced or not stats["in_flight"]):
@@ -390,7 +391,7 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
     answer = cluster.ask("queue.delete", queue=queue, force=is_forced)
     if not answer["ok"]:
         taken = answer["in_flight"]
-        raise Conflict(f"Somebody has messages of `{queue}`: {taken}. --force drops these, too.", answer)
+        raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", answer)
     cluster.tell(answer, lambda: click.echo(answer["purged"]))
 
 
@@ -398,7 +399,7 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
 @click.argument("queue")
 @asks
 def pause_command(cluster: Cluster, queue: str) -> None:
-    """Let nobody take messages from QUEUE. They can still be sent."""
+    """Stop deliveries from QUEUE. Messages can still be sent to it."""
     _set_paused(cluster, queue, True, f"`{queue}` is paused.")
 
 
@@ -406,8 +407,8 @@ def pause_command(cluster: Cluster, queue: str) -> None:
 @click.argument("queue")
 @asks
 def resume_command(cluster: Cluster, queue: str) -> None:
-    """End a pause of QUEUE."""
-    _set_paused(cluster, queue, False, f"`{queue}` goes on.")
+    """Resume deliveries from QUEUE."""
+    _set_paused(cluster, queue, False, f"`{queue}` is resumed.")
 
 
 def _set_paused(cluster: Cluster, queue: str, is_paused: bool, told: str) -> None:
@@ -416,13 +417,13 @@ def _set_paused(cluster: Cluster, queue: str, is_paused: bool, told: str) -> Non
 
 
 def _note_new(cluster: Cluster, queue: str) -> None:
-    """It may be meant for messages that are yet to come, or be mistyped."""
+    """Warns if the queue does not exist. The user may be preparing a new queue, or may have mistyped the name."""
     if not cluster.read("queue.stats", queue=queue)["exists"]:
-        click.echo(visible(f"`{queue}` is new: `mufakat queue list` shows those that there were."), err=True)
+        click.echo(visible(f"`{queue}` is new: `mufakat queue list` shows all queues."), err=True)
 
 
 def _stats_of(cluster: Cluster, queue: str, answer: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    """Raises: Nothing: there is no such queue, which goes with the `answer` that the command got."""
+    """Returns the statistics of a queue. Raises `NotFound`, with `answer` attached, if the queue does not exist."""
     stats = cluster.read("queue.stats", queue=queue)
     if not stats["exists"]:
         raise NotFound(_absent(queue), answer)
@@ -434,37 +435,37 @@ def _absent(queue: str) -> str:
 
 
 def _ask_to_lose(count: int) -> None:
-    """Return where somebody at the terminal agrees that so many messages go."""
+    """Prompts for confirmation that `count` messages will be lost. Raises an error unless the user agrees."""
     if not sys.stdin.isatty():
-        raise click.UsageError(f"Messages that would be lost: {count}. Nobody can be asked here; --yes goes on.")
+        raise click.UsageError(f"Messages that would be lost: {count}. There is no terminal to ask; confirm with --yes.")
     if not _is_agreed(f"Messages that will be lost: {count}. Go on?"):
         raise CommandFailed("Nothing was changed.")
 
 
 def _is_agreed(question: str) -> bool:
-    """What somebody at the terminal says. Raises: KeyboardInterrupt: Ctrl-C."""
+    """Prompts for yes or no. Raises `KeyboardInterrupt` on Ctrl-C."""
     try:
         return click.confirm(question, err=True)
     except click.Abort as abort:
-        # click makes the same of Ctrl-C and of an input that has ended.
+        # click raises `Abort` for both Ctrl-C and end of input.
         if isinstance(abort.__context__, KeyboardInterrupt):
             raise KeyboardInterrupt from None
         raise
 
 
 def _consumer(message: dict[str, Any]) -> str:
-    """Who has it, as far as that is recorded."""
+    """Describes the consumer of a message in flight, if it is recorded."""
     return f"{message['consumer']} via {message['node']}" if message.get("consumer") else NONE
 
 
 def _delivery(text: str) -> dict[str, Any]:
-    """The delivery that `receive` printed as `ID:RECEIPT`; of an id alone, the present one."""
+    """Parses `ID:RECEIPT`. An id without a receipt refers to the current delivery."""
     message, _, receipt = text.partition(":")
     return {"msg_id": message, **({"receipt": receipt} if receipt else {})}
 
 
 def _check_delivered(messages: Sequence[str], answer: dict[str, Any]) -> None:
-    """Raises: Nothing: a message is not in flight; Conflict: somebody else has it."""
+    """Raises `NotFound` if a message is not in flight, and `Conflict` if it was delivered again."""
     if answer["ok"]:
         return
     results = answer.get("results") or [{"ok": False, "reason": answer["reason"]}]

@@ -1,17 +1,17 @@
-"""Commands that are run here: one while a lock is held, or one for each message of a queue.
+"""Runs a command while a lock is held (`lock run`), or for each message of a queue (`queue run`).
 
-    waiting for the lock ──granted──> the command runs ──it ends──> its exit code
-     ├──done for its period─> 0        │
-     └──a signal──> withdrawn          ├──a signal──> handed on to the command
+    waiting for the lock ──granted──> the command runs ──it exits──> its exit code
+     ├──the period is done──> 0        │
+     └──a signal──> cancelled          ├──a signal──> forwarded to the command
                                        └──the lock is lost──> SIGTERM, and SIGKILL five seconds later
 
-    a message comes ──> the command reads its value ──exit code 0──> done
-                          ├──another exit code──> it comes again after a while
-                          ├──the message came back to the queue──> SIGTERM
-                          └──this process is to end──> SIGTERM, and the message goes back at once
+    a message arrives ──> the command reads its value ──exit code 0──> acknowledged
+                          ├──another exit code──> redelivered after a delay
+                          ├──the message was requeued──> SIGTERM
+                          └──this process must exit──> SIGTERM, and the message is requeued immediately
 
-This process exits only after its commands. If `lock run` is killed, its `guard` kills the command. Messages are taken
-one by one, so they stay here while their commands run, even if the node that delivered them stops.
+This process exits only after its commands. If `lock run` is killed, its `guard` kills the command. Each message is
+received with a request of its own, so it stays in flight even if the node that delivered it stops.
 """
 
 import asyncio
@@ -46,17 +46,17 @@ from mufakat_cli.guarded import Guarded
 from mufakat_cli.periods import Period
 from mufakat_cli.showing import as_text, note, seconds, visible
 
-#: How long a command has to end after SIGTERM; then it is killed.
+#: Time between SIGTERM and SIGKILL.
 KILL_SECONDS = 5.0
-#: Who waits for a lock for so long hears of it.
+#: A notice is printed after waiting this long for a lock.
 TELL_SECONDS = 1.0
-#: How long one request waits for a message.
+#: Maximum time that one request waits for a message.
 TAKE_SECONDS = 20.0
-#: How long one waits at least while a command runs.
+#: Minimum time that one request waits for a message while a command is running.
 LOOK_SECONDS = 1.0
 
-#: Exit codes of `lock run` besides the command's own: numbers that commands leave to those who run them, as
-#: timeout(1), env(1) and shells do. `guard` has two more.
+#: Exit codes of `lock run` itself. Commands usually leave these numbers to wrappers such as timeout(1), env(1) and
+#: shells. `guard` defines two more.
 LOST, NOT_FREE, NOT_ASKED = 123, 124, 125
 
 
@@ -68,7 +68,7 @@ def send(process: asyncio.subprocess.Process, number: int) -> None:
 
 
 async def end(process: asyncio.subprocess.Process) -> None:
-    """Let it end, and return once it has."""
+    """Sends SIGTERM, and SIGKILL after `KILL_SECONDS`. Returns when the process has exited."""
     send(process, signal.SIGTERM)
     try:
         async with asyncio.timeout(KILL_SECONDS):
@@ -79,19 +79,19 @@ async def end(process: asyncio.subprocess.Process) -> None:
 
 
 def heed(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
-    """Call this for each of these signals."""
+    """Installs `on_signal` as the handler of each signal that is not ignored."""
     for number in numbers:
-        # Whoever ignores one, as nohup(1) does, and a shell for what it runs behind `&`, means the command, too.
+        # nohup(1), and a shell that runs a job with `&`, ignore signals on purpose. The command must inherit that.
         if signal.getsignal(number) is not signal.SIG_IGN:
             asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
 
 class Locked:
-    """A command and its lock. To be run once.
+    """Runs a command while a lock is held. An instance is used once.
 
     Args:
-        lock_with: makes the lock for a time to wait, with the present name of `period`.
-        wait: seconds to wait for the lock; None: without end.
+        lock_with: creates the lock for a given wait time and the current name of `period`.
+        wait: seconds to wait for the lock; None means no limit.
     """
 
     def __init__(
@@ -106,15 +106,16 @@ class Locked:
         self._wait = wait
         self._period = period
         self._guarded: Guarded | None = None
-        #: A command at a terminal is in this process's group: else it could not read from there, and Ctrl-Z would
-        #: stop this process alone. Elsewhere it leads a group, so that signals reach whatever it started, too.
+        #: On a terminal, the command joins this process's group. Otherwise it could not read from the terminal, and
+        #: Ctrl-Z would stop only this process. Without a terminal it leads a group, so that signals reach its
+        #: children.
         self._leads_a_group = not _is_in_foreground()
         self._was_signalled = False
 
     async def run(self, client: Client) -> int:
-        """Wait for the lock, then for the command. The exit code."""
+        """Waits for the lock, runs the command, and returns the exit code."""
         task = asyncio.current_task()
-        assert task is not None, "a coroutine runs in one"
+        assert task is not None, "a coroutine always runs in a task"
         withdrawn_by: list[int] = []
 
         def on_signal(number: signal.Signals) -> None:
@@ -128,7 +129,7 @@ class Locked:
         lock = self._lock_with(self._wait)
         try:
             async with client:
-                # A lock is asked for until its wait is over, be that an hour. A wrong address is to be told sooner.
+                # Fail early on a wrong address. The lock request would retry for its whole wait, maybe an hour.
                 await client.ask("lock.status", {"key": lock.keys[0]}, changes=False)
                 if self._period is not None:
                     await self._period.choose(client, lock.key)
@@ -153,7 +154,7 @@ class Locked:
                 if self._period is None or await self._period.confirm(client, lock.key):
                     code = await self._run(held)
                     if code:
-                        # Whoever waits for the lock does what this one has not done.
+                        # Release without marking the period as done, so that the next waiter runs the job.
                         await held.release()
                     return code
                 await held.release()
@@ -186,17 +187,19 @@ class Locked:
 
 
 def _tell(error: MufakatError, key: str) -> int:
-    """Say why the command did not run, or not to its end. The exit code."""
+    """Prints why the command did not run or did not finish, and returns the exit code."""
     if isinstance(error, LockLost):
         CommandFailed(f"The lock `{key}` ended before the command did; somebody else may have it.").show()
         return LOST
     ended = ended_by(error)
     ended.show()
-    return NOT_FREE if isinstance(error, LockTimeout) else ended.exit_code if isinstance(ended, BadUsage) else NOT_ASKED
+    if isinstance(error, LockTimeout):
+        return NOT_FREE
+    return ended.exit_code if isinstance(ended, BadUsage) else NOT_ASKED
 
 
 def _is_in_foreground() -> bool:
-    """Whether this process has a terminal, which sends Ctrl-C to all of its group."""
+    """Returns True if this process is in the foreground group of a terminal, which receives Ctrl-C."""
     try:
         terminal = os.open(os.ctermid(), os.O_RDONLY | os.O_NOCTTY)
     except OSError:
@@ -208,12 +211,12 @@ def _is_in_foreground() -> bool:
 
 
 class Worker:
-    """A command and its queue. To be run once.
+    """Runs a command for each message of a queue. An instance is used once.
 
     Args:
-        words: the command.
-        concurrency: so many at one time.
-        idle_s: it ends once there was nothing to do for so long; None: never.
+        words: the command and its arguments.
+        concurrency: maximum number of commands that run at the same time.
+        idle_s: the worker exits after this time without work; None means never.
     """
 
     def __init__(self, words: Sequence[str], concurrency: int, idle_s: float | None) -> None:
@@ -221,27 +224,27 @@ class Worker:
         self._concurrency = concurrency
         self._idle_s = idle_s
         self._working: set[asyncio.Task[None]] = set()
-        #: Ids of messages whose command failed the last time. Only who ends by itself has to know them.
+        #: Ids of messages that failed in their last attempt. Tracked only with `idle_s`, for the exit code.
         self._failed: set[str] = set()
-        #: When the last command ended.
+        #: Time at which the last command exited.
         self._idle_since_s = time.monotonic()
-        #: No node gave an answer when a message was asked for last.
+        #: True if the last request for a message failed because the cluster was unavailable.
         self._is_away = False
         self._ended_by: signal.Signals | None = None
 
     async def run(self, client: Client, queue: str) -> int:
-        """Work until there is nothing to do, or until SIGTERM or Ctrl-C. The exit code.
+        """Works until the idle time has passed, or until SIGTERM or Ctrl-C. Returns the exit code.
 
         Raises:
-            MufakatError: messages may not be taken, or no node could be reached at the beginning or while idle.
-            CommandFailed: there is nothing to do, but the queue is paused, or the command failed for some.
+            MufakatError: receiving was rejected, or no node could be reached at the start or while idle.
+            CommandFailed: the worker is idle, but the queue is paused or the command failed for some messages.
             OSError: the command cannot be run.
         """
         self._end_by_signals()
         work = client.queue(queue)
         try:
             async with client:
-                # One request may wait for long. A wrong address is to be told sooner.
+                # Fail early on a wrong address, because a request for a message may wait for a long time.
                 if not (await work.stats())["exists"]:
                     note(f"There is no queue `{queue}` yet; this waits for its messages.")
                 async with asyncio.TaskGroup() as group:
@@ -260,7 +263,7 @@ class Worker:
 
     def _end_by_signals(self) -> None:
         task = asyncio.current_task()
-        assert task is not None, "a coroutine runs in one"
+        assert task is not None, "a coroutine always runs in a task"
 
         def on_signal(number: signal.Signals) -> None:
             self._ended_by = self._ended_by or number
@@ -269,14 +272,14 @@ class Worker:
         heed((signal.SIGTERM, signal.SIGINT), on_signal)
 
     async def _next(self, queue: Queue) -> Message[Any] | None:
-        """The next message; None once there was nothing to do for long enough."""
+        """Returns the next message, or None when the idle time has passed."""
         while True:
             if len(self._working) >= self._concurrency:
                 await asyncio.wait(self._working, return_when=asyncio.FIRST_COMPLETED)
                 continue
             left_s = self._idle_left_s()
             if self._working:
-                # The last command may end while this waits, and the idle time begins then.
+                # The last command may exit during this wait, and the idle time starts only then.
                 left_s = max(left_s, LOOK_SECONDS)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:
@@ -285,16 +288,17 @@ class Worker:
                 return None
 
     def _idle_left_s(self) -> float:
-        """How long there has to be nothing to do until this ends."""
+        """Returns the remaining idle time until the worker exits."""
         if self._idle_s is None:
             return inf
         return max(self._idle_s - (0.0 if self._working else time.monotonic() - self._idle_since_s), 0.0)
 
     async def _take(self, queue: Queue, wait_s: float) -> Message[Any] | None:
-        """A message, if one comes in time. That no node gives any ends nobody who works, or is to go on for ever.
+        """Returns a message, or None if no message arrives in time.
 
         Raises:
-            Unavailable, Overloaded: no node does, and this would end once it is idle.
+            Unavailable, Overloaded: the cluster cannot deliver, `idle_s` is set, and no command is running. In the
+                other cases, the error is printed once and the worker keeps trying.
         """
         try:
             message = await queue.take(wait=wait_s)
@@ -303,7 +307,7 @@ class Worker:
                 raise
             if not self._is_away:
                 self._is_away = True
-                click.echo(visible(f"{error} This goes on until a node gives messages."), err=True)
+                click.echo(visible(f"{error} Retrying until a node delivers messages."), err=True)
             return None
         self._is_away = False
         return message
@@ -315,7 +319,7 @@ class Worker:
                 if self._idle_s is not None:
                     self._failed.add(message.id)
                 delay_s = RETRY.delay(message.delivery)
-                # That no node hears it is no reason to end the other commands.
+                # A nack that reaches no node must not end the other commands.
                 await client.see_through(message.nack(delay_s), END_SECONDS)
                 ended = f"exit code {code}" if code > 0 else f"signal {-code}"
                 told = f"Message {message.id} failed with {ended}. It comes again in {seconds(delay_s)}."
@@ -331,7 +335,7 @@ class Worker:
         self._idle_since_s = time.monotonic()
 
     async def _call(self, message: Message[Any]) -> int:
-        """Run the command for one message. Its exit code."""
+        """Runs the command for one message and returns its exit code."""
         environ = {**os.environ, "MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
         process = await asyncio.create_subprocess_exec(
             *self._words, stdin=asyncio.subprocess.PIPE, env=environ, process_group=0
@@ -341,11 +345,11 @@ class Worker:
         except asyncio.CancelledError:
             await end(process)
             raise
-        assert process.returncode is not None, "it has ended"
+        assert process.returncode is not None, "the process has exited"
         return process.returncode
 
     async def _check_done(self, queue: Queue) -> None:
-        """Raises: Ended: there is nothing to do, and yet messages are left that this was for."""
+        """Raises `CommandFailed` if work remains: the queue is paused, or some messages failed."""
         stats = await queue.stats()
         if stats["ready"] and stats["settings"]["paused"]:
             raise paused(queue.name)

@@ -1,4 +1,4 @@
-"""`mufakat queue schedule`, `schedules` and `unschedule`: messages that the cluster sends again and again."""
+"""The commands `mufakat queue schedule`, `schedules` and `unschedule`, which manage recurring messages."""
 
 from typing import Any
 
@@ -9,31 +9,31 @@ from mufakat_cli.errors import NotFound
 from mufakat_cli.showing import NONE, print_table, seconds
 from mufakat_cli.values import HELP, Seconds, value_of
 
-#: Schedules that one question may ask for.
+#: Maximum number of schedules in one request.
 PAGE_MAX = 100
 
 
 @click.command(
     "schedule",
     help=(
-        "Put VALUE into QUEUE again and again, and print when it comes next.\n\n"
-        f"The schedule NAME is replaced, if there is one.\n\n{HELP}"
+        "Send VALUE to QUEUE on a schedule, and print the next due time.\n\n"
+        f"An existing schedule NAME is replaced.\n\n{HELP}"
     ),
 )
 @click.argument("name")
 @click.argument("queue")
 @click.argument("value")
-@click.option("--cron", help='When, as in a crontab: "0 8 * * MON" is every Monday at 08:00.')
-@click.option("--zone", help="The time zone of --cron, such as Europe/Berlin. Else UTC.")
-@click.option("--every", type=Seconds(above=True), help="Instead of --cron: from one to the next.")
+@click.option("--cron", help='A cron expression: "0 8 * * MON" is every Monday at 08:00.')
+@click.option("--zone", help="The time zone of --cron, such as Europe/Berlin. Default: UTC.")
+@click.option("--every", type=Seconds(above=True), help="A fixed interval, instead of --cron.")
 @click.option(
     "--missed",
     type=click.Choice(("none", "last", "all")),
-    help="Which are made up for that came while the cluster did not run. Else the last.",
+    help="Which missed messages to send after the cluster was down. Default: last.",
 )
-@click.option("--text", "is_text", is_flag=True, help="VALUE is text, also where it looks like JSON.")
+@click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
 @click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
-@click.option("--ttl", type=Seconds(above=True), help="Then nobody gets it.")
+@click.option("--ttl", type=Seconds(above=True), help="Time until each message expires.")
 @asks
 def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, **said: Any) -> None:
     if (said["cron"] is None) == (said["every"] is None):
@@ -46,7 +46,7 @@ def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_
 @click.argument("name")
 @asks
 def unschedule_command(cluster: Cluster, name: str) -> None:
-    """End the schedule NAME. Messages that it sent stay."""
+    """Delete the schedule NAME. Messages that it has already sent are kept."""
     answer = cluster.ask("queue.unschedule", name=name)
     if not answer["deleted"]:
         raise NotFound(f"There is no schedule `{name}`: `mufakat queue schedules` shows all.", answer)
@@ -54,12 +54,12 @@ def unschedule_command(cluster: Cluster, name: str) -> None:
 
 
 @click.command("schedules")
-@click.option("--prefix", default="", help="Those whose names begin so.")
-@click.option("--after", metavar="NAME", help="Those behind this one.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="So many at most.")
+@click.option("--prefix", default="", help="Only names with this prefix.")
+@click.option("--after", metavar="NAME", help="Start after this name.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @asks
 def schedules_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
-    """List what is sent again and again: when it comes next, and what became of the last."""
+    """List the schedules, with their next due time and the outcome of their last run."""
     answer = cluster.listed("queue.schedules", "schedules", limit, page_max=PAGE_MAX, prefix=prefix, after=after)
 
     def show() -> None:

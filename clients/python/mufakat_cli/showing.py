@@ -1,8 +1,7 @@
-"""What commands print: values for shells, JSON for scripts, tables for people.
+"""Prints the output of commands: plain values for shells, JSON for scripts, and tables for people.
 
-The rule of the file: names and values come from users, and must do nothing to the terminal that shows them. On a
-terminal, characters that move the cursor, colour or turn the text around are written as JSON writes them. Elsewhere a
-value is printed as it is.
+Names and values are user input and must not control the terminal. On a terminal, characters that move the cursor,
+change the colour or reverse the text are printed as JSON escapes. Without a terminal, a value is printed unchanged.
 """
 
 import json
@@ -16,27 +15,23 @@ if TYPE_CHECKING:
     from rich.console import Console, RenderableType
     from rich.table import Table
 
-#: A table is as wide as it has to be where no terminal ends its lines.
+#: Table width without a terminal. It is large enough that lines are not wrapped.
 WIDTH_MAX = 100_000
-#: Shown in a cell for what there is not.
+#: Placeholder for an empty cell.
 NONE = "-"
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 def visible(text: str, keep: str = "") -> str:
-    """The text without characters that a terminal obeys, `keep` excepted: in their place stands their JSON."""
+    """Replaces unprintable characters, except those in `keep`, with their JSON escapes."""
     if text.isprintable():
         return text
     return "".join(each if each.isprintable() or each in keep else json.dumps(each)[1:-1] for each in text)
 
 
 class Number(float):
-    """A number with a point or an exponent. It remembers its text.
-
-    Args:
-        text: as JSON has it.
-    """
+    """A float that keeps its original JSON text, so that it is printed without loss."""
 
     text: str
 
@@ -47,8 +42,8 @@ class Number(float):
 
 
 def encode(value: Any, *, indent: int = 0) -> str:
-    """Its JSON; with blanks for people, and on one line unless there is an indent."""
-    # Imported here: it takes a moment, and help needs none of it.
+    """Returns `value` as JSON with spaces after separators. It takes one line unless `indent` is set."""
+    # Imported late, so that `--help` stays fast.
     import msgspec
 
     return msgspec.json.format(msgspec.json.encode(value, enc_hook=_as_written), indent=indent).decode()
@@ -59,43 +54,42 @@ def _as_written(value: Any) -> Any:
 
     if isinstance(value, Number):
         return Raw(value.text.encode())
-    raise TypeError(f"{value!r} is nothing that JSON can say")
+    raise TypeError(f"{value!r} is not JSON serializable")
 
 
 def print_json(document: Mapping[str, Any], *, is_one_of_many: bool = False) -> None:
-    """A document; on a line of its own, unless it is the only one and people read it."""
+    """Prints a JSON document on one line. A single document on a terminal is indented instead."""
     indent = 2 if sys.stdout.isatty() and not is_one_of_many else 0
-    # What is not printable can only stand in a text, where an escape means the same.
+    # Unprintable characters occur only inside JSON strings, where an escape has the same meaning.
     click.echo(visible(encode(document, indent=indent), keep="\n"))
 
 
 def as_text(value: Any) -> str:
-    """A value for a shell: text as it is, all else as JSON."""
+    """Returns a string unchanged, and any other value as JSON."""
     return value if isinstance(value, str) else encode(value)
 
 
 def print_value(value: Any) -> None:
-    """See `as_text`."""
     text = as_text(value)
     click.echo(visible(text, keep="\n\t") if sys.stdout.isatty() else text)
 
 
 def note(sentence: str) -> None:
-    """Tell people more than a script wants to read."""
+    """Prints a hint on stderr, but only if stdout and stderr are terminals."""
     if sys.stdout.isatty() and sys.stderr.isatty():
         click.echo(visible(sentence), err=True)
 
 
 def console() -> "Console":
-    """Where tables go: colours on a terminal only, and not with NO_COLOR."""
-    # Imported here: it takes a moment, and only tables need it.
+    """Returns the console for tables. It uses colours only on a terminal, and respects NO_COLOR."""
+    # Imported late, because the import is slow and only tables need it.
     from rich.console import Console
 
     return Console(highlight=False, markup=False, emoji=False, width=None if sys.stdout.isatty() else WIDTH_MAX)
 
 
 def table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> "Table":
-    """Rows under headings. Numbers stand at the right."""
+    """Builds a table. Columns of integers are right-aligned."""
     from rich.table import Table
     from rich.text import Text
 
@@ -110,12 +104,11 @@ def table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> "Table":
 
 
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """See `table`."""
     draw(table(headings, rows))
 
 
 def draw(*drawn: "RenderableType") -> None:
-    """Print what rich draws. Without a terminal no line ends in blanks."""
+    """Prints rich renderables. Without a terminal, strips trailing spaces."""
     screen = console()
     if screen.is_terminal:
         screen.print(*drawn, sep="\n")
@@ -126,7 +119,7 @@ def draw(*drawn: "RenderableType") -> None:
 
 
 def seconds(amount: float | None) -> str:
-    """A time for people: its two largest units."""
+    """Formats a duration with its two largest units, such as `2 h 5 min`."""
     if amount is None:
         return NONE
     if amount < 10:
@@ -140,7 +133,7 @@ def seconds(amount: float | None) -> str:
 
 
 def in_bytes(count: int) -> str:
-    """A number of bytes for people."""
+    """Formats a size, such as `1.5 MiB`."""
     amount, unit = float(count), 0
     while amount >= 1024 and unit < len(_UNITS) - 1:
         amount, unit = amount / 1024, unit + 1

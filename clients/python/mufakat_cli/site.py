@@ -1,9 +1,9 @@
-"""All nodes of a site, each asked for itself, and what they say put together: a seat for each in each of its groups.
+"""Queries every node of a site (all nodes of a cluster, in all Raft groups) and combines the responses.
 
-    addresses ──the first that answers──> the door, which names all nodes ──> a stream to each, through the door
+The first node that responds becomes the gateway. It lists all nodes and relays a stream to each of them, so one
+reachable port is enough. A node that does not respond is reported as `Away`.
 
-The rule of the file: who can reach one port sees every node, and a node that does not answer is an answer, too.
-Who is a member of a group is what its best informed node says, so such a node has its seat.
+The members of a group are taken from its most up-to-date node, so a member is listed even if it does not respond.
 """
 
 import asyncio
@@ -21,31 +21,31 @@ from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
 from mufakat_cli.asking import Here
 from mufakat_cli.errors import TOKEN_WANTED, CommandFailed, NoCluster
 
-#: A node that takes longer is shown as away.
+#: A node that takes longer to respond is shown as `away`.
 ANSWER_SECONDS = 2.0
-#: So many nodes are tried one after the other as the door.
+#: Maximum number of nodes that are tried in turn as the gateway.
 DOORS_MAX = 2
 
-_HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not know itself by that name (MUFAKAT_ALLOWED_HOSTS)."}
+_HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name (MUFAKAT_ALLOWED_HOSTS)."}
 
 
 @dataclass(frozen=True, slots=True)
 class Away:
-    """A node that gave no answer.
+    """A node that did not respond.
 
     Attributes:
-        why: in words, to stand behind the node's name.
+        why: the reason, as a phrase that follows the node's name, such as "does not answer".
     """
 
     why: str
 
 
-#: What each node answered, by its id.
+#: The response of each node, by node id.
 Told = Mapping[str, dict[str, Any] | Away]
 
 
 class Site:
-    """See the module. To be entered in an `async with`."""
+    """Streams to all nodes of a site. Use it with `async with`."""
 
     def __init__(self, where: Here) -> None:
         self._addresses = [*where.addresses]
@@ -67,15 +67,15 @@ class Site:
 
     @property
     def groups(self) -> tuple[str, ...]:
-        """All that the site has, also those whose nodes are away, as far as the node knows that was asked last."""
+        """All groups that the current gateway knows, even if their nodes do not respond."""
         return () if self._door is None else tuple(sorted({*self._door.site, *self._door.groups}))
 
     async def ask_all(self, *operations: str, **body: Any) -> list[Told]:
-        """What every node of the site answers, in the order of their ids, to each of these operations.
+        """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
 
         Raises:
             NoCluster: no node can be reached.
-            CommandFailed: the token is not in order, or may not ask this.
+            CommandFailed: the token is invalid or does not allow an operation.
         """
         answers: dict[str, list[dict[str, Any] | Away]] = {}
         for _ in range(DOORS_MAX):
@@ -85,14 +85,14 @@ class Site:
             answers = dict(zip(nodes, found, strict=True))
             if not isinstance(answers.get(door.node, [None])[0], Away):
                 break
-            # Nobody can be seen through a node that stands still.
+            # The gateway itself does not respond, so it cannot relay. Try another node.
             await asyncio.gather(door.close(), *(each.close() for each in self._streams.values()))
         return [{node: found[index] for node, found in answers.items()} for index in range(len(operations))]
 
     async def _ask(
         self, door: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any]
     ) -> list[dict[str, Any] | Away]:
-        """The answers of one node, in the order of the operations."""
+        """Returns the responses of one node, in the order of the operations."""
         stream = door if node == door.node else self._streams.get(node)
         try:
             if stream is None or not stream.is_open:
@@ -111,7 +111,7 @@ class Site:
         ]
 
     async def _open_door(self) -> WebSocketLink:
-        """The node through which the others are reached: any that answers."""
+        """Returns the stream to the gateway, and connects to a new gateway if necessary."""
         if self._door is None or not self._door.is_open:
             self._door = await self._first_of(self._addresses)
             scheme = self._door.address.partition("://")[0]
@@ -120,7 +120,7 @@ class Site:
         return self._door
 
     async def _first_of(self, addresses: Iterable[str]) -> WebSocketLink:
-        """A stream to the first that answers; all are tried at the same time."""
+        """Connects to all addresses concurrently and returns the first stream that opens."""
         trying = [asyncio.create_task(open_websocket(self._session, each, self._headers)) for each in addresses]
         trouble: CommandFailed | None = None
         found: WebSocketLink | None = None
@@ -137,27 +137,27 @@ class Site:
                     why = "it is of an earlier release that has no streams, or a proxy on the way lets none through"
                     trouble = trouble or NoCluster(f"No node can be asked ({error}: {why}).")
         finally:
-            # Also where nobody waits any more: what they raise would be written to the terminal.
+            # Collect the other tasks, also on cancellation. Otherwise asyncio would print their exceptions.
             for task in trying:
                 task.cancel()
             for stream in await asyncio.gather(*trying, return_exceptions=True):
                 if isinstance(stream, WebSocketLink) and stream is not found:
                     await stream.close()
         if found is None:
-            assert trouble is not None, "nobody answered"
+            assert trouble is not None, "every attempt failed"
             raise trouble
         return found
 
 
 @dataclass(frozen=True, slots=True)
 class Seat:
-    """One node in one group.
+    """One node in one Raft group.
 
     Attributes:
-        state: `running` (ready for requests), `unready` (`why` says why not), `removed` (it runs, and is no member
-            any more) or `away` (it does not answer).
+        state: `running` (ready for requests), `unready` (see `why`), `removed` (running, but no longer a member) or
+            `away` (not responding).
         member: `voter`, `learner` or `none`.
-        known: what `/status` says of the group; None where the node is away.
+        known: the node's `/status` of the group; None if the node did not report it.
     """
 
     node: str
@@ -169,10 +169,10 @@ class Seat:
 
 
 def seats_of(told: Told) -> list[Seat]:
-    """All seats, by group, then by node."""
+    """Returns an entry for each node in each of its groups, ordered by group and then by node."""
     views = _views(told)
     answers = [answer for answer in told.values() if isinstance(answer, dict)]
-    # A group that a node refuses, because its data is damaged, is not among its `groups`.
+    # A group with damaged data is listed under `refused`, not under `groups`.
     groups = dict.fromkeys(group for answer in answers for group in (*answer["groups"], *answer["refused"]))
     seats = []
     for group in groups:
@@ -190,7 +190,7 @@ def seats_of(told: Told) -> list[Seat]:
 
 
 def leader_of(seats: Sequence[Seat], group: str) -> str | None:
-    """Who leads a group now, as the latest term says; None while nobody does, or while its node is away."""
+    """Returns the leader of the group's latest term, or None if there is no leader or it does not respond."""
     known = [seat.known for seat in seats if seat.group == group and seat.known is not None]
     latest = max((each["term"] for each in known), default=0)
     leaders = {each["leader"] for each in known if each["term"] == latest and each["leader"]}
@@ -199,7 +199,8 @@ def leader_of(seats: Sequence[Seat], group: str) -> str | None:
 
 
 def _views(told: Told) -> dict[str, Mapping[str, Any]]:
-    """Of each group what the best informed node says: a leader of the latest term, else who is furthest ahead."""
+    """Returns the best status of each group. Prefers a leader, then the highest term, then the highest commit
+    index."""
     best: dict[str, Mapping[str, Any]] = {}
     for answer in told.values():
         for group, known in answer["groups"].items() if isinstance(answer, dict) else ():

@@ -1,7 +1,7 @@
-"""`mufakat status`: how a cluster stands, seen from outside.
+"""The `mufakat status` command, which shows the state of a cluster as seen through its API.
 
-Where nobody says which cluster is meant and the server is installed, its own `status` answers: it knows the processes
-of this machine, too. Both have the same rows and the same document.
+If no address is given and the server package is installed, the server's `status` command runs instead, because it
+also knows the local processes. Both commands print the same rows and the same JSON document.
 """
 
 from collections.abc import Callable
@@ -24,9 +24,9 @@ HEADINGS = ("NODE", "GROUP", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG",
 @click.pass_obj
 @asks
 def command(cluster: Cluster, find_server: Callable[[], click.Group | None], *, watch: bool) -> None:
-    """Show every node: whether it is ready, who leads, and why one is not.
+    """Show the state and the role of every node, and why a node is not ready.
 
-    Without --node and MUFAKAT_NODES it shows the cluster on this machine, with its processes.
+    Without --node and MUFAKAT_NODES, shows the cluster on this host, with its processes.
     """
     if not cluster.is_named and (server := find_server()) is not None:
         given = ["--watch"] * watch + ["--json"] * cluster.is_json
@@ -55,7 +55,7 @@ def _print(told: Told) -> None:
 
 
 def _whose(seat: Seat) -> str:
-    """A node that does not answer does so in all of its groups."""
+    """Returns the label of a reason. It omits the group if the node does not respond at all."""
     return seat.node if seat.state == "away" else f"{seat.node}, {seat.group}"
 
 
@@ -69,7 +69,7 @@ def _row(seat: Seat) -> tuple[object, ...]:
 
 
 def document(told: Told) -> dict[str, Any]:
-    """As that of the server's `status`; what cannot be seen from outside is null."""
+    """Returns the same JSON document as the server's `status`. Fields that the API does not provide are null."""
     seats = seats_of(told)
     answers = [answer for answer in told.values() if isinstance(answer, dict)]
     return {

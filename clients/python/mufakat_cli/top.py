@@ -1,4 +1,4 @@
-"""`mufakat top`: how busy a cluster is, live: requests, the busiest queues, the locks that are waited for."""
+"""The `mufakat top` command, a live view of request rates, the busiest queues and the most contended locks."""
 
 import time
 from collections.abc import Iterable, Mapping
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
     from mufakat_cli.site import Site, Told
 
-#: How often the nodes are asked. They measure themselves every five seconds.
+#: Polling interval. The nodes sample their metrics every five seconds.
 LOOK_SECONDS = 2.0
-#: Rows of each list.
+#: Maximum number of rows in each list.
 ROWS_MAX = 10
 
 
@@ -27,24 +27,23 @@ ROWS_MAX = 10
 def command(cluster: Cluster) -> None:
     """Show how busy the cluster is, live, until you press Ctrl-C.
 
-    The requests are those of the last five seconds. Of more than 1,000 queues it looks at the first. With --json it
-    prints a document every two seconds.
+    Request rates cover the last five seconds. Only the first 1,000 queues are considered. With --json, prints a
+    document every two seconds.
     """
     show(cluster, partial(Load, cluster), LOOK_SECONDS)
 
 
-#: When it was, and two numbers that only rise.
+#: The time of a poll, and the total numbers of enqueued and of delivered messages.
 Count = tuple[float, int, int]
 
 
 class Seen(NamedTuple):
-    """What one look found.
+    """The result of one poll.
 
     Attributes:
-        groups: by group its figures, of all nodes together.
-        queues: those with the most to do first: name, messages in and out a second (not known at the first look),
-            ready, in flight.
-        locks: those with the longest lines first: name, owners waiting.
+        groups: the metrics of each group, aggregated over its nodes.
+        queues: name, messages in and out per second (None at the first poll), ready, in flight. Busiest first.
+        locks: name and number of waiters. Most waiters first.
     """
 
     groups: dict[str, dict[str, float | None]]
@@ -58,7 +57,7 @@ class Load:
     def __init__(self, cluster: Cluster, site: "Site") -> None:
         self._client = cluster.client
         self._site = site
-        #: Of the look before, by queue: when it was, and what had come in and gone out until then.
+        #: The counters of each queue at the previous poll.
         self._counts: dict[str, Count] = {}
 
     async def look(self) -> Seen:
@@ -82,7 +81,7 @@ class Load:
             for group, figures in seen.groups.items()
         ]
         headings = ("GROUP", "REQUESTS/S", "REFUSED/S", "WRITE P99 MS", "READ P99 MS", "")
-        new = "The nodes have just started, and measure themselves every five seconds."
+        new = "The nodes have just started, and sample their metrics every five seconds."
         parts: list[RenderableType] = [table(headings, rows) if rows else new]
         if seen.queues:
             queues = [(name, *map(rounded, figures)) for name, *figures in seen.queues]
@@ -109,7 +108,7 @@ class Load:
         return sorted(locks, key=lambda row: row[1], reverse=True)[:ROWS_MAX]
 
     async def _ask(self, operation: str, **body: Any) -> Mapping[str, Any]:
-        """The answer; nothing while the group cannot give one, for the rest of the picture is worth seeing."""
+        """Returns the response, or an empty dict on failure, so that the rest of the view is still shown."""
         from mufakat import MufakatError
 
         try:
@@ -119,7 +118,7 @@ class Load:
 
 
 def _rates(before: Count | None, now: Count) -> tuple[float | None, float | None]:
-    """By how much both rose in a second."""
+    """Returns the increase per second of both counters."""
     if before is None:
         return None, None
     passed_s = now[0] - before[0]
@@ -127,8 +126,11 @@ def _rates(before: Count | None, now: Count) -> tuple[float | None, float | None
 
 
 def figures_of(history: "Told") -> dict[str, dict[str, float | None]]:
-    """By group what its nodes measured last. Rates are added up, and of all else the highest counts: each node tells
-    the same number of locks, and the slowest one is who matters."""
+    """Aggregates the latest metrics of the nodes by group.
+
+    Rates are summed. Other metrics use the maximum, because all nodes report the same counts, and the slowest node
+    determines the latency.
+    """
     found: dict[str, dict[str, float | None]] = {}
     for answer in history.values():
         for column, values in answer["columns"].items() if isinstance(answer, dict) else ():
@@ -145,7 +147,7 @@ def _joined(values: Iterable[float | None], *, is_sum: bool) -> float | None:
 
 
 def in_words(group: str, figures: Mapping[str, float | None]) -> str:
-    """What a group has to tell besides."""
+    """Summarizes the metrics that are specific to the lock, queue or cache group."""
     if group == "lock":
         return f"{rounded(figures['held'])} held, {rounded(figures['waiting'])} waiting"
     if group == "queue":
@@ -155,5 +157,5 @@ def in_words(group: str, figures: Mapping[str, float | None]) -> str:
 
 
 def rounded(value: float | None) -> int | float | str:
-    """A figure with as many places as people read."""
+    """Rounds a number for display. Only values below 10 keep a decimal."""
     return NONE if value is None else round(value, 1) if value < 10 and value % 1 else round(value)

@@ -1,9 +1,8 @@
-"""What a user gives: times, commands, and values to be stored.
+"""Parses user input: durations, commands, and values to store.
 
-A value is an argument, `@FILE`, or `-` for standard input.
-
-The rule of the file: what is JSON is taken as JSON, and all else as text. What was meant as JSON and is none, as with
-one comma too many, is refused. JSON is handed on as it was written, so no number loses a digit.
+A value is an argument, `@FILE`, or `-` for standard input. Valid JSON is stored as JSON, and other input as text.
+Input that looks like JSON with a mistake, such as an extra comma, is rejected. JSON is sent exactly as it was
+written, so numbers keep all their digits.
 """
 
 import re
@@ -17,17 +16,17 @@ import click
 if TYPE_CHECKING:
     from msgspec import Raw
 
-#: Nothing so long is a value: the cluster takes 1 MiB, and JSON may be written with blanks.
+#: Maximum input size. The cluster accepts 1 MiB, but formatted JSON can be much larger because of whitespace.
 BYTES_MAX = 8 << 20
 
-HELP = "A value is JSON, else text; @FILE is what a file has, and - what comes on standard input."
+HELP = "VALUE is JSON, or else text. @FILE reads it from a file, and - from standard input."
 
 _GAP = r"(?: \s | (?<!\S) (?: (?://|\#)[^\n]*+ | /\*.*?\*/ ) )"
 _QUOTED = r"""(?: "(?:[^"\\]|\\.)*+(?:"|\Z) | '(?:[^'\\]|\\.)*+' )"""
 _NAMED = r"""\s*+ : (?: \s*+ [\w$-][^\[\]{},:;"'\n]*+ )?+"""
-#: What somebody means as JSON: it begins with a bracket, and nothing is in it but what JSON has or is often taken to
-#: have: comments, single quotes, `NaN`, names and texts without quotes. Most text in brackets has more, as
-#: `[info] started`, `{{ name }}` and `[1,10)`.
+#: Matches input that was probably meant as JSON. It starts with a bracket and contains only JSON tokens and common
+#: mistakes: comments, single quotes, `NaN`, unquoted names and strings. Most plain text in brackets does not match,
+#: for example `[info] started`, `{{ name }}` and `[1,10)`.
 _MEANT_AS_JSON = rf"""(?xs)
     {_GAP}*+ (?= [\[{{] \W* [\w"'] ) (?:
         [{{,] {_GAP}*+ [^\W\d][\w$-]*+ {_NAMED}          # a name without quotes
@@ -37,7 +36,8 @@ _MEANT_AS_JSON = rf"""(?xs)
         (?= {_GAP}*+ (?: [\],}}] | \Z ) )
       | [\[\]}},] | {_GAP}
     )*+"""
-#: Nobody begins a text so, but a template. What is wrong may be anything then: quotes within quotes, `18:00`.
+#: Matches input that starts like a JSON object, unless it is a template. The rest may then contain any mistake,
+#: such as nested quotes or an unquoted `18:00`.
 _BEGUN_AS_JSON = re.compile(
     r"""(?xs) \s* \{ \s* (?:
         ["“] [^"”\n]* ["”]
@@ -45,17 +45,17 @@ _BEGUN_AS_JSON = re.compile(
       | [\w$-]+ "                                             # or the first one
     ) \s* : (?! .* (?: \{[{%] | \$\{ | <% ) )"""
 )
-#: What is left over behind a whole value by mistake. Other text may stand there: many have a value in each line.
+#: Matches stray characters after a complete value. Other trailing text is allowed, for example one value per line.
 _LEFT_OVER = re.compile(rb"[\s,\]}]*+(?:\Z|//|/\*|#)")
 _MALFORMED = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 
 
-class Seconds(click.ParamType):  # type: ignore[type-arg]  # it has none before click 8.5
-    """A time with an end.
+class Seconds(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
+    """A finite duration in seconds.
 
     Args:
-        above: it may not be 0.
-        most: it may not be more.
+        above: True if 0 is not allowed.
+        most: the maximum.
     """
 
     name = "seconds"
@@ -70,36 +70,36 @@ class Seconds(click.ParamType):  # type: ignore[type-arg]  # it has none before 
         except ValueError:
             number = nan
         if not isfinite(number) or number < 0 or (self._above and not number):
-            self.fail(f"{value!r} is no number of seconds{' above 0' * self._above}.", param, context)
+            self.fail(f"{value!r} is not a number of seconds{' above 0' * self._above}.", param, context)
         if number > self._most:
             self.fail(f"The cluster allows at most {self._most:.0f} seconds.", param, context)
         return number
 
 
 def command_of(words: tuple[str, ...]) -> tuple[str, ...]:
-    """The command that is to be run here: what stands behind a name and `--`.
+    """Returns the command to run, without a leading `--`.
 
     Raises:
-        click.UsageError: there is none, or it cannot be run on this system.
+        click.UsageError: the command is missing, or this system cannot run commands.
     """
     words = words[words[:1] == ("--",) :]
     if not words:
-        raise click.UsageError("Say behind `--` which command to run.")
+        raise click.UsageError("Give the command to run after `--`.")
     if words[0].startswith("-"):
-        raise click.UsageError(f"Options stand before the name, and `{words[0]}` stands behind it.")
+        raise click.UsageError(f"Options must come before the name, but `{words[0]}` comes after it.")
     if sys.platform == "win32":
         raise click.UsageError("This needs Linux or macOS: on Windows, a command cannot be asked to end.")
     return words
 
 
 def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
-    """The value that `given` stands for.
+    """Reads and parses a value argument.
 
     Args:
-        is_text: it is text, whatever it looks like.
+        is_text: treat the input as text, even if it looks like JSON.
 
     Raises:
-        click.BadParameter: it cannot be read, or was meant as JSON and is none.
+        click.BadParameter: the input cannot be read, or it looks like JSON but is invalid.
     """
     import msgspec
 
@@ -117,7 +117,7 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
         if isinstance(error, msgspec.ValidationError):
             told = f"{name} has a number that is out of range. Put the number in double quotes, or use --text."
             raise click.BadParameter(told) from None
-        told = f"{name} looks like JSON and is none ({wrong}); if it is text, say --text."
+        told = f"{name} looks like JSON but is invalid ({wrong}); if it is text, use --text."
         raise click.BadParameter(told) from None
     except RecursionError:
         raise click.BadParameter("The value is JSON that is nested too deeply.") from None
@@ -125,15 +125,17 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
 
 
 def _slip_in(text: str, error: str, *, is_named_so: bool) -> str:
-    """What is wrong with a text that was meant as JSON, by the `error` of its decoder; empty: it is only text. A file
-    that is named so begins like JSON, too, unless a download has failed."""
+    """Describes the decoder's `error` if the text was meant as JSON. Returns an empty string for plain text.
+
+    A `.json` file (`is_named_so`) that does not start with a bracket is reported, too. It may be a failed download.
+    """
     data, wrong = text.encode(), "it ends too early"
     if match := _MALFORMED.fullmatch(error):
         what, place = match[1], int(match[2])
         if what == "trailing characters" and not _LEFT_OVER.match(data, place - 1):
             return ""
         if what == "object keys must be strings" and '"' not in text:
-            what = "names stand in double quotes, which a shell may have taken away"
+            what = "names need double quotes, which the shell may have removed"
         line = data.count(b"\n", 0, place) + 1
         wrong = f"line {line}: {what}"
     is_other = is_named_so and not text.lstrip().startswith(("{", "["))
@@ -159,16 +161,16 @@ def _read(given: str) -> str:
 
 
 def _text_of(file: IO[bytes], name: str) -> str:
-    """What a file has, less one end of a line, as a shell does with $(...)."""
+    """Returns the text of a file without one trailing newline, similar to $(...) in a shell."""
     data = file.read(BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
         raise click.BadParameter(f"{name} has more than {BYTES_MAX >> 20} MiB; the cluster takes values up to 1 MiB.")
-    # PowerShell 5.1 writes UTF-16 by `>`, and UTF-8 with a byte order mark.
+    # PowerShell 5.1 writes UTF-16 with `>`, and adds a byte order mark to UTF-8.
     encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
     try:
         text = data.decode(encoding)
         if "\0" in text[:2]:
             raise ValueError("UTF-16 without its mark, or UTF-32")
     except ValueError:
-        raise click.BadParameter(f"{name} is no text in UTF-8. Encode it first, for example with `base64`.") from None
+        raise click.BadParameter(f"{name} is not valid UTF-8. Encode it first, for example with `base64`.") from None
     return text.removesuffix("\n").removesuffix("\r")

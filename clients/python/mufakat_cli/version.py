@@ -1,12 +1,12 @@
-"""The version of this software: that of the commit that it is.
+"""Derives the version of this software from its git commit.
 
-    0.1.0.post20261220122745+g6ca47b461      the release, when the commit was made (UTC), the commit
+    0.1.0.post20261220122745+g6ca47b461      the release, the commit time (UTC), the commit hash
 
-A later commit has a higher version, so pip puts it in the place of an earlier one, and `mufakat status` tells nodes
-of two commits apart. It needs no tag, and no count of commits, which a shallow clone could not tell.
+A later commit has a higher version, so pip upgrades to it, and `mufakat status` can distinguish nodes of different
+commits. This needs neither tags nor a commit count, which a shallow clone does not have.
 
-Who runs a clone has the version of the commit that is checked out, whenever it was installed. Everybody else has the
-one that was built. Both setup.py ask here, too, and so does whoever builds without git:
+Code that runs from a clone reports the commit that is checked out now. An installed package reports the version
+that was built. Both setup.py files use this module. To build without git, pass the version in:
 
     MUFAKAT_VERSION=$(python3 clients/python/mufakat_cli/version.py)
 """
@@ -17,28 +17,28 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-#: The latest release. Whatever is committed after it is later.
+#: The latest release. Later commits are post-releases of it.
 RELEASE = "0.1.0"
 
-#: Says the version where git cannot: in an image, or while one builds there.
+#: Environment variable that overrides the version. Used where git is unavailable, as in an image or its build.
 VARIABLE = "MUFAKAT_VERSION"
 
-#: An archive that git makes has the time of the commit here, and the commit (.gitattributes).
+#: `git archive` replaces this with the commit time and hash (see .gitattributes).
 _ARCHIVED = "$Format:%ct %H$"
 
-#: What a source distribution says of itself.
+#: The metadata file of a source distribution.
 _PKG_INFO = "PKG-INFO"
 
 COMMIT_LENGTH = 9
 GIT_SECONDS_MAX = 5.0
 
-#: Where this file is in a clone, and the folder of the clone, if it is in one.
+#: The path of this file in a clone, and the root of the clone if this file is in one.
 _HERE = "clients/python/mufakat_cli/version.py"
 CLONE = Path(__file__).absolute().parent.parent.parent.parent
 
 
 def running_version(distribution: str, clone: Path = CLONE) -> str:
-    """The version of what runs, from the folder `clone` or as `distribution` was installed."""
+    """Returns the version of the running code: that of the clone, or else of the installed `distribution`."""
     told = os.environ.get(VARIABLE) or _checked_out(clone)
     if told:
         return told
@@ -51,12 +51,12 @@ def running_version(distribution: str, clone: Path = CLONE) -> str:
 
 
 def built_version(project: Path = Path()) -> str:
-    """The version of what is built from the folder `project`."""
+    """Returns the version for a package that is built from the folder `project`."""
     return os.environ.get(VARIABLE) or _packed(project) or _checked_out(CLONE) or _named(_ARCHIVED) or RELEASE
 
 
 def differing(versions: Mapping[str, str]) -> str:
-    """A sentence about which node runs which version, from their versions by node; empty if all run the same."""
+    """Returns a sentence that lists the nodes of each version, or an empty string if all versions are equal."""
     nodes: dict[str, list[str]] = {}
     for node, version in versions.items():
         nodes.setdefault(version, []).append(node)
@@ -65,13 +65,14 @@ def differing(versions: Mapping[str, str]) -> str:
 
 
 def _checked_out(clone: Path) -> str:
-    """The version of the commit there; empty if it is no clone, or git says nothing."""
-    # It may be installed in the folder of a program that has a repository of its own.
+    """Returns the version of the checked-out commit, or an empty string if this is not a clone or git fails."""
+    # The package may be installed inside the repository of another project.
     if not ((clone / ".git").exists() and (clone / _HERE).is_file()):
         return ""
-    # Whoever calls from a hook of git's has variables that name another repository.
+    # In a git hook, these variables point to another repository.
     environ = {name: text for name, text in os.environ.items() if not name.startswith("GIT_")}
-    # The clone may be somebody else's, as in a container that only sees it. We run its code already.
+    # The clone may belong to another user, as in a container that mounts it. We already run its code, so we trust
+    # it.
     trust = ("-c", "safe.directory=*")
     command = ("git", "-C", str(clone), *trust, "log", "-1", "--no-show-signature", "--format=%ct %H")
     try:
@@ -82,7 +83,7 @@ def _checked_out(clone: Path) -> str:
 
 
 def _named(text: str) -> str:
-    """The version of a commit, from its time and its name; empty if the text is anything else."""
+    """Converts "TIME HASH" of a commit to a version. Returns an empty string for any other text."""
     seconds, _, commit = text.strip().partition(" ")
     if not seconds.isdigit():
         return ""
@@ -91,7 +92,7 @@ def _named(text: str) -> str:
 
 
 def _packed(project: Path) -> str:
-    """The version of a source distribution; empty if the folder is none."""
+    """Returns the version of a source distribution, or an empty string for any other folder."""
     path = project / _PKG_INFO
     if not path.is_file():
         return ""

@@ -1,11 +1,11 @@
-"""Who holds up whom: the answer of `lock.graph` as a tree.
+"""Renders the wait-for graph from `lock.graph` as trees.
 
     ada holds invoice:42
     └── 1. ben waits for it
         └── ben holds invoice:43
             └── 1. eve waits for it
 
-The rule of the file: at the top stands who waits for nobody: that is what holds up the rest.
+A root is an owner that does not wait for any lock, so it blocks all owners below it.
 """
 
 from collections import defaultdict
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 
 class Waiting:
-    """The locks and owners of one answer.
+    """The locks and owners of one `lock.graph` response.
 
     Args:
-        edges: each an owner that `holds` a key or `waits` for it.
+        edges: each edge says that an owner `holds` a key or `waits` for it.
     """
 
     def __init__(self, edges: Iterable[Mapping[str, Any]]) -> None:
@@ -38,8 +38,8 @@ class Waiting:
         self._shown: set[str] = set()
 
     def trees(self) -> "list[Tree]":
-        """One for each owner who holds something up. (Of a graph that is shown in part, its holder may be left out;
-        then the line stands alone.)"""
+        """Returns trees for the owners that block others. A lock whose holder is not on this page gets its own
+        tree."""
         waiting = {owner for line in self._lines.values() for _, owner in line}
         found = []
         for owner in (*(each for each in self._held if each not in waiting), *self._held):
@@ -49,7 +49,7 @@ class Waiting:
         return [*found, *(self._line(f"somebody holds {key}", key) for key in self._lines if key not in held)]
 
     def _below(self, owner: str) -> "list[Tree]":
-        """What an owner holds, and who waits for that."""
+        """Returns a tree for each lock of `owner` that has waiters."""
         self._shown.add(owner)
         return [self._line(f"{owner} holds {key}", key) for key in self._held[owner] if key in self._lines]
 
@@ -60,14 +60,14 @@ class Waiting:
         tree = Tree(Text(visible(title)))
         for place, owner in self._lines[key]:
             node = tree.add(Text(visible(f"{place}. {owner} waits for it")))
-            # An owner may stand in several lines: what it holds up is shown once.
+            # An owner may wait for several locks. Show its subtree only once.
             for each in self._below(owner) if owner not in self._shown else ():
                 node.children.append(each)
         return tree
 
 
 def deadlock(told: Mapping[str, Any]) -> str:
-    """One that was refused, in words."""
+    """Describes a request that was rejected because of a deadlock."""
     cycle = told["cycle"]
     steps = [f"{each['owner']} waits for {each['waits_for_key']}, held by {each['held_by']}" for each in cycle]
     more = told["cycle_length"] - len(steps)

@@ -1,4 +1,4 @@
-"""`mufakat watch`: the nodes with their roles, and the last election, live."""
+"""The `mufakat watch` command, a live view of the nodes, their roles and the last election."""
 
 import time
 from collections.abc import Mapping
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
     from mufakat_cli.elections import Election
     from mufakat_cli.site import Site, Told
 
-#: How often the nodes are asked.
+#: Polling interval.
 LOOK_SECONDS = 1.0
-#: Elections in the list below the picture of the last one.
+#: Maximum number of elections in the list below the timeline.
 LISTED_MAX = 8
-#: Headings, the axis, and what stands between the parts.
+#: Screen lines for the headings, the axis and the gaps between the parts.
 OTHER_LINES = 7
 
-#: Colours of roles, and of nodes that are not well.
+#: Colours by role or by state.
 STYLES = {"leader": "bold green", "candidate": "yellow", "unready": "yellow", "away": "red"}
 
 
@@ -33,13 +33,13 @@ STYLES = {"leader": "bold green", "candidate": "yellow", "unready": "yellow", "a
 def command(cluster: Cluster) -> None:
     """Show the nodes and their elections, live, until you press Ctrl-C.
 
-    With --json it prints a document a second.
+    With --json, prints one document per second.
     """
     show(cluster, Nodes, LOOK_SECONDS)
 
 
 class Seen(NamedTuple):
-    """What one look found."""
+    """The result of one poll."""
 
     status: "Told"
     elections: "list[Election]"
@@ -90,7 +90,7 @@ class Nodes:
         if seen.elections:
             last = seen.elections[0]
             nodes = [seat.node for seat in seats if seat.group == last.group]
-            # What is left of the screen goes to the steps and the list, half and half.
+            # The steps and the list each get half of the remaining lines.
             left = max(0, height - len(rows) - len(nodes) - OTHER_LINES)
             listed = seen.elections[: min(LISTED_MAX, left // 2)]
             parts += ["", Text(_title(last), "bold"), drawn(last, nodes, left - len(listed))]
@@ -99,7 +99,7 @@ class Nodes:
 
 
 def _title(election: "Election") -> str:
-    """The last election in a sentence."""
+    """Summarizes an election in one line."""
     from_whom = f" after {election.previous}" if election.previous else ""
     if election.ended_s is None:
         return visible(f"{election.group}, term {election.term}: an election{from_whom}")
@@ -108,7 +108,7 @@ def _title(election: "Election") -> str:
 
 
 def _length(length_s: float) -> str:
-    """As people say it: an election takes milliseconds, unless most nodes were away."""
+    """Formats a duration. An election takes milliseconds, unless a majority of the nodes was down."""
     return f"{length_s * 1000:.0f} ms" if length_s < 10 else seconds(length_s)
 
 
