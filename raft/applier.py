@@ -15,13 +15,11 @@ from mufakat_server.raft.state_machine import ApplyContext, StateMachine
 #: An entry that takes longer is reported to `on_slow`. Four times this duration can cost the node its leadership.
 SLOW_SECONDS = 0.05
 
-#: The index, term and result of an applied entry. The result is None if the entry has no command.
+#: The index, term and result of an applied entry. An entry without a command has the result None.
 Answer = tuple[Index, Term, Any]
 
 
 class Applier:
-    """Holds the state machine, the applied index and the event listeners."""
-
     def __init__(self, machine: StateMachine, *, start: SnapshotMeta) -> None:
         self._machine = machine
         self._listeners: dict[str, tuple[Callable[[Any], None], ...]] = {}
@@ -40,8 +38,7 @@ class Applier:
         self.on_slow: Callable[[Entry, float], None] = lambda entry, seconds: None
 
     def apply(self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()) -> list[Answer]:
-        """Pops and applies entries until `turn_work` reaches `work_max`. Returns results for the indexes in
-        `asked`."""
+        """Pops and applies entries until `turn_work` reaches `work_max`. Returns the results for `asked`."""
         machine, listeners = self._machine, self._listeners
         stopwatch_s, observe_seconds = self.stopwatch_s, self.observe_seconds
         answers: list[Answer] = []
@@ -73,7 +70,6 @@ class Applier:
         return answers
 
     def announce(self, topic: str, body: Any) -> None:
-        """Calls the listeners of `topic` with `body`."""
         for listener in self._listeners.get(topic, ()):
             listener(body)
 
@@ -83,8 +79,7 @@ class Applier:
         self.applied_time_ms = snapshot.time_ms
 
     def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
-        """Adds a listener and returns a function that removes it. An event that is being delivered is not affected.
-        """
+        """Adds a listener and returns a function that removes it. An event in delivery is not affected."""
         self._listeners[topic] = (*self._listeners.get(topic, ()), callback)
 
         def unsubscribe() -> None:

@@ -43,20 +43,20 @@ class ClusterId:
             self._known.set()
         self._sparse_log = SparseLog(_logger)
 
-    def is_other(self, said: str) -> bool:
+    def is_other(self, peer_id: str) -> bool:
         """Returns True if both this node and the peer have a cluster id, and the ids differ."""
-        return bool(self.id and said and self.id != said)
+        return bool(self.id and peer_id and self.id != peer_id)
 
-    def maybe_learn(self, said: str) -> bool:
-        """Adopts the id if this node has no id yet. The id must come from this node's authenticated leader."""
-        if self.id or not said:
+    def maybe_learn(self, peer_id: str) -> bool:
+        """Adopts the id if this node has no id yet. Pass only the id of this node's authenticated leader."""
+        if self.id or not peer_id:
             return False
         try:
-            self.id = parse_cluster_id(said)
+            self.id = parse_cluster_id(peer_id)
         except ValueError:
             return False
         self._known.set()
-        _logger.info("the cluster's id was learned", cluster=self.id)
+        _logger.info("learned the cluster id", cluster=self.id)
         return True
 
     async def maybe_keep(self) -> bool:
@@ -67,7 +67,7 @@ class ClusterId:
             await asyncio.to_thread(self._keep, self.id)
         except OSError as error:
             # The disk may be full. If the node restarts now, it gets the id again from its settings or its leader.
-            self._sparse_log.warning("the cluster's id was not noted", error=str(error))
+            self._sparse_log.warning("could not save the cluster id", error=str(error))
             return False
         self._is_kept = True
         return True
@@ -78,6 +78,6 @@ class ClusterId:
         while not await self.maybe_keep():  # noqa: ASYNC110 - no event tells that the disk works again
             await asyncio.sleep(KEEP_SECONDS)
 
-    def log_other(self, event: str, peer: str, said: str) -> None:
+    def log_other(self, event: str, peer: str, peer_id: str) -> None:
         """Logs that a peer belongs to another cluster. The warning is rate-limited for each peer."""
-        self._sparse_log.warning(event, kind=peer, peer=peer, its=said[:CLUSTER_ID_LENGTH_MAX], ours=self.id)
+        self._sparse_log.warning(event, kind=peer, peer=peer, its=peer_id[:CLUSTER_ID_LENGTH_MAX], ours=self.id)

@@ -29,7 +29,6 @@ class NodeConfig:
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 << 20
     snapshot_work: int = 500_000
-    #: Limits on the entries (count, and bytes in memory) retained after a snapshot, for followers that lag a
-    #: little.
+    #: Limits on the entries and their memory that are retained after a snapshot, for followers that lag.
     snapshot_retain_entries: int = 5_000
     snapshot_retain_bytes_max: int = 32 << 20

@@ -41,7 +41,7 @@ class DiskStatistics:
     batches: int
     #: Total size of the records in those batches.
     written_bytes: int
-    #: Submissions whose callback has not run yet.
+    #: Number of submissions with a pending callback.
     waiting: int
     #: Time spent on the current batch, or 0.0 if the disk is idle. The value keeps growing if the disk hangs.
     busy_seconds: float
@@ -105,7 +105,7 @@ class DiskQueue:
         self._failed = threads.event()
         #: Set by `close`. Aborts a snapshot that is being saved, and a write that waits for disk space.
         self._closing = threads.event()
-        #: Submissions whose callback has not run yet.
+        #: Number of submissions with a pending callback.
         self._waiting = 0
         #: The futures of unfinished tasks.
         self._futures: set[asyncio.Future[Any]] = set()
@@ -133,7 +133,7 @@ class DiskQueue:
         """Writes `persist` after all earlier submissions, and calls `on_durable` when it is durable.
 
         An empty `Persist` is a barrier: its callback runs when all earlier writes are durable, or in the next loop
-        iteration if no write is pending. After a fatal error, nothing is written and no callback runs.
+        iteration if no write is pending. After a fatal error, all submissions are ignored.
         """
         assert self._loop is not None, "not started"
         if self._failed.is_set():
@@ -162,17 +162,13 @@ class DiskQueue:
         await self._enqueue(self._log_queue, lambda: self._mark(meta, limit))
 
     def run_aside(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
-        """Runs a snapshot operation of `Storage`, such as receiving or reading, on the snapshot thread.
-
-        An `OSError` or `AssertionError` is fatal to the queue. Other errors only fail the returned future.
-        """
+        """Runs a snapshot operation of `Storage`, such as receiving or reading, on the snapshot thread. An
+        `OSError` or `AssertionError` is fatal to the queue. Other errors only fail the returned future."""
         return self._enqueue(self._snapshot_queue, call)
 
     async def close(self) -> None:
         """Finishes the submitted writes, aborts a snapshot in progress, seals the log and releases the directory.
-
-        Hangs if the disk hangs, so the caller must apply a timeout.
-        """
+        Hangs if the disk hangs, so the caller must apply a timeout."""
         if self._closing.is_set():
             return
         self._closing.set()
@@ -197,7 +193,6 @@ class DiskQueue:
 
     @property
     def log_bytes(self) -> int:
-        """Total size of the records in the log."""
         return self._storage.log_bytes
 
     def statistics(self) -> DiskStatistics:
@@ -225,7 +220,7 @@ class DiskQueue:
             try:
                 return self._log_queue.get(timeout=self._seal_after_seconds)
             except queue.Empty:
-                self._check_sound()
+                self._check_not_failed()
                 with contextlib.suppress(DiskFull):
                     self._storage.seal()
                 self._unsealed = False
@@ -251,7 +246,7 @@ class DiskQueue:
         self._busy_since = began = self.threads.monotonic()
         full = False
         while True:
-            self._check_sound()
+            self._check_not_failed()
             try:
                 written = self._storage.write(persists)
                 break
@@ -260,7 +255,7 @@ class DiskQueue:
                     full = True
                     self._call_loop(self._on_full_changed, True)
                 if self._closing.wait(self._full_retry_seconds):
-                    raise DiskClosed("the disk was full until the end") from None
+                    raise DiskClosed("the disk was still full when the queue was closed") from None
         seconds = self.threads.monotonic() - began
         self._busy_since = 0.0
         self._unsealed = self._unsealed or written > 0
@@ -269,7 +264,7 @@ class DiskQueue:
         self._call_loop(self._on_written, batch, written, seconds)
 
     def _run_task(self, task: _Task) -> None:
-        self._check_sound()
+        self._check_not_failed()
         try:
             result = task.call()
         except (OSError, AssertionError):
@@ -286,10 +281,10 @@ class DiskQueue:
     def _until_closing(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         for chunk in chunks:
             if self._closing.is_set() or self._failed.is_set():
-                raise DiskClosed("the snapshot was given up")
+                raise DiskClosed("the snapshot was aborted")
             yield chunk
 
-    def _check_sound(self) -> None:
+    def _check_not_failed(self) -> None:
         """Raises DiskClosed if the other thread has failed, because this thread must then stop writing too."""
         if self._failed.is_set():
             raise DiskClosed("the other thread failed")
@@ -351,7 +346,7 @@ class DiskQueue:
         assert self._loop is not None, "not started"
         future: asyncio.Future[Result] = self._loop.create_future()
         if self._failed.is_set() or self._closing.is_set():
-            future.set_exception(DiskClosed("the disk queue failed or was closed before"))
+            future.set_exception(DiskClosed("the disk queue has failed or is closed"))
         else:
             self._futures.add(future)
             tasks.put(_Task(call, future))

@@ -41,10 +41,7 @@ TURN_WORK_MAX = 1_000
 
 class Driver(ABC):
     """Connects the Raft core with the state machine and with the proposals and reads of this node's clients.
-
-    Args:
-        random: chooses the first batch number and the first read context. The core has its own generator.
-    """
+    `random` chooses the first batch number and the first read context. The core has its own generator."""
 
     #: True until the state machine contains everything that was on disk when the node started.
     is_loading = False
@@ -59,14 +56,13 @@ class Driver(ABC):
         self.applier = Applier(machine, start=core.log.snapshot)
         self.proposals = Proposals(core, self.send, random)
         self.reads = ReadIndexClient(clock_ms, random)
-        #: The service's tracker of responses that wait for cache invalidation. None if the group has no read
-        #: leases.
+        #: Tracks the responses that wait for cache invalidation. Set only in a group with read leases.
         self.withheld: Withheld | None = None
         #: Returns the number of local clients that wait for the writes of other clients. The application sets it.
         self.count_waiting: Callable[[], int] = lambda: 0
         #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
         self.maybe_take_snapshot: Callable[[], object] = lambda: None
-        #: Returns the error for a read that timed out because this node is loading; None if it is not loading.
+        #: Returns the error for a read that timed out because this node is loading, or None in other cases.
         self.why_loading: Callable[[], RaftError | None] = lambda: None
         #: The last log index that a turn saw, and the time at which that index changed.
         self._last_index = core.log.last_index
@@ -91,9 +87,7 @@ class Driver(ABC):
     @abstractmethod
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
         """Makes `persist` durable, then calls `core.persisted`, sends the messages and requests another turn.
-
-        If `persist` is None, the messages only wait for the earlier writes, and the core is not notified.
-        """
+        Without `persist`, the messages only wait for the earlier writes, and the core is not notified."""
 
     @abstractmethod
     def wake(self) -> None:
@@ -146,7 +140,7 @@ class Driver(ABC):
             self.reads.ask_again()
 
     def expire(self, now_ms: int) -> None:
-        """Fails the proposals and reads whose deadline has passed."""
+        """Fails overdue proposals and reads."""
         if self.proposals.expire(now_ms, self.why_no_leader):
             self.wake()
         if self.reads.count:
@@ -193,11 +187,8 @@ class Driver(ABC):
                 self.reads.ask_again()
 
     def _on_log_changed(self, now_ms: int) -> None:
-        """Asks the leader to report the next commit immediately, if local clients may be waiting for it.
-
-        While entries arrive steadily, they carry the commit index, so the request is only renewed before it
-        expires.
-        """
+        """Asks the leader to report the next commit immediately, if local clients may be waiting for it. While
+        entries arrive steadily, they carry the commit index, so the request is only renewed before it expires."""
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms
         is_forgotten = now_ms - self._commit_wanted_ms >= LISTENS_MS // 2
@@ -260,8 +251,7 @@ class Driver(ABC):
         return True
 
     def _maybe_advance(self, now_ms: int) -> None:
-        """Leader only: proposes an entry that advances cluster time, if such an entry is due and not in the log
-        yet."""
+        """Leader only: proposes an entry that advances cluster time, if it is due and not in the log yet."""
         if self._machine_due_at != self.applier.applied_index:
             self._machine_due_at = self.applier.applied_index
             self.machine_due_ms = self.machine.next_due_ms()

@@ -19,8 +19,7 @@ from mufakat_server.raft.core.types import NOBODY, NodeId, Role, Term
 
 #: Number of elections that are kept.
 ELECTIONS_MAX = 50
-#: Number of steps that are kept for one election. Further steps replace those in the middle, which are only
-#: counted.
+#: Number of steps that are kept for one election. Beyond that, steps in the middle are only counted.
 STEPS_MAX = 20
 
 StepName = Literal["leader_lost", "transfer", "pre_vote", "vote", "leader_heard", "elected", "committed"]
@@ -80,7 +79,7 @@ class ElectionRecord:
             self.steps_left_out += 1
 
 
-class _Look(NamedTuple):
+class _Sample(NamedTuple):
     """A sample of the core's election state."""
 
     term: Term
@@ -94,21 +93,19 @@ class _Look(NamedTuple):
 
 
 class ElectionRecords:
-    """The recent elections of one group."""
-
     def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._state, self._election, self._transfer = core.state, core.election, core.transfer
-        self._over: deque[ElectionRecord] = deque(maxlen=ELECTIONS_MAX)
+        self._finished: deque[ElectionRecord] = deque(maxlen=ELECTIONS_MAX)
         #: The election in progress.
         self._open: ElectionRecord | None = None
         #: The most recently lost leader and its term.
         self._lost: tuple[NodeId, Term] = (NOBODY, 0)
-        self._seen = _Look(core.state.term, core.state.vote, core.state.leader, 0, NOBODY)
+        self._seen = _Sample(core.state.term, core.state.vote, core.state.leader, 0, NOBODY)
 
     def records(self) -> list[ElectionRecord]:
         """Returns the elections, oldest first. The last election may still be in progress."""
-        found = [*self._over] if self._open is None else [*self._over, self._open]
+        found = [*self._finished] if self._open is None else [*self._finished, self._open]
         return found[-ELECTIONS_MAX:]
 
     def observe(self, now_ms: int) -> None:
@@ -116,36 +113,36 @@ class ElectionRecords:
         state, election = self._state, self._election
         # `leader_lost` is still set on a node that lost its leader and then won the election.
         is_lost = election.leader_lost and state.role is not Role.LEADER
-        # Hot path: build a plain tuple, and convert it to a `_Look` only if it has changed.
+        # Hot path: build a plain tuple, and convert it to a `_Sample` only if it has changed.
         leader = NOBODY if is_lost else state.leader
-        look = (state.term, state.vote, leader, election.round_sequence, self._transfer.to)
-        if look != self._seen:
-            before, self._seen = self._seen, _Look(*look)
+        sample = (state.term, state.vote, leader, election.round_sequence, self._transfer.to)
+        if sample != self._seen:
+            before, self._seen = self._seen, _Sample(*sample)
             self._compare(before, self._seen, now_ms)
         if self._open is not None:
             self._maybe_finish(self._open, now_ms)
 
-    def _compare(self, before: _Look, now: _Look, now_ms: int) -> None:
+    def _compare(self, before: _Sample, now: _Sample, now_ms: int) -> None:
         """Records the differences between two samples as steps, in causal order."""
-        is_led_anew = (now.leader, now.term) != (before.leader, before.term)
+        leader_changed = (now.leader, now.term) != (before.leader, before.term)
         has_voted = now.vote != NOBODY and (now.vote, now.term) != (before.vote, before.term)
-        if before.leader != NOBODY and is_led_anew:
+        if before.leader != NOBODY and leader_changed:
             self._on_lost(before, now, now_ms, has_voted=has_voted)
         if now.round != before.round and self._state.role is Role.PRE_CANDIDATE:
-            self._begun(now_ms).add(Step("pre_vote", now_ms, now.term, self._core.id))
+            self._open_record(now_ms).add(Step("pre_vote", now_ms, now.term, self._core.id))
         if has_voted:
-            self._begun(now_ms).add(Step("vote", now_ms, now.term, now.vote))
-        if now.leader != NOBODY and is_led_anew and self._open is not None:
+            self._open_record(now_ms).add(Step("vote", now_ms, now.term, now.vote))
+        if now.leader != NOBODY and leader_changed and self._open is not None:
             # If no election is in progress, this replica has just started and has found an existing leader.
             self._on_leader(self._open, now, now_ms)
 
-    def _begun(self, now_ms: int) -> ElectionRecord:
+    def _open_record(self, now_ms: int) -> ElectionRecord:
         """Returns the election in progress, and starts a new record if necessary."""
         if self._open is None:
             self._open = ElectionRecord(now_ms)
         return self._open
 
-    def _on_lost(self, before: _Look, now: _Look, now_ms: int, *, has_voted: bool) -> None:
+    def _on_lost(self, before: _Sample, now: _Sample, now_ms: int, *, has_voted: bool) -> None:
         led_itself = before.leader == self._core.id
         # Contact with the new leader overwrites the time of the last contact with the old leader.
         is_known = not led_itself and now.leader in (NOBODY, self._core.id)
@@ -161,7 +158,7 @@ class ElectionRecords:
         self._open.add(Step("transfer" if is_transfer else "leader_lost", now_ms, before.term, before.leader))
         self._lost = (before.leader, before.term)
 
-    def _on_leader(self, record: ElectionRecord, now: _Look, now_ms: int) -> None:
+    def _on_leader(self, record: ElectionRecord, now: _Sample, now_ms: int) -> None:
         if (now.leader, now.term) != self._lost:
             record.add(Step("elected", now_ms, now.term, now.leader))
         elif len(record.steps) == 1:
@@ -174,5 +171,5 @@ class ElectionRecords:
         log, now = self._core.log, self._seen
         if now.leader != NOBODY and log.term_at(log.commit_index) == now.term:
             record.add(Step("committed", now_ms, now.term, now.leader))
-            self._over.append(record)
+            self._finished.append(record)
             self._open = None

@@ -63,7 +63,5 @@ class Stopping(NotDone):
 
 
 class OutcomeUnknown(RaftError):
-    """The leader was lost or the deadline passed while the command was in flight. It may still be executed.
-
-    Only a retry with the same idempotency key reveals the outcome. Never report this error as a definite failure.
-    """
+    """The leader was lost or the deadline passed while the command was in flight. It may still be executed. Only a
+    retry with the same idempotency key reveals the outcome. Never report this as a definite failure."""

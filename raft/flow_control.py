@@ -1,7 +1,7 @@
 """Limits the commands that enter a node's Raft logs. A command is proposed at once, waits, or is rejected.
 
     commands                                     limit                                         above the limit
-    in flight, of one client in one group        `ALONE_MAX`, or `BESIDE_MAX`  wait
+    in flight, of one client in one group        the client's quota                            wait
     in flight, large, in one group               `LARGE_BYTES_MAX`                             wait
     waiting because of a client's quota          `proposals_max` and `proposals_bytes_max`     rejected
     pending at this node, in one group           the same two (`RaftNode.propose`)             rejected
@@ -28,9 +28,9 @@ from typing import Any, TypeVar
 from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX
 from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
-#: Maximum number of commands that one client has in flight in one group.
+#: A client's quota: the maximum number of commands that it has in flight in one group.
 ALONE_MAX = 512
-#: The lower maximum while another, light client is active. A client that reaches this number counts as heavy.
+#: The lower quota while another, light client is active. A client that reaches this number counts as heavy.
 BESIDE_MAX = 16
 #: A client counts as heavy, or as an active light client, for this long after its last such activity.
 BESIDE_SECONDS = 1.0
@@ -48,75 +48,70 @@ Result = TypeVar("Result")
 Propose = Callable[[], Coroutine[Any, Any, Result]]
 
 
-class Line:
+class WaitList:
     """A FIFO list of commands that wait to be proposed."""
 
-    __slots__ = ("_called", "_refusal", "_waiting")
+    __slots__ = ("_admitted", "_rejection", "_waiting")
 
     def __init__(self) -> None:
-        #: Number of commands that were admitted but whose tasks have not resumed yet. New commands wait behind
-        #: them.
-        self._called = 0
+        #: Number of admitted commands that have not resumed yet. New commands wait behind them.
+        self._admitted = 0
         #: Set while all waiting commands are being rejected with this error, a few in each loop iteration.
-        self._refusal: NotDone | None = None
-        #: The future, size and arrival time of each waiting command. Created lazily, because most clients never
-        #: wait.
+        self._rejection: NotDone | None = None
+        #: The future, size and arrival time of each waiting command. Created lazily, as most clients never wait.
         self._waiting: deque[tuple[asyncio.Future[None], int, float]] | None = None
 
     @property
     def has_waiting(self) -> bool:
-        return bool(self._waiting or self._called)
+        return bool(self._waiting or self._admitted)
 
     async def _wait(self, size: int, leave: Callable[[], None]) -> None:
         """Waits until the command is admitted. Calls `leave` if the task is cancelled after it was admitted."""
         loop = asyncio.get_running_loop()
-        turn: asyncio.Future[None] = loop.create_future()
+        admitted: asyncio.Future[None] = loop.create_future()
         if self._waiting is None:
             self._waiting = deque()
-        self._waiting.append((turn, size, loop.time()))
+        self._waiting.append((admitted, size, loop.time()))
         try:
-            await turn
-            self._called -= 1
+            await admitted
+            self._admitted -= 1
         except asyncio.CancelledError:
-            if turn.done() and not turn.cancelled() and turn.exception() is None:
+            if admitted.done() and not admitted.cancelled() and admitted.exception() is None:
                 # The command was admitted just before the cancellation, so its slot must be freed.
-                self._called -= 1
+                self._admitted -= 1
                 leave()
             raise
 
-    def _call(self, turn: asyncio.Future[None]) -> None:
-        self._called += 1
-        turn.set_result(None)
+    def _admit(self, admitted: asyncio.Future[None]) -> None:
+        self._admitted += 1
+        admitted.set_result(None)
 
     def refuse_waiting(self, why: NotDone) -> None:
         """Rejects all waiting commands after one command found no leader, so that they do not time out one by one."""
-        if self._refusal is None and self._waiting:
-            self._refusal = why
-            self._refuse_some(why)
+        if self._rejection is None and self._waiting:
+            self._rejection = why
+            self._reject_some(why)
 
-    def _refuse_some(self, why: NotDone) -> None:
+    def _reject_some(self, why: NotDone) -> None:
         for _ in range(WOKEN_PER_TURN_MAX):
             if not self._waiting:
-                self._refusal = None
+                self._rejection = None
                 return
-            turn, _, _ = self._waiting.popleft()
-            if not turn.done():
-                turn.set_exception(type(why)(*why.args))
-        asyncio.get_running_loop().call_soon(self._refuse_some, why)
+            admitted, _, _ = self._waiting.popleft()
+            if not admitted.done():
+                admitted.set_exception(type(why)(*why.args))
+        asyncio.get_running_loop().call_soon(self._reject_some, why)
 
 
-class LargeCommands(Line):
-    """Limits the large commands of one group at this node.
+class LargeCommands(WaitList):
+    """Limits the large commands of one group. `bytes_max` limits their total size, including waiting commands."""
 
-    `bytes_max` limits their total size in memory, including the commands that wait.
-    """
-
-    __slots__ = ("_bytes_max", "_under_way_bytes", "_waiting_bytes")
+    __slots__ = ("_bytes_max", "_in_flight_bytes", "_waiting_bytes")
 
     def __init__(self, bytes_max: int) -> None:
         super().__init__()
         self._bytes_max = bytes_max
-        self._under_way_bytes = 0
+        self._in_flight_bytes = 0
         self._waiting_bytes = 0
 
     def in_turn(self, size: int, propose: Propose[Result]) -> Coroutine[Any, Any, Result]:
@@ -126,23 +121,23 @@ class LargeCommands(Line):
             Overloaded: too many bytes are waiting, or the command waited too long.
             NoLeader, NoQuorum: an earlier command found no leader in time.
         """
-        on_its_way = None
+        task = None
         if not self.has_waiting and self._fits(size):
-            self._under_way_bytes += size
-            on_its_way = self._begin(size, propose)
-        return self._outcome(size, propose, on_its_way)
+            self._in_flight_bytes += size
+            task = self._begin(size, propose)
+        return self._outcome(size, propose, task)
 
-    async def _outcome(self, size: int, propose: Propose[Result], on_its_way: asyncio.Task[Result] | None) -> Result:
-        if on_its_way is None:
-            await self._wait_turn(size)
-            on_its_way = self._begin(size, propose)
+    async def _outcome(self, size: int, propose: Propose[Result], task: asyncio.Task[Result] | None) -> Result:
+        if task is None:
+            await self._wait_for_capacity(size)
+            task = self._begin(size, propose)
         # Cancelling the caller does not remove the command from the log, so its bytes must still be counted.
-        return await asyncio.shield(on_its_way)
+        return await asyncio.shield(task)
 
     def _begin(self, size: int, propose: Propose[Result]) -> asyncio.Task[Result]:
-        on_its_way = asyncio.create_task(propose(), name="large command")
-        on_its_way.add_done_callback(partial(self._on_done, size))
-        return on_its_way
+        task = asyncio.create_task(propose(), name="large command")
+        task.add_done_callback(partial(self._on_done, size))
+        return task
 
     def _on_done(self, size: int, command: asyncio.Task[Result]) -> None:
         error = None if command.cancelled() else command.exception()
@@ -150,54 +145,54 @@ class LargeCommands(Line):
             self.refuse_waiting(error)
         self._leave(size)
 
-    async def _wait_turn(self, size: int) -> None:
-        if self._under_way_bytes + self._waiting_bytes + size > self._bytes_max:
-            raise Overloaded("this node has too many requests under way")
+    async def _wait_for_capacity(self, size: int) -> None:
+        if self._in_flight_bytes + self._waiting_bytes + size > self._bytes_max:
+            raise Overloaded("this node has too many pending requests")
         self._waiting_bytes += size
         try:
             async with asyncio.timeout(TURN_SECONDS_MAX):
                 await self._wait(size, partial(self._leave, size))
         except TimeoutError:
-            raise Overloaded("more large requests wait than the group can carry out in time") from None
+            raise Overloaded("too many large requests are waiting; retry later") from None
         finally:
             self._waiting_bytes -= size
 
     def _leave(self, size: int) -> None:
         """Frees the bytes of a finished or cancelled command, and admits as many waiting commands as fit."""
-        self._under_way_bytes -= size
-        while self._waiting and self._refusal is None:
-            turn, size, _ = self._waiting[0]
-            if not turn.done():
+        self._in_flight_bytes -= size
+        while self._waiting and self._rejection is None:
+            admitted, size, _ = self._waiting[0]
+            if not admitted.done():
                 if not self._fits(size):
                     return
-                self._under_way_bytes += size
-                self._call(turn)
+                self._in_flight_bytes += size
+                self._admit(admitted)
             self._waiting.popleft()
 
     def _fits(self, size: int) -> bool:
-        return not self._under_way_bytes or self._under_way_bytes + size <= LARGE_BYTES_MAX
+        return not self._in_flight_bytes or self._in_flight_bytes + size <= LARGE_BYTES_MAX
 
 
 class Asker:
     """Tracks whether one client is heavy, which means that it has many commands in flight in any group."""
 
-    __slots__ = ("_groups", "_much_s")
+    __slots__ = ("_groups", "_heavy_s")
 
     def __init__(self) -> None:
         #: Number of groups in which the client is heavy now.
         self._groups = 0
         #: The time at which the client was last heavy.
-        self._much_s = -BESIDE_SECONDS
+        self._heavy_s = -BESIDE_SECONDS
 
-    def on_much(self) -> None:
+    def on_heavy(self) -> None:
         self._groups += 1
 
-    def on_less(self) -> None:
+    def on_light(self) -> None:
         self._groups -= 1
-        self._much_s = asyncio.get_running_loop().time()
+        self._heavy_s = asyncio.get_running_loop().time()
 
-    def asks_much(self) -> bool:
-        return self._groups > 0 or asyncio.get_running_loop().time() - self._much_s < BESIDE_SECONDS
+    def is_heavy(self) -> bool:
+        return self._groups > 0 or asyncio.get_running_loop().time() - self._heavy_s < BESIDE_SECONDS
 
 
 class Sharing:
@@ -225,7 +220,7 @@ class Sharing:
             self._client, self._before_s = client, self._last_s
         self._last_s = asyncio.get_running_loop().time()
 
-    def has_others(self, client: object) -> bool:
+    def has_other_light_client(self, client: object) -> bool:
         """Returns True if a light client other than `client` was active recently."""
         last_s = self._before_s if client is self._client else self._last_s
         return asyncio.get_running_loop().time() - last_s < BESIDE_SECONDS
@@ -233,7 +228,7 @@ class Sharing:
     def add_waiting(self, size: int) -> None:
         """Counts a waiting command. Raises Overloaded if a limit is reached."""
         if self._count >= self._count_max or (self._bytes and self._bytes + size > self._bytes_max):
-            raise Overloaded("this node has too many requests under way")
+            raise Overloaded("this node has too many pending requests")
         self._count += 1
         self._bytes += size
 
@@ -242,68 +237,62 @@ class Sharing:
         self._bytes -= size
 
 
-class Share(Line):
-    """Limits the commands that one client has in flight in one group.
+class Share(WaitList):
+    """Limits the commands that one client has in flight in one group. A caller that got a slot from `may_begin` or
+    `wait_turn` must call `leave` when the command finishes."""
 
-    After `may_begin` returns True or `wait_turn` returns, the caller must call `leave` when the command finishes.
-    """
+    __slots__ = ("_client", "_count", "_quotas")
 
-    __slots__ = ("_client", "_count", "_sharing")
-
-    def __init__(self, sharing: Sharing, client: Asker) -> None:
+    def __init__(self, quotas: Sharing, client: Asker) -> None:
         super().__init__()
-        self._sharing = sharing
+        self._quotas = quotas
         self._client = client
         #: Number of commands in flight.
         self._count = 0
 
     def may_begin(self) -> bool:
         """Takes a slot and returns True if the command can be proposed now. Otherwise the caller must wait."""
-        if self.has_waiting or self._count >= self._max():
+        if self.has_waiting or self._count >= self._limit():
             return False
         self._begin()
         return True
 
     async def wait_turn(self, size: int) -> None:
-        """Waits for a slot for a command of `size` bytes.
-
-        Raises:
-            NotDone: the wait took too long, there is no leader, or too many commands wait at this node.
-        """
-        self._sharing.add_waiting(size)
+        """Waits for a slot. Raises NotDone after a timeout, without a leader, or if too many commands wait."""
+        self._quotas.add_waiting(size)
         try:
             await self._wait(size, self.leave)
         finally:
-            self._sharing.remove_waiting(size)
+            self._quotas.remove_waiting(size)
 
     def leave(self) -> None:
         """Frees a slot and admits waiting commands. Several are admitted if the quota has grown in the meantime."""
         if self._count == BESIDE_MAX:
-            self._client.on_less()
+            self._client.on_light()
         self._count -= 1
         # Classify the client when a command finishes. At its start, a command may be the first of a large burst.
-        if not self._client.asks_much():
-            self._sharing.on_command(self._client)
-        if self._waiting and self._refusal is None:
-            self._call_next(self._waiting)
+        if not self._client.is_heavy():
+            self._quotas.on_command(self._client)
+        if self._waiting and self._rejection is None:
+            self._admit_next(self._waiting)
 
-    def _call_next(self, waiting: deque[tuple[asyncio.Future[None], int, float]]) -> None:
-        late_s, refused = asyncio.get_running_loop().time() - TURN_SECONDS_MAX, 0
-        while waiting and self._count < self._max():
-            turn, _, since_s = waiting.popleft()
-            if turn.done():
+    def _admit_next(self, waiting: deque[tuple[asyncio.Future[None], int, float]]) -> None:
+        late_s, rejected = asyncio.get_running_loop().time() - TURN_SECONDS_MAX, 0
+        while waiting and self._count < self._limit():
+            admitted, _, since_s = waiting.popleft()
+            if admitted.done():
                 continue
-            if since_s < late_s and refused < REFUSED_MAX:
-                refused += 1
-                turn.set_exception(Overloaded("this client asks for more than the group can do in time"))
+            if since_s < late_s and rejected < REFUSED_MAX:
+                rejected += 1
+                admitted.set_exception(Overloaded("this client has too many pending requests; slow down"))
                 continue
             self._begin()
-            self._call(turn)
+            self._admit(admitted)
 
     def _begin(self) -> None:
         self._count += 1
         if self._count == BESIDE_MAX:
-            self._client.on_much()
+            self._client.on_heavy()
 
-    def _max(self) -> int:
-        return BESIDE_MAX if self._sharing.has_others(self._client) else ALONE_MAX
+    def _limit(self) -> int:
+        return BESIDE_MAX if self._quotas.has_other_light_client(self._client) else ALONE_MAX

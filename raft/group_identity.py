@@ -74,8 +74,7 @@ def may_be_the_same(one: str, other: str) -> bool:
 
 
 def described_life(life: str) -> str:
-    """Describes an identity for an operator."""
     if not is_life(life):
-        return "it does not say which"
+        return "unknown"
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(made_us(life) / 1_000_000))
     return f"{life}, {'restored' if is_restored(life) else 'begun'} {when}"

@@ -163,32 +163,29 @@ async def answer(
 
 
 def _knows_no_group(core: RaftCore) -> bool:
-    """Returns True if this admitted node is a founder whose group may not exist yet.
-
-    Such a node has no entries and has never seen a leader. It differs from a node that joins an existing group,
-    which knows no voters before its first entry.
-    """
+    """Returns True if this admitted node is a founder of a group that may not exist yet: it has no entries and has
+    never seen a leader. A node that joins an existing group knows no voters before its first entry."""
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 
 def _no_member(request: JoinRequest) -> str:
-    return f"no member of the group; `mufakat member add {request.node} {request.address}` makes it one"
+    return f"not a member of the group; add it with `mufakat member add {request.node} {request.address}`"
 
 
 def _other_disk(request: JoinRequest) -> str:
     return (
-        "its data directory is not the one that the group knows; what it promised is lost with the one before. "
+        "its data directory is not the one that the group knows; its earlier votes and entries are lost. Run "
         f"`mufakat member remove {request.node}`, then `mufakat member add {request.node} {request.address}` "
-        "takes it back as a learner"
+        "to add it again as a learner"
     )
 
 
 def _other_life(node: "RaftNode", request: JoinRequest, life: str) -> str:
     return (
-        f"its data is of another life of the group ({described_life(life)}) than that of {node.id} "
-        f"({described_life(node.life)}), and the two must never mix. If the group shall go on as it is on {node.id}, "
-        f"stop {request.node}, move its folder of the group {node.group} away and start it again: the group takes it "
-        "in. If not, do so on all nodes and restore the backup on all of them, as one life (`mufakat restore --life`)"
+        f"its data has a different group identity ({described_life(life)}) from that of {node.id} "
+        f"({described_life(node.life)}), and the two must never mix. To keep the data of {node.id}, stop "
+        f"{request.node}, move its folder of the group {node.group} away and restart it. Otherwise move that folder "
+        "away on all nodes, and restore the backup on all of them with one identity (`mufakat restore --life`)"
     )
 
 
@@ -248,14 +245,14 @@ class Joining:
         """Runs until the node stops."""
         self._leader_seen_s = asyncio.get_running_loop().time()
         while not self._node.admitted:
-            await self._seek()
+            await self._seek_admission()
         while True:
-            await self._note_life()
+            await self._save_life()
             await self._keep_bound()
 
     # Before admission
 
-    async def _seek(self) -> None:
+    async def _seek_admission(self) -> None:
         node = self._node
         replies = await self._ask_all(self._first_request)
         verdicts = {reply.verdict for reply in replies.values()}
@@ -263,28 +260,27 @@ class Joining:
             admitting = (reply for reply in replies.values() if reply.verdict == ADMITTED)
             await self._join(max(admitting, key=lambda reply: reply.term))
         elif refusals := _reasons(replies, REFUSED) or _reasons(replies, OTHER_CLUSTER):
-            self._hinder(refusals[0])
-        elif self._founds(replies):
+            self._set_not_ready(refusals[0])
+        elif self._can_found_group(replies):
             term = max((reply.term for reply in replies.values()), default=0)
-            self._admit(term, node.id, "a new group begins")
+            self._admit(term, node.id, "founded a new group")
         else:
-            self._hinder(self._why_waiting(replies))
+            self._set_not_ready(self._why_waiting(replies))
         if not node.admitted:
             await asyncio.sleep(ASK_SECONDS)
 
     async def _join(self, reply: JoinReply) -> None:
         if reply.begins == VERSION_0:
-            assert self._begin_version0 is not None, "only a service's log can have begun with it"
+            assert self._begin_version0 is not None, "only a service's log can begin with version 0"
             try:
                 await self._begin_version0()
             except OSError as error:
-                self._hinder(f"the disk does not take in how the group's log began: {error}")
+                self._set_not_ready(f"could not save the group's initial log version: {error}")
                 return
-        self._admit(reply.term, reply.leader, "the leader took this node in")
+        self._admit(reply.term, reply.leader, "admitted by the leader")
 
-    def _founds(self, replies: Mapping[NodeId, JoinReply]) -> bool:
-        """Returns True if this node may found the group: all replies are `EMPTY`, and a majority of founders is
-        empty."""
+    def _can_found_group(self, replies: Mapping[NodeId, JoinReply]) -> bool:
+        """Returns True if this node may found the group: all replies are `EMPTY`, and they form a quorum with it."""
         if not self._may_found or any(reply.verdict != EMPTY for reply in replies.values()):
             return False
         empty = 1 + sum(1 for founder in self._founders if founder != self._node.id and founder in replies)
@@ -293,21 +289,21 @@ class Joining:
     def _why_waiting(self, replies: Mapping[NodeId, JoinReply]) -> str:
         if any(reply.verdict == TOO_OLD for reply in replies.values()):
             return (
-                "this node has no data, and the node that could take it in runs a release that is too old for that; "
-                "start that one with the release of this node"
+                "this node has no data, and the node that could admit it runs a release that is too old; "
+                "upgrade that node to the release of this node"
             )
         if not self._may_found:
-            return "this node is to join a group, and no leader of it has answered yet"
+            return "this node is waiting to join a group, and no leader has replied yet"
         if any(reply.verdict != EMPTY for reply in replies.values()):
-            return "this node has no data, and the group has no leader that could take it in"
+            return "this node has no data, and the group has no leader that could admit it"
         needed = quorum_size(len(self._founders))
         return (
             f"a new group begins once {needed} of {', '.join(sorted(self._founders))} run; "
-            f"{1 + len(replies)} do so far"
+            f"running so far: {1 + len(replies)}"
         )
 
     def _admit(self, term: Term, vote: NodeId, why: str) -> None:
-        logger.info("takes part", group=self._node.group, why=why, term=term)
+        logger.info("joined the group", group=self._node.group, why=why, term=term)
         self._node.hindrance = ""
         self._node.admit(term, vote)
 
@@ -339,16 +335,13 @@ class Joining:
             # Peers with another identity or cluster id do not matter while this node has a leader.
             refusals = _reasons(replies, OTHER_LIFE, OTHER_CLUSTER)
         if refusals:
-            self._hinder(refusals[0])
+            self._set_not_ready(refusals[0])
         elif replies:
             node.hindrance = ""
         await asyncio.sleep(CHECK_SECONDS if refusals or leader == NOBODY else ASK_SECONDS)
 
     def _life_to_give(self, configuration: Configuration) -> str:
-        """Returns the identity that this leader should assign to its group.
-
-        Returns "" if the group already has an identity, or if a member might be unable to read it.
-        """
+        """Returns the identity to assign to the group, or "" if it is set already or a member cannot read it."""
         others = (member for member in configuration.members if member != self._node.id)
         if configuration.life or not all(map(self._knows_lives, others)):
             return ""
@@ -356,7 +349,7 @@ class Joining:
             return self._node.life
         return given_life(wall_us=self._wall_us, random=self._random)
 
-    async def _note_life(self) -> None:
+    async def _save_life(self) -> None:
         """Saves the committed group identity in a file next to the log."""
         life = self._node.life
         if life == self._kept_life or not is_life(life):
@@ -364,9 +357,8 @@ class Joining:
         try:
             await asyncio.to_thread(self._keep_life, life)
         except OSError as error:
-            # The identity is still in the log. Without the file, the node just does not know it right after a
-            # restart.
-            logger.warning("the group's life was not noted", group=self._node.group, error=str(error))
+            # The identity is still in the log. The file only makes it known right after a restart.
+            logger.warning("could not save the group identity", group=self._node.group, error=str(error))
         self._kept_life = life
 
     # Before and after admission
@@ -386,7 +378,7 @@ class Joining:
             self._hint = (reply.leader, reply.address) if reply.address else self._hint
         return replies
 
-    def _hinder(self, reason: str) -> None:
+    def _set_not_ready(self, reason: str) -> None:
         if reason != self._node.hindrance:
             self._node.hindrance = reason
-            logger.warning("takes no part", group=self._node.group, reason=reason)
+            logger.warning("cannot join the group", group=self._node.group, reason=reason)

@@ -39,7 +39,6 @@ class _Node(NodeView, Protocol):
 
 
 def recovered_core(config: NodeConfig, recovered: Recovered, now_ms: int, random: Random) -> RaftCore:
-    """Creates the Raft core from the state that was recovered from disk."""
     return RaftCore(
         config.core,
         Configuration(voters=tuple(sorted(config.voters))),
@@ -65,12 +64,11 @@ class Loading:
             node.expect(self._snapshot)
 
     def begin(self) -> None:
-        """Starts restoring the snapshot, if there is a snapshot. Called when the node starts."""
         if self._snapshot is not None:
             self._node.snapshotter.load(self._snapshot)
-        self.look()
+        self.update()
 
-    def look(self) -> None:
+    def update(self) -> None:
         """Clears `is_loading` if the snapshot is restored and all recovered entries are applied."""
         node = self._node
         # A leader may have truncated the end of the recovered log.
@@ -99,4 +97,4 @@ class Loading:
         cause = self.hindrance or (CATCHING_UP if is_catching_up else "")
         if not cause:
             return None
-        return StillLoading(f"this node cannot serve yet ({cause}); ask another one, or try again")
+        return StillLoading(f"this node cannot serve yet ({cause}); use another node, or try again")

@@ -54,8 +54,6 @@ class _Node(NodeView, Protocol):
 
 
 class Membership:
-    """Executes the membership changes of one `RaftNode`."""
-
     def __init__(self, node: _Node, transport: Transport) -> None:
         self._node = node
         self._transport = transport
@@ -90,11 +88,11 @@ class Membership:
                 self._bounds[bound] = None
                 while True:
                     before, asked = asked, asked or self._node.core.state.leader != NOBODY
-                    reply = await self._put(change)
+                    reply = await self._send_to_leader(change)
                     if reply.outcome in ("done", "same"):
                         return reply.outcome == "done" or before
                     if reply.outcome == "refused" and before:
-                        raise OutcomeUnknown(f"an earlier try may have been carried out; now: {reply.reason}")
+                        raise OutcomeUnknown(f"an earlier attempt may have succeeded; the retry got: {reply.reason}")
                     if reply.outcome == "refused":
                         raise MembershipRefused(reply.reason)
                     asked = before or reply.outcome == "unknown"
@@ -148,12 +146,12 @@ class Membership:
                 return MemberChangeReply("refused", str(refusal))
             except NotLeading:
                 return MemberChangeReply("elsewhere")
-            logger.info("members change", group=node.group, action=change.action, member=change.member)
+            logger.info("membership change proposed", group=node.group, action=change.action, member=change.member)
             committed = await self._committed(index, core.state.term, give_up)
             return MemberChangeReply("done" if committed else "unknown")
         return MemberChangeReply("unknown")
 
-    async def _put(self, change: MemberChange) -> MemberChangeReply:
+    async def _send_to_leader(self, change: MemberChange) -> MemberChangeReply:
         node = self._node
         leader = node.core.state.leader
         if leader == node.id:
@@ -182,11 +180,8 @@ class Membership:
 def _after(
     current: Configuration, change: MemberChange, life: str, addresses: Mapping[NodeId, str]
 ) -> Configuration:
-    """Returns the configuration after the change. `addresses` are the node addresses from the settings.
-
-    Raises:
-        ConfigurationRefused: the change is not possible.
-    """
+    """Returns the configuration after the change, or raises ConfigurationRefused if it is not possible. `addresses`
+    are the node addresses from the settings."""
     is_member = change.member in current.members
     if change.action == REMOVE:
         return changed(current, remove=change.member) if is_member else current
@@ -196,45 +191,38 @@ def _after(
         return described(grown, change.member, address=change.address)
     assert change.action == BIND
     if not is_member:
-        raise ConfigurationRefused(f"{change.member} is no member")
+        raise ConfigurationRefused(f"{change.member} is not a member")
     return described(
         current, change.member, address=change.address, incarnation=change.incarnation, life=life
     )
 
 
 def _check_address(current: Configuration, change: MemberChange, addresses: Mapping[NodeId, str]) -> None:
-    """Checks the address of a member that is being added.
-
-    Raises:
-        ConfigurationRefused: the member is known at a different address, or another member has this address.
-    """
+    """Raises ConfigurationRefused if the new member has a different known address, or its address is taken."""
     known = {member: current.address_of(member) or addresses.get(member, "") for member in current.members}
     member, address = change.member, change.address
-    here = known.pop(member, "")
-    if here == address:
+    known_address = known.pop(member, "")
+    if known_address == address:
         return
-    if here:
+    if known_address:
         # The node would set its own address again, and an address from the settings has priority anyway.
         raise ConfigurationRefused(
-            f"the group knows {member} at {here}, and a member's address is what its own settings say. If it has "
-            f"moved, restart it with a MUFAKAT_CLUSTER that names its new address, and the nodes whose "
-            f"MUFAKAT_CLUSTER names the old one. To put another machine in its place, remove {member} first "
+            f"the group knows {member} at {known_address}, and a member's own settings define its address. If it has "
+            f"moved, put its new address into MUFAKAT_CLUSTER and restart it; do the same on every node that "
+            f"lists the old address. To replace it with another host, remove {member} first "
             f"(`mufakat member remove {member}`), then add it"
         )
-    for other, place in known.items():
-        if place == address:
+    for other, other_address in known.items():
+        if other_address == address:
             raise ConfigurationRefused(
-                f"the address {address} is that of {other}, which is a member already. Name another address for "
+                f"the address {address} belongs to {other}, which is a member already. Use another address for "
                 f"{member}, or remove {other} first"
             )
 
 
 async def hand_over(node: _Node, within_seconds: float) -> bool:
-    """Transfers leadership to the connected voter with the highest match index (thesis 3.10).
-
-    Called before this node stops or leaves the group. Returns False if there is no such voter, or if the transfer
-    did not complete in time.
-    """
+    """Transfers leadership to the connected voter with the highest match index (thesis 3.10), before this node
+    stops or leaves the group. Returns False if there is no such voter, or if the transfer takes too long."""
     loop = asyncio.get_running_loop()
     connected = node.connected_peers()
     successors = [peer for peer in node.core.configuration.voters if peer in connected]

@@ -141,7 +141,7 @@ class RaftNode(Driver):
         self.closed: RaftError | None = None
         #: Hooks that `stop` runs after the node has closed for new requests.
         self.before_leaving: list[Callable[[], Awaitable[None]]] = []
-        self._is_parting = False
+        self._is_draining = False
         #: True while writes wait for free disk space.
         self.is_disk_full = False
         self.elections, self._state_log = ElectionRecords(self.core), StateLog(self)
@@ -156,7 +156,7 @@ class RaftNode(Driver):
         parting: bool = False,
         on_undelivered: Callable[[Any], None] | None = None,
         shares: bool = False,
-        has_turn: bool = False,
+        skip_large_wait: bool = False,
     ) -> Coroutine[Any, Any, Any]:
         """Proposes `command`. Returns a coroutine that yields the result after this node has applied the command.
 
@@ -166,30 +166,32 @@ class RaftNode(Driver):
             parting: the command cleans up after a disconnected client, so a stopping node still accepts it.
             on_undelivered: called with the result if the awaiting task was cancelled but the command was executed.
             shares: the command may share a log entry with other commands (`raft.proposals`).
-            has_turn: the command does not wait for earlier large commands.
+            skip_large_wait: the command does not wait for earlier large commands.
 
         Raises:
             NoLeader, NoQuorum, Overloaded, TooLarge, Stopping, StorageFailed: the command was not executed.
             OutcomeUnknown: the command may have been executed, or may still be executed later.
         """
         size = len(command)
-        if size > SMALL_BYTES_MAX and not has_turn:
-            go_on = partial(self.propose, command, parting=parting, on_undelivered=on_undelivered, has_turn=True)
-            return self._large_commands.in_turn(size, go_on)
+        if size > SMALL_BYTES_MAX and not skip_large_wait:
+            propose_now = partial(
+                self.propose, command, parting=parting, on_undelivered=on_undelivered, skip_large_wait=True
+            )
+            return self._large_commands.in_turn(size, propose_now)
         now_ms, config, future = self.now_ms(), self.config, self._loop.create_future()
         waiting_bytes = self.proposals.memory_bytes
         too_much = waiting_bytes and waiting_bytes + size > config.proposals_bytes_max
-        if self.closed is not None and not (parting and self._is_parting):
+        if self.closed is not None and not (parting and self._is_draining):
             future.set_exception(self.closed)
         elif self.is_disk_full:
-            future.set_exception(StorageFailed("this node's disk is full; ask another one, or free some space"))
+            future.set_exception(StorageFailed("this node's disk is full; use another node, or free some space"))
         elif size > COMMAND_BYTES_MAX:
-            future.set_exception(TooLarge(f"the command takes {size} bytes; {COMMAND_BYTES_MAX} are the most"))
+            future.set_exception(TooLarge(f"the command has {size} bytes; the limit is {COMMAND_BYTES_MAX}"))
         elif too_much or self.proposals.count >= config.proposals_max:
-            future.set_exception(Overloaded("this node has too many requests under way"))
+            future.set_exception(Overloaded("this node has too many pending requests"))
         else:
-            place_by_ms, settle_by_ms = now_ms + config.leader_wait_ms, now_ms + config.request_timeout_ms
-            self.proposals.add(Proposal(command, future, place_by_ms, settle_by_ms, on_undelivered, shares))
+            append_by_ms, settle_by_ms = now_ms + config.leader_wait_ms, now_ms + config.request_timeout_ms
+            self.proposals.add(Proposal(command, future, append_by_ms, settle_by_ms, on_undelivered, shares))
             if not self._scheduled:  # Hot path: skip the call if a turn is already scheduled.
                 self.wake()
         return self._outcome(future, now_ms, on_undelivered)
@@ -208,36 +210,30 @@ class RaftNode(Driver):
         return result
 
     async def read_index(self) -> None:
-        """Waits until this node's state machine contains everything that was committed at the time of the call.
-
-        The caller must then read the state machine without another await. Raises NoLeader, Overloaded or Stopping.
-        """
+        """Waits until this node's state machine contains everything that was committed at the time of the call. The
+        caller must then read it without another await. Raises NoLeader, Overloaded or Stopping."""
         if self.closed is not None:
             raise self.closed
         if self.reads.count >= self.config.core.reads_waiting_max:
-            raise Overloaded("this node has too many reads under way")
+            raise Overloaded("this node has too many pending reads")
         future = self._loop.create_future()
         self.reads.add(future, give_up_ms=self.now_ms() + self.config.leader_wait_ms)
         self.wake()
         await future
 
     def may_serve_locally(self) -> bool:
-        """Returns True if this node's read lease is valid now.
-
-        Read the cached value first, then call this method, then respond without an await in between.
-        """
+        """Returns True if this node's read lease is valid now. Read the cached value first, then call this method,
+        then respond without an await in between."""
         now_ms = self.now_ms()
         if now_ms >= self._serves_until_ms:
             self._serves_until_ms = leases.known_until_ms(self.core, now_ms)
         return now_ms < self._serves_until_ms
 
     def removal_unknown_ms(self) -> int:
-        """Returns the time after which an entry applied here is known to every node that serves under a read lease.
-        """
+        """Returns the delay after which every node with a valid read lease knows an entry applied here."""
         return leases.removal_unknown_ms(self.core)
 
     def applied_time_ms(self) -> int:
-        """Returns the cluster time of the last entry that this node has applied."""
         return self.applier.applied_time_ms
 
     def cluster_time_ms(self) -> int:
@@ -252,7 +248,7 @@ class RaftNode(Driver):
         return self.core.state.role is Role.LEADER
 
     def silence_ms(self, member: NodeId) -> int | None:
-        """Returns the time since `member` last responded, or None if this node is not its leader."""
+        """Returns the time since `member` last responded. Only its leader knows that; others return None."""
         progress = self.core.progress.get(member)
         return None if progress is None else self.now_ms() - progress.acked_sent_ms
 
@@ -277,14 +273,12 @@ class RaftNode(Driver):
     # Methods for the transport
 
     def receive(self, message: PeerMessage) -> None:
-        """Queues a message from a peer for the next turn."""
         self._messages.append(message)
         if type(message) is not AppendEntriesReply or not self.core.may_wait(message):
             self.wake()
 
     async def call(self, message: Message, timeout_s: float) -> Message | None:
-        """Handles a request that arrived by POST. Returns the reply, or None on timeout or if the node has stopped.
-        """
+        """Handles a request that arrived by POST. Returns the reply, or None on timeout or after the stop."""
         if self._has_ended:
             return None
         key = (message.sender, message.sequence)
@@ -325,8 +319,8 @@ class RaftNode(Driver):
     async def stop(self, handover_s: float = 1.0) -> None:
         """Rejects new requests, drains pending commands, transfers leadership, fails the rest and closes the disk."""
         if self.closed is None:
-            self._is_parting = True
-            self._close(Stopping("this node is stopping; ask another one"))
+            self._is_draining = True
+            self._close(Stopping("this node is stopping; use another node"))
             await self._part()
             if handover_s and self.core.state.role is Role.LEADER:
                 await hand_over(self, handover_s)
@@ -345,20 +339,19 @@ class RaftNode(Driver):
         with suppress(TimeoutError):
             async with asyncio.timeout(PARTING_SECONDS_MAX):
                 await asyncio.gather(*(each() for each in self.before_leaving))
-                self._is_parting = False
+                self._is_draining = False
                 await self.proposals.wait_settled()
-        self._is_parting = False
+        self._is_draining = False
 
     def admit(self, term: Term, vote: NodeId) -> None:
         """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
         self.core.admit(term, vote, self.now_ms())
-        # Reset the history, because the initial vote stands in for the id's previous owner and is not an election.
+        # Reset the history: the initial vote only accounts for the id's previous owner, and is not an election.
         self.elections = ElectionRecords(self.core)
         self.admitted = True
         self.wake()
 
     def propose_configuration(self, configuration: Configuration) -> Index:
-        """See `RaftCore.propose_configuration`."""
         self.wake()
         return self.core.propose_configuration(configuration, self.now_ms())
 
@@ -379,7 +372,7 @@ class RaftNode(Driver):
         """Stops the replica after a fatal error: fails all pending requests and calls `on_fatal`."""
         if isinstance(self.closed, StorageFailed):
             return
-        failed = StorageFailed("this node's storage failed; ask another one")
+        failed = StorageFailed("this node's storage failed; use another node")
         self._close(failed)
         self._end(failed)
         self._on_fatal(error)
@@ -432,10 +425,10 @@ class RaftNode(Driver):
             if self._has_sent:
                 self._has_sent = False
                 self._transport.flush()
-            if self.snapshotter.keeps_more:
+            if self.snapshotter.retains_extra_entries:
                 self.snapshotter.release_log()
             if self.is_loading:
-                self.loading.look()
+                self.loading.update()
             if not self.is_current:
                 self._startup_read.advance(now_ms)
             self._set_alarm(now_ms)

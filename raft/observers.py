@@ -7,7 +7,7 @@ from mufakat_server.raft.core.types import NodeId
 
 
 def _ignore(*_: object) -> None:
-    """The default callback, which does nothing."""
+    """The default callback."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,5 @@
-"""Defines the messages between nodes beyond those of the core: forwarded commands, snapshot chunks, member changes.
-
-See `raft.transport.codec` for the encoding and `raft.transport.limits` for the size limits.
-"""
+"""Defines the peer messages outside the core: forwarded commands, snapshot chunks and membership changes. See
+`raft.transport.codec` for the encoding and `raft.transport.limits` for the size limits."""
 
 from dataclasses import dataclass
 from typing import Protocol

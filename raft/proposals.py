@@ -8,8 +8,8 @@ A log position is an index and a term. A command fails with `NotDone` only if it
 fails with `OutcomeUnknown` if the leader is lost before it reports the position, or if the deadline passes while
 the command is in the log.
 
-Batch numbers start at a random value, and a reply counts only if it comes from the node that received the batch. So
-a reply from another leader, or a reply from before this node restarted, is never matched to a current batch.
+Batch numbers start at a random value, and a reply counts only if its sender is the node that got the batch. So a
+reply from another leader, or a reply from before this node restarted, is never matched to a current batch.
 """
 
 from asyncio import Future, get_running_loop
@@ -56,7 +56,7 @@ class Proposal(Struct, eq=False):
     command: bytes
     future: Future[Any]
     #: Deadline for reaching a leader. A command that misses it was definitely not executed.
-    place_by_ms: int
+    append_by_ms: int
     #: Deadline for the result. A command that misses it has an unknown outcome.
     settle_by_ms: int
     #: Called with the result if the awaiting task was cancelled. Reset to None when the proposal completes.
@@ -65,7 +65,7 @@ class Proposal(Struct, eq=False):
     shares: bool = False
     #: The index of the command's entry, relative to the first entry of its batch.
     offset: int = 0
-    #: The position of the command within a shared entry, or None if the entry is not shared.
+    #: The position of the command within a shared entry. None means that the entry is not shared.
     part: int | None = None
 
     def settle(self, result: Any) -> None:
@@ -84,7 +84,7 @@ class Proposal(Struct, eq=False):
         self.on_undelivered = None
 
 
-class PlacedProposals:
+class AppendedProposals:
     """The proposals that have a log position, by index. Proposals of different terms can have the same index."""
 
     def __init__(self) -> None:
@@ -103,8 +103,8 @@ class PlacedProposals:
 
     def take_up_to(self, index: Index) -> list[Proposal]:
         """Removes and returns the proposals up to and including `index`."""
-        gone = [place for place in self.by_index if place <= index]
-        return [proposal for place in gone for _, proposal in self.by_index.pop(place)]
+        removed = [key for key in self.by_index if key <= index]
+        return [proposal for key in removed for _, proposal in self.by_index.pop(key)]
 
     def take_all(self) -> list[Proposal]:
         everything = [proposal for waiting in self.by_index.values() for _, proposal in waiting]
@@ -113,11 +113,9 @@ class PlacedProposals:
         return everything
 
     def expire(self, now_ms: int) -> list[Proposal]:
-        """Fails the proposals whose deadline has passed.
-
-        Removes and returns the proposals that were still waiting for their entry, which may never be applied.
-        """
-        gone = []
+        """Fails overdue proposals. Removes and returns the proposals that were still waiting for their entry,
+        because that entry may never be applied."""
+        removed = []
         waiting = self.by_deadline
         while waiting:
             _, _, index, proposal = waiting[0]
@@ -127,12 +125,12 @@ class PlacedProposals:
             heappop(waiting)
             if not is_over:
                 proposal.fail(
-                    OutcomeUnknown("no quorum confirmed the request in time; it may still be carried out")
+                    OutcomeUnknown("no quorum confirmed the request in time; it may still be executed")
                 )
             # Most proposals were applied and have already left `by_index`.
             if index in self.by_index and self._forget(index, proposal):
-                gone.append(proposal)
-        return gone
+                removed.append(proposal)
+        return removed
 
     def _forget(self, index: Index, proposal: Proposal) -> bool:
         """Removes a proposal from `by_index`. Returns False if it was already removed."""
@@ -159,9 +157,8 @@ class Proposals:
         #: Batches that were forwarded and have no log position yet: batch -> (leader, proposals).
         self._forwarded: dict[int, tuple[NodeId, list[Proposal]]] = {}
         self._last_batch = random.getrandbits(61)
-        self.placed = PlacedProposals()
-        #: Applied proposals whose results the leader has not released yet (`raft.withheld`): index -> (proposals,
-        #: result).
+        self.placed = AppendedProposals()
+        #: Applied proposals that the leader has not released yet (`raft.withheld`): index -> (proposals, result).
         self.withheld: dict[Index, tuple[list[Proposal], Any]] = {}
         #: Number of pending commands and their memory use.
         self.count = self.memory_bytes = 0
@@ -172,7 +169,6 @@ class Proposals:
         return self.count
 
     async def wait_settled(self) -> None:
-        """Waits until no command is pending."""
         if self.count:
             self._settling = get_running_loop().create_future()
             await self._settling
@@ -230,7 +226,7 @@ class Proposals:
             self._on_refused(proposals, message.refused)
         elif message.index <= applied_index:
             # The entry was applied before the reply arrived, so its result was not kept.
-            self._fail(proposals, OutcomeUnknown("the leader's answer was overtaken"))
+            self._fail(proposals, OutcomeUnknown("the leader's reply arrived after the entry was applied"))
         else:
             self.placed.add(message.index, message.term, proposals)
 
@@ -241,16 +237,14 @@ class Proposals:
             self._fail(proposals, OutcomeUnknown("the leader was lost while it had the request"))
 
     def on_applied(self, answers: Iterable[Answer]) -> bool:
-        """Completes the proposals of applied entries.
-
-        Returns True if a proposal must be retried, because an entry of another term was committed at its index.
-        """
+        """Completes the proposals of applied entries. Returns True if a proposal must be retried, because an entry
+        of another term was committed at its index."""
         answered: list[tuple[list[Proposal], Any]] = []
         has_lost = False
         for index, term, result in answers:
             ours = []
-            for placed_term, proposal in self.placed.by_index.pop(index, ()):
-                if placed_term == term:
+            for appended_term, proposal in self.placed.by_index.pop(index, ()):
+                if appended_term == term:
                     ours.append(proposal)
                 else:
                     self.arrived.append(proposal)
@@ -273,22 +267,20 @@ class Proposals:
 
     def on_snapshot_installed(self, index: Index) -> None:
         """Fails the proposals that a snapshot up to `index` covers, because their results are not known here."""
-        self._fail(self.placed.take_up_to(index), OutcomeUnknown("the outcome is in a snapshot"))
+        self._fail(self.placed.take_up_to(index), OutcomeUnknown("a snapshot replaced the request's log entry"))
 
     def expire(self, now_ms: int, why_no_leader: Callable[[], RaftError]) -> bool:
-        """Fails the proposals whose deadline has passed.
-
-        Returns True if the limit per turn was reached and another turn is needed. Each failure wakes a task.
-        """
+        """Fails overdue proposals, a limited number in each turn because each failure wakes a task. Returns True if
+        another turn is needed."""
         if self.placed.by_deadline:
-            gone = self.placed.expire(now_ms)
-            if gone:
-                self._leave(gone)
+            removed = self.placed.expire(now_ms)
+            if removed:
+                self._leave(removed)
         late: list[Proposal] = []
-        if self.arrived and any(proposal.place_by_ms <= now_ms for proposal in self.arrived):
+        if self.arrived and any(proposal.append_by_ms <= now_ms for proposal in self.arrived):
             left: deque[Proposal] = deque()
             for proposal in self.arrived:
-                is_late = proposal.place_by_ms <= now_ms and len(late) < EXPIRED_PER_TURN_MAX
+                is_late = proposal.append_by_ms <= now_ms and len(late) < EXPIRED_PER_TURN_MAX
                 (late if is_late else left).append(proposal)
             self.arrived = left
             self._fail(late, why_no_leader())
@@ -346,7 +338,7 @@ class Proposals:
         if code == REFUSED_NOT_LEADING:
             self.arrived.extend(batch)
         else:
-            self._fail(batch, Overloaded("too much waits to be replicated; slow down"))
+            self._fail(batch, Overloaded("too much data is waiting for replication; slow down"))
 
     def _settle(self, answered: list[tuple[list[Proposal], Any]]) -> None:
         self._leave([proposal for proposals, _ in answered for proposal in proposals])

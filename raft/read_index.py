@@ -27,8 +27,6 @@ Read = tuple[Future[None], int]
 
 
 class ReadIndexClient:
-    """The pending reads of one node."""
-
     def __init__(self, clock_ms: Callable[[], int], random: Random = SYSTEM_RANDOM) -> None:
         self._clock_ms = clock_ms
         self._context = random.getrandbits(61)
@@ -69,12 +67,12 @@ class ReadIndexClient:
         if not state.index:
             self._new.extend(self._asked.pop(state.context, (0, []))[1])
             return
-        # A context above the current context comes from before a restart.
+        # A context above the current context was used before a restart.
         while self._asked and (first := next(iter(self._asked))) <= state.context <= self._context:
             self._known.append((state.index, self._asked.pop(first)[1]))
 
     def serve(self, applied_index: Index) -> None:
-        """Completes the reads whose index has been applied at this node."""
+        """Completes each read once its index has been applied at this node."""
         if not self._known:
             return
         waiting = []
@@ -89,10 +87,8 @@ class ReadIndexClient:
         self._known = waiting
 
     def expire(self, now_ms: int, why: Callable[[], RaftError | None] = lambda: None) -> None:
-        """Fails the reads whose deadline has passed, and marks requests without a reply for a retry.
-
-        `why` returns the error to fail them with, or None for the default, NoLeader.
-        """
+        """Fails overdue reads, and marks requests without a reply for a retry. `why` returns the error for the
+        reads, or None for the default, NoLeader."""
         for context in [c for c, (asked_ms, _) in self._asked.items() if now_ms - asked_ms > ASK_AGAIN_MS]:
             if kept := [read for read in self._asked[context][1] if not self._gave_up(read, now_ms, why)]:
                 self._asked[context], self._is_overdue = (now_ms, kept), True

@@ -30,8 +30,7 @@ from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk
 
 #: Maximum size of a chunk.
 CHUNK_BYTES = 256 << 10
-#: Maximum number of replies without progress in one transfer. The reply to the first, empty chunk can be one of
-#: them.
+#: Maximum number of replies without progress in one transfer. The reply to the first, empty chunk counts too.
 SETBACKS_MAX = 4
 #: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05
@@ -65,9 +64,8 @@ class SnapshotSending:
         self._storage = storage
         self._transport = transport
         #: The active transfer to each follower. A transfer stops when it finds that it was replaced here.
-        self._under_way: dict[NodeId, InstallSnapshot] = {}
-        #: The last backoff and the last logged error for each follower. The same error is not logged twice in a
-        #: row.
+        self._active: dict[NodeId, InstallSnapshot] = {}
+        #: The last backoff and the last logged error for each follower. A repeated error is logged only once.
         self._pause_seconds: dict[NodeId, float] = {}
         self._logged: dict[NodeId, str] = {}
         #: Number of completed transfers.
@@ -75,7 +73,7 @@ class SnapshotSending:
 
     def begin(self, message: InstallSnapshot) -> Coroutine[None, None, None]:
         """Makes `message` the active transfer to its follower. Returns the coroutine that performs the transfer."""
-        self._under_way[message.to] = message
+        self._active[message.to] = message
         return self._run(message)
 
     async def _run(self, message: InstallSnapshot) -> None:
@@ -99,7 +97,7 @@ class SnapshotSending:
             node.receive(reply)
 
     async def _stream(self, message: InstallSnapshot) -> InstallSnapshotReply | AppendEntriesReply | None:
-        """Sends the chunks. Returns the reply of the follower's core, or None if the transfer is no longer needed."""
+        """Sends the chunks and returns the reply of the follower's core. Returns None for an obsolete transfer."""
         disk, core = self._node.disk, self._node.core
         reader = await disk.run_aside(self._storage.open_snapshot)
         if reader is None:
@@ -119,7 +117,7 @@ class SnapshotSending:
                 else:
                     setbacks += 1
                     if setbacks > SETBACKS_MAX:
-                        raise TransferFailed("its answers lead no further")
+                        raise TransferFailed("the follower's replies show no progress")
                 offset = answer.next_offset
                 data = await disk.run_aside(partial(reader.read, offset, CHUNK_BYTES))
         finally:
@@ -138,14 +136,14 @@ class SnapshotSending:
     def _report(self, message: InstallSnapshot, *, delivered: bool) -> None:
         """Reports the outcome to the core, unless the core no longer needs this transfer."""
         wanted = self._is_wanted(message)
-        if self._under_way.get(message.to) is message:
-            del self._under_way[message.to]
+        if self._active.get(message.to) is message:
+            del self._active[message.to]
         if wanted:
             self._node.core.snapshot_sent(message.to, delivered=delivered, now_ms=self._node.now_ms())
             self._node.wake()
 
     def _is_wanted(self, message: InstallSnapshot) -> bool:
-        return self._under_way.get(message.to) is message and snapshotting.is_wanted(self._node.core, message)
+        return self._active.get(message.to) is message and snapshotting.is_wanted(self._node.core, message)
 
 
 class SnapshotReceiving:
@@ -157,36 +155,33 @@ class SnapshotReceiving:
         #: The InstallSnapshot of the last chunk.
         self._message: InstallSnapshot | None = None
         #: The size of that snapshot in bytes if the disk has no space for it; otherwise 0.
-        self._no_room_bytes = 0
+        self._no_space_bytes = 0
 
     @property
     def hindrance(self) -> str:
         """The reason why a snapshot from the leader is still incomplete, or "" if no snapshot is pending."""
         if self._message is None or not snapshotting.would_install(self._node.core, self._message):
             return ""
-        if self._no_room_bytes:
+        if self._no_space_bytes:
             return (
-                f"no room on the disk for the leader's snapshot of {self._no_room_bytes} bytes; free some space, "
-                "it goes on by itself"
+                f"not enough disk space for the leader's snapshot of {self._no_space_bytes} bytes; free some space, "
+                "and the transfer resumes automatically"
             )
         return "the leader's snapshot is being received"
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        """Handles a chunk from the leader. An empty chunk asks for the offset at which to start.
-
-        Raises:
-            DiskClosed: this node's disk queue has failed or is closed.
-        """
+        """Handles a chunk from the leader. An empty chunk asks for the offset at which to start. Raises DiskClosed
+        if this node's disk queue has failed or is closed."""
         run_aside, storage = self._node.disk.run_aside, self._storage
         if not snapshotting.would_install(self._node.core, chunk.message):
-            return await self._tell_core(chunk.message, 0)
+            return await self._pass_to_core(chunk.message, 0)
         self._message = chunk.message
         try:
             if chunk.data:
                 offset = await run_aside(
                     lambda: storage.receive_snapshot(chunk.snapshot_id, chunk.offset, chunk.data, chunk.checksum)
                 )
-                self._has_room()
+                self._on_space_available()
             else:
                 offset = await run_aside(lambda: storage.received_bytes(chunk.snapshot_id))
             if offset < chunk.size:
@@ -195,22 +190,22 @@ class SnapshotReceiving:
         except RejectedChunk as rejected:
             return SnapshotChunkReply(rejected.expected_offset)
         except DiskFull:
-            return self._refuse_for_room(chunk.size)
-        return await self._tell_core(replace(chunk.message, snapshot=meta), chunk.size)
+            return self._reject_for_space(chunk.size)
+        return await self._pass_to_core(replace(chunk.message, snapshot=meta), chunk.size)
 
-    def _refuse_for_room(self, size: int) -> SnapshotChunkReply:
-        if not self._no_room_bytes:
-            logger.warning("no room for the leader's snapshot", group=self._node.group, bytes=size)
-        self._no_room_bytes = size
-        return SnapshotChunkReply(0, refusal="it has no room for the snapshot")
+    def _reject_for_space(self, size: int) -> SnapshotChunkReply:
+        if not self._no_space_bytes:
+            logger.warning("no disk space for the leader's snapshot", group=self._node.group, bytes=size)
+        self._no_space_bytes = size
+        return SnapshotChunkReply(0, refusal="the follower has no disk space for the snapshot")
 
-    def _has_room(self) -> None:
-        if self._no_room_bytes:
-            self._no_room_bytes = 0
-            logger.info("there is room for the leader's snapshot again", group=self._node.group)
+    def _on_space_available(self) -> None:
+        if self._no_space_bytes:
+            self._no_space_bytes = 0
+            logger.info("there is disk space for the leader's snapshot again", group=self._node.group)
 
-    async def _tell_core(self, message: InstallSnapshot, next_offset: int) -> SnapshotChunkReply:
+    async def _pass_to_core(self, message: InstallSnapshot, next_offset: int) -> SnapshotChunkReply:
         reply = await self._node.call(message, self._node.config.request_timeout_ms / 1000)
         if isinstance(reply, InstallSnapshotReply | AppendEntriesReply):
             return SnapshotChunkReply(next_offset, reply)
-        return SnapshotChunkReply(next_offset, refusal="it did not answer in time")
+        return SnapshotChunkReply(next_offset, refusal="the follower did not reply in time")

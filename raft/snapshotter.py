@@ -82,13 +82,13 @@ class Snapshotter:
         #: `Applier.work` at the last snapshot or restore, and the size of the last snapshot in bytes.
         self._work_before = self._bytes = 0
         #: True while the in-memory log retains extra entries for followers that are catching up.
-        self.keeps_more = False
+        self.retains_extra_entries = False
         #: The snapshot that the state machine is being restored from, or None.
         self.restoring: SnapshotMeta | None = None
         #: This node's own snapshot, which it loaded at startup.
         self._own: SnapshotMeta | None = None
         #: The fraction of the snapshot that the state machine has read. The restoring thread sets it.
-        self._restored_share = 0.0
+        self._restored_fraction = 0.0
         self._is_stopping = False
         self._tasks: set[asyncio.Task[None]] = set()
         #: Counters for the status page.
@@ -109,10 +109,8 @@ class Snapshotter:
     # Taking
 
     def copy(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
-        """Copies the state machine as of the last applied entry. Returns the snapshot's metadata and its chunks.
-
-        The chunks may be consumed while newer entries are applied. Returns None if no snapshot is possible now.
-        """
+        """Copies the state machine as of the last applied entry. Returns the metadata and the chunks, which may be
+        consumed while newer entries are applied. Returns None while a snapshot is not possible."""
         node = self._node
         index = node.applier.applied_index
         if self.restoring is not None or node.core.log.term_at(index) is None:
@@ -166,7 +164,7 @@ class Snapshotter:
         if meta.index > node.core.log.snapshot.index:
             # Otherwise a newer snapshot from the leader was installed in the meantime.
             retain_from, needed_from = self._retain_from(meta.index), catching_up.needed_from(node.core)
-            self.keeps_more = needed_from < retain_from
+            self.retains_extra_entries = needed_from < retain_from
             node.core.snapshot_taken(meta, min(retain_from, needed_from))
         logger.info("snapshot taken", group=node.group, index=meta.index)
 
@@ -189,7 +187,7 @@ class Snapshotter:
         core = self._node.core
         retain_from = self._retain_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
-            self.keeps_more = False
+            self.retains_extra_entries = False
             snapshotting.compact(core, core.log.snapshot, retain_from)
 
     # Sending and receiving
@@ -199,7 +197,6 @@ class Snapshotter:
         self._start(self._sending.begin(message), f"send a snapshot to {message.to}")
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        """See `SnapshotReceiving.receive`."""
         return await self._receiving.receive(chunk)
 
     @property
@@ -208,7 +205,7 @@ class Snapshotter:
         if self.restoring is None:
             return self._receiving.hindrance
         whose = "this node's" if self.restoring is self._own else "the leader's"
-        return f"{whose} snapshot is being restored: {self._restored_share:.0%}"
+        return f"{whose} snapshot is being restored: {self._restored_fraction:.0%}"
 
     # Restoring
 
@@ -243,7 +240,7 @@ class Snapshotter:
 
     def _load(self) -> None:
         loaded = self._storage.load_snapshot()
-        assert loaded is not None, "the log begins behind it"
+        assert loaded is not None, "the log starts at a snapshot"
         self._node.machine.restore(self._observed(loaded[1], self._storage.snapshot_bytes))
 
     def _observed(self, chunks: Iterator[bytes], size: int) -> Iterator[bytes]:
@@ -251,10 +248,10 @@ class Snapshotter:
         read = 0
         for chunk in chunks:
             if self._is_stopping:
-                raise DiskClosed("the snapshot was given up")
+                raise DiskClosed("the snapshot was aborted")
             yield chunk
             read += len(chunk)
-            self._restored_share = min(1.0, read / size)
+            self._restored_fraction = min(1.0, read / size)
         self._bytes = read
 
     def _start(self, work: Coroutine[None, None, None], name: str) -> None:
@@ -283,7 +280,7 @@ async def _encode(chunks: Iterator[bytes], encoded: _Encoded, writing: asyncio.F
 
 
 def _abandon(encoded: _Encoded) -> None:
-    """Tells the writer to abort the snapshot. Discards queued chunks if the queue is full."""
+    """Makes the writer abort the snapshot. Discards queued chunks if the queue is full."""
     while True:
         try:
             encoded.put_nowait(_Ending.ABANDONED)
@@ -297,5 +294,5 @@ def _drain(encoded: _Encoded) -> Iterator[bytes]:
     """Yields the chunks on the writer thread. Raises if the snapshot was aborted, so no partial file is kept."""
     while (item := encoded.get()) is not _Ending.WHOLE:
         if item is _Ending.ABANDONED:
-            raise SnapshotAbandoned("the snapshot was given up")
+            raise SnapshotAbandoned("the snapshot was aborted")
         yield item

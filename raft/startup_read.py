@@ -1,8 +1,7 @@
 """Performs the linearizable read that a node must complete after its start, before it is ready.
 
-A node's own disk does not show what the group has committed. The commit index is not stored, and the group
-continued while the node was down. Until the read completes, the state machine may have an old log version and old
-settings.
+A node cannot learn the commit index from its own disk. That index is not stored, and the group continued while the
+node was down. Until the read completes, the state machine may have an old log version and old settings.
 """
 
 import asyncio
@@ -29,8 +28,6 @@ class _Node(NodeView, Protocol):
 
 
 class StartupRead:
-    """Sets `RaftNode.is_current`."""
-
     def __init__(self, node: _Node) -> None:
         self._node = node
         self._read: asyncio.Future[None] | None = None

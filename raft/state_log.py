@@ -18,7 +18,7 @@ LEADER_PAUSE_MS = 1_000
 #: Minimum interval between "disk is full" messages. The recovery is logged immediately.
 FULL_PAUSE_MS = int(SPARSE_SECONDS * 1000)
 #: Minimum interval between checks. A check in every turn would cost more than a slightly late message is worth.
-LOOK_MS = 20
+CHECK_INTERVAL_MS = 20
 #: A warning is logged if the group has no leader for this many election timeouts.
 ELECTIONS_MAX = 4
 
@@ -35,56 +35,54 @@ class _Node(NodeView, Protocol):
 
 
 class StateLog:
-    """Logs the state changes of one replica."""
-
     def __init__(self, node: _Node) -> None:
         self._node = node
         #: The earliest time for the next call of `observe`.
         self.due_ms = node.now_ms()
         self._leaderless_ms_max = ELECTIONS_MAX * node.core.config.election_timeout_max_ms
-        #: The last logged leader and term, or None if the last message reported that there is no leader.
-        self._told: tuple[NodeId, Term] | None = (NOBODY, 0)
+        #: The last logged leader and term. None means that the last message reported a missing leader.
+        self._logged_leader: tuple[NodeId, Term] | None = (NOBODY, 0)
         #: The core's `leader_changes` at the time of that message.
-        self._changes_told = 0
+        self._logged_changes = 0
         self._leader_due_ms = node.now_ms()
         #: The time since which this replica has known no leader, or None while it knows a leader.
         self._leaderless_since_ms: int | None = None
-        self._full_told = False
+        self._logged_full = False
         self._full_since_ms = 0
         self._full_due_ms = node.now_ms()
 
     def observe(self, now_ms: int) -> None:
         """Logs the changes since the last call. Called at the end of a turn, at `due_ms` or later."""
-        self.due_ms = now_ms + LOOK_MS
+        self.due_ms = now_ms + CHECK_INTERVAL_MS
         state = self._node.core.state
         if state.leader == NOBODY:
-            self._observe_nobody(now_ms)
+            self._observe_no_leader(now_ms)
         else:
             self._leaderless_since_ms = None
-            if self._told != (state.leader, state.term) and now_ms >= self._leader_due_ms:
-                self._tell_leader(now_ms)
+            if self._logged_leader != (state.leader, state.term) and now_ms >= self._leader_due_ms:
+                self._log_leader(now_ms)
         full = self._node.is_disk_full
-        if full != self._full_told and (not full or now_ms >= self._full_due_ms):
-            self._tell_full(full, now_ms)
+        if full != self._logged_full and (not full or now_ms >= self._full_due_ms):
+            self._log_full(full, now_ms)
 
-    def _tell_leader(self, now_ms: int) -> None:
+    def _log_leader(self, now_ms: int) -> None:
         state = self._node.core.state
-        left_out = state.leader_changes - self._changes_told - 1
-        self._told = (state.leader, state.term)
-        self._changes_told = state.leader_changes
+        left_out = state.leader_changes - self._logged_changes - 1
+        self._logged_leader = (state.leader, state.term)
+        self._logged_changes = state.leader_changes
         self._leader_due_ms = now_ms + LEADER_PAUSE_MS
         fields = {"left_out": left_out} if left_out > 0 else {}
-        logger.info("the group is led", group=self._node.group, leader=state.leader, term=state.term, **fields)
+        logger.info("leader elected", group=self._node.group, leader=state.leader, term=state.term, **fields)
 
-    def _observe_nobody(self, now_ms: int) -> None:
+    def _observe_no_leader(self, now_ms: int) -> None:
         if self._leaderless_since_ms is None:
             self._leaderless_since_ms = now_ms
         leaderless_ms = now_ms - self._leaderless_since_ms
         node = self._node
         # It is normal for a removed node to have no leader.
-        if self._told is None or leaderless_ms < self._leaderless_ms_max or not node.is_member:
+        if self._logged_leader is None or leaderless_ms < self._leaderless_ms_max or not node.is_member:
             return
-        self._told = None
+        self._logged_leader = None
         logger.warning(
             "the group has no leader, for longer than an election should take",
             group=node.group,
@@ -93,16 +91,16 @@ class StateLog:
             reason=str(why_no_leader(node)),
         )
 
-    def _tell_full(self, full: bool, now_ms: int) -> None:
-        self._full_told = full
+    def _log_full(self, full: bool, now_ms: int) -> None:
+        self._logged_full = full
         if full:
             self._full_since_ms, self._full_due_ms = now_ms, now_ms + FULL_PAUSE_MS
             logger.error(
                 "the disk is full: this node refuses writes",
                 group=self._node.group,
-                advice="free some space; it goes on by itself and has lost nothing",
+                advice="free some space; no data was lost, and the node resumes automatically",
             )
         else:
             logger.warning(
-                "the disk has room again", group=self._node.group, full_ms=now_ms - self._full_since_ms
+                "the disk has free space again", group=self._node.group, full_ms=now_ms - self._full_since_ms
             )

@@ -44,10 +44,8 @@ class ApplyContext(Struct):
     steps: int = 0
 
     def spend(self, things: int) -> None:
-        """Records work units for items that produced no event.
-
-        The total limits the length of a turn (`raft.driver.TURN_WORK_MAX`). Replicated state must not depend on it.
-        """
+        """Records work units for items that produced no event. The total limits the length of a turn
+        (`raft.driver.TURN_WORK_MAX`). Replicated state must not depend on it."""
         self.work += things
 
 
@@ -56,22 +54,17 @@ class StateMachine(Protocol):
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
         """Executes a committed command and returns its result. Deadlines up to `context.time_ms` are handled first.
-
-        Raises only for a command that no release of this code can have written. The node then stops.
-        """
+        Raises only for a command that no release can have written. The node then stops."""
 
     def advance(self, context: ApplyContext) -> None:
         """Advances cluster time to `context.time_ms`, and handles the expirations and deliveries that are due."""
 
     def next_due_ms(self) -> int | None:
-        """Returns the cluster time at which `advance` next has work to do, or None if nothing is scheduled."""
+        """Returns the cluster time at which `advance` next has work to do, or None without pending deadlines."""
 
     def snapshot(self) -> Iterator[bytes]:
         """Copies the state before it returns. The iterator encodes the copy in slices of at most a few
-        milliseconds.
-
-        The iterator may be consumed while newer entries are applied.
-        """
+        milliseconds, and may be consumed while newer entries are applied."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replaces the whole state with the output of `snapshot`."""

@@ -73,7 +73,7 @@ class NodeStatus:
     lag: int = 0
     #: True while writes wait for free disk space.
     disk_full: bool = False
-    #: Remaining time of the read lease, or 0 if the lease is not valid. None if the group has no read leases.
+    #: Remaining time of the read lease: 0 for an invalid lease, None for a group without read leases.
     read_lease_ms: int | None = None
     #: Number of snapshots that were delivered to followers, and that were installed from a leader.
     snapshots_sent: int = 0
@@ -134,7 +134,7 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
     if node.closed is not None:
         return str(node.closed)
     if node.disk.statistics().full:
-        return "the disk is full; free some space, it goes on by itself"
+        return "the disk is full; free some space, and the node resumes automatically"
     if node.hindrance:
         return node.hindrance
     if node.loading.hindrance:
@@ -144,19 +144,19 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
     if node.snapshotter.hindrance:
         return node.snapshotter.hindrance
     if node.core.log.last_term != core.term:
-        return "nothing of the current term has arrived yet"
+        return "no entry of the current term has arrived yet"
     lag = _lag(node, core)
     if lag > READY_LAG_MAX:
         return f"{lag} entries behind"
     if node.id in core.learners:
-        return "this node is a learner still; it votes, and serves, once it has caught up"
+        return "this node is still a learner; it votes and serves clients after it has caught up"
     if node.id not in core.voters:
-        return "this node is no member of the group"
+        return "this node is not a member of the group"
     # Until the entry that binds this disk is applied, the applied state may describe the previous node with this
     # id. The check also works after a restart, when the node has data and needs no admission.
     applied = node.core.configurations.at(node.applier.applied_index)
     if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
-        return "what the group had when it came to know this node's disk is not applied here yet"
+        return "the log entry that registers this node's disk is not applied here yet"
     return "" if node.is_current else CATCHING_UP
 
 

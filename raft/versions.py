@@ -1,8 +1,7 @@
 """Tracks the log version of a group, so that no entry is proposed that a member could not apply.
 
-The log version is an integer that stands for a set of entry kinds. Only the services know what each version
-contains. A group's version is part of its replicated state and never decreases. An entry raises it, and new kinds
-of commands are available only after that entry:
+The log version is an integer that represents a set of entry kinds, which the services define. A group's version is
+part of its replicated state and never decreases. New kinds of commands are available only after an entry raises it:
 
     all members report support for 2 ──the leader appends an entry──> pending ──applied──> version 2 is in force
 
@@ -10,7 +9,7 @@ A member that is disconnected or supports less keeps the version from rising. On
 that supports less is neither admitted nor promoted to voter.
 
 The leader checks the members' versions and appends the entry in one step, without an await. Likewise, it checks a
-new node's version and appends the configuration in one step. Otherwise, either change could invalidate the other's
+new node's version and appends the configuration in one step. Otherwise each change could invalidate the other's
 check.
 """
 
@@ -34,14 +33,13 @@ class Versions:
         #: Returns the version that this node's state machine has applied.
         self.in_force: Callable[[], int] = lambda: FIRST_VERSION
         #: Returns the version that a connected member reports, if it runs on the data directory that the group
-        #: knows. Otherwise returns None, because a disconnected member may come back with an older release.
+        #: knows. Otherwise returns None, because a disconnected member may restart with an older release.
         self.said: Callable[[NodeId], int | None] = lambda member: None
         #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)
 
     def to_raise(self) -> int | None:
-        """Leader only: returns the version that all members support, if it is above the current and pending
-        version."""
+        """Leader only: returns the version that all members support, if the group should be raised to it."""
         if self._node.core.state.role is not Role.LEADER:
             return None
         lowest = self._known_to_all()
@@ -56,8 +54,8 @@ class Versions:
 
     def _known_to_all(self) -> int:
         members = self._node.core.configuration.members
-        said = [self.known if member == self._node.id else self.said(member) for member in members]
-        return min((FIRST_VERSION if version is None else version for version in said), default=FIRST_VERSION)
+        versions = [self.known if member == self._node.id else self.said(member) for member in members]
+        return min((FIRST_VERSION if version is None else version for version in versions), default=FIRST_VERSION)
 
     def raise_to(self, version: int, command: bytes) -> Index:
         """Leader only: appends the entry that raises the version. Call it right after `to_raise`, without an await.
@@ -87,13 +85,12 @@ class Versions:
         needed = self._needed()
         if known is not None and known < needed:
             raise ConfigurationRefused(
-                f"the node {member} knows the entries of version {known} of the log, and the group has those of "
-                f"version {needed}: start {member} with a release that knows these, such as the one of the others"
+                f"the node {member} supports log version {known}, and the group needs log version {needed}: "
+                f"upgrade {member}, for example to the release of the other nodes"
             )
 
     def held_back(self) -> frozenset[NodeId]:
-        """Leader only: returns the learners that must not be promoted, because they do not report the needed
-        version."""
+        """Leader only: returns the learners that cannot be promoted, because they lack the required version."""
         core = self._node.core
         if core.state.role is not Role.LEADER:
             return frozenset()
@@ -105,13 +102,10 @@ class Versions:
         return frozenset(each for each in learners if (self.said(each) or FIRST_VERSION) < needed)
 
     def _needed(self) -> int:
-        """Leader only: returns the version that a member must support, including a pending raise.
-
-        Raises:
-            ConfigurationBusy: entries of earlier terms are not all applied yet, and they may raise the version.
-        """
+        """Leader only: returns the version that a member must support, including a pending raise. Raises
+        ConfigurationBusy until all entries of earlier terms are applied, because they may raise the version."""
         node = self._node
         if node.applier.applied_index < node.core.term_start_index:
-            raise ConfigurationBusy("the leader has not applied what former leaders left; try again")
+            raise ConfigurationBusy("the leader has not applied the entries of earlier terms yet; try again")
         term, version = self._proposed
         return max(self.in_force(), version if term == node.core.state.term else FIRST_VERSION)

@@ -21,14 +21,13 @@ class Withheld(Protocol):
     """Tracks, on the leader, the nodes that each response waits for. Gets its input from `RaftNode.subscribe`."""
 
     def begin(self) -> None:
-        """Called when this node becomes the leader. The wait after an election covers the waits of earlier leaders.
-        """
+        """Called when this node becomes the leader. Its initial lease wait covers the waits of old leaders."""
 
     def end(self) -> None:
         """Called when this node is no longer the leader."""
 
     def waiting(self, is_done: IsDone) -> tuple[tuple[Index, ...], frozenset[NodeId]]:
-        """Returns the indexes of the entries whose responses are withheld, and the nodes that they wait for.
+        """Returns the indexes of the entries with withheld responses, and the nodes that they wait for.
 
         `is_done(node, index)` is True if the node has applied the entry at `index`, or can no longer serve older
         data.

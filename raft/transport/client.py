@@ -57,8 +57,8 @@ from mufakat_server.raft.transport.codec import (
     take_frame,
 )
 from mufakat_server.raft.transport.endpoint import PeerTls, Way
-from mufakat_server.raft.transport.identity import CLUSTER_HEADER, said_frame, said_now
-from mufakat_server.raft.transport.send_queue import LANE_MAX, Waiting
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, changing_headers, identity_frame
+from mufakat_server.raft.transport.send_queue import LANE_MAX, SendQueue
 from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS, TEXT, Stream
 
 #: The stream counts as backed up when more bytes than this are queued or buffered for it.
@@ -77,11 +77,11 @@ CHUNK_TIMEOUT_S = 30.0
 #: Backoff before reconnecting the stream. It doubles with each failure, up to the maximum.
 RECONNECT_MIN_S = 0.02
 RECONNECT_MAX_S = 0.5
-#: Maximum number of requests on the stream whose latency is being measured.
+#: Maximum number of concurrent latency measurements on the stream.
 TIMED_MAX = 1024
 
-#: Messages whose sender waits for a reply on the peer's stream.
-_NEED_ANSWERS = (Forward, ReadIndex)
+#: Messages that need a reply on the peer's stream.
+_NEED_REPLIES = (Forward, ReadIndex)
 
 Answer = TypeVar("Answer")
 
@@ -127,7 +127,7 @@ class PeerLink:
         tls: PeerTls | None = None,
     ) -> None:
         self.peer = peer
-        self._way = Way(peer, url, tls)
+        self._endpoint = Way(peer, url, tls)
         self._silence_ms = silence_ms
         self.url = url
         self._headers = headers
@@ -137,16 +137,16 @@ class PeerLink:
         self._is_trusted = is_trusted
         self._observers = observers
         #: The messages that are queued for the stream.
-        self.waiting = Waiting()
+        self.waiting = SendQueue()
         self._stream: Stream | None = None
         #: The last identity frame that this node sent on the stream.
-        self._said = ""
+        self._sent_identity = ""
         #: The cluster id in that frame, once all group identities are final; otherwise None.
-        self._said_for_good: str | None = None
+        self._final_cluster_id: str | None = None
         #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0
         #: True if the peer can read the cluster time in an AppendEntries. Release `fc3f489` cannot.
-        self.is_told_time = False
+        self.supports_time = False
         #: Set to end the reconnect backoff early.
         self._retry = asyncio.Event()
         self._session: aiohttp.ClientSession | None = None
@@ -161,8 +161,7 @@ class PeerLink:
         return self._stream is not None
 
     def start(self, on_failure: Callable[[BaseException], None]) -> None:
-        """Opens the stream and keeps it open. An unexpected error of the background task is passed to `on_failure`.
-        """
+        """Opens the stream and keeps it open. An unexpected error of that task is passed to `on_failure`."""
         self._session = aiohttp.ClientSession(
             headers=self._headers,
             timeout=aiohttp.ClientTimeout(total=POST_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
@@ -191,7 +190,7 @@ class PeerLink:
         """Sends a message by POST, or queues it for the next `flush`. Returns False if the message was dropped."""
         if isinstance(message, RequestVote):
             return self._start_post(group, "request_vote", message)
-        if isinstance(message, AppendEntries) and not self.is_told_time:
+        if isinstance(message, AppendEntries) and not self.supports_time:
             message = replace(message, time_ms=0)
         if isinstance(message, AppendEntries) and not message.entries and not self._stream_flows():
             may_overtake = self._receivers[group].is_known_to_hold(self.peer, message.prev_log_index)
@@ -199,7 +198,7 @@ class PeerLink:
                 return self._start_post(group, "append_entries", message)
             self._drop()
             return False
-        unanswerable = isinstance(message, _NEED_ANSWERS) and not self._peer_streams
+        unanswerable = isinstance(message, _NEED_REPLIES) and not self._peer_streams
         lane = self.waiting.lanes[group, isinstance(message, Forward)]
         is_full = lane.size >= lane.size_max or len(lane.messages) >= LANE_MAX
         if self._stream is None or unanswerable or is_full:
@@ -221,8 +220,8 @@ class PeerLink:
         """Writes queued messages until the stream is full. Called again when the stream has capacity."""
         stream, waiting = self._stream, self.waiting
         while waiting.size and stream is not None and not stream.is_full:
-            if self._said_for_good != self._cluster.id:
-                self._say(stream)
+            if self._final_cluster_id != self._cluster.id:
+                self._send_identity(stream)
             lane = waiting.turns.popleft()
             frame = take_frame(lane.messages)
             lane.size -= len(frame) - FRAME_HEAD_BYTES
@@ -231,15 +230,15 @@ class PeerLink:
                 waiting.turns.append(lane)
             stream.write(BINARY, frame)
 
-    def _say(self, stream: Stream) -> None:
+    def _send_identity(self, stream: Stream) -> None:
         """Sends this node's group identities and cluster id to the peer, if they have changed."""
         lives, cluster = self._lives(), self._cluster.id
-        now = said_frame(lives, cluster)
-        if now != self._said:
-            self._said = now
+        now = identity_frame(lives, cluster)
+        if now != self._sent_identity:
+            self._sent_identity = now
             stream.write(TEXT, now.encode())
         # A known group identity never changes.
-        self._said_for_good = cluster if all(map(is_life, lives.values())) else None
+        self._final_cluster_id = cluster if all(map(is_life, lives.values())) else None
 
     def on_peer_streams(self, count: int) -> None:
         """Records that the number of streams from the peer to this node has changed to `count`."""
@@ -252,7 +251,7 @@ class PeerLink:
             self._tell_lost()
 
     def on_reply(self, group: str, message: AppendEntriesReply) -> None:
-        """Measures the latency of the request whose reply arrived on the peer's stream."""
+        """Measures the latency of a request when its reply arrives on the peer's stream."""
         timed = self._timed.pop((group, message.sequence), None)
         if timed is not None:
             began, is_heartbeat = timed
@@ -289,10 +288,10 @@ class PeerLink:
     async def _post(self, group: str, op: str, message: PeerMessage) -> None:
         assert self._session is not None
         started = time.perf_counter()
-        way, said = self._way, self._said_now()
-        url = f"{way.url}/raft/{group}/{op}"
+        endpoint, headers = self._endpoint, self._said_now()
+        url = f"{endpoint.url}/raft/{group}/{op}"
         try:
-            async with self._session.post(url, data=encode(message), headers=said, **way.options) as response:
+            async with self._session.post(url, data=encode(message), headers=headers, **endpoint.options) as response:
                 body = await response.read()
                 if self._is_of_other_cluster(response.headers):
                     return
@@ -312,11 +311,7 @@ class PeerLink:
         self._receivers[group].receive(reply)
 
     async def send_chunk(self, group: str, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        """Sends a snapshot chunk and returns the peer's reply.
-
-        Raises:
-            ConnectionError, TimeoutError: no valid reply arrived.
-        """
+        """Sends a snapshot chunk. Returns the reply, or raises ConnectionError or TimeoutError."""
         started = time.perf_counter()
         body = await self._ask(group, "install_snapshot", encode_chunk(chunk), CHUNK_TIMEOUT_S)
         answer = self._decoded(decode_chunk_reply, body)
@@ -339,13 +334,14 @@ class PeerLink:
         """Sends a POST request and returns the response body. Raises the same errors as `send_chunk`."""
         if self._session is None:
             raise ConnectionError("not started")
-        url = f"{self._way.url}/raft/{group}/{operation}"
-        options = {"timeout": aiohttp.ClientTimeout(total=timeout_s, connect=CONNECT_TIMEOUT_S), **self._way.options}
+        url = f"{self._endpoint.url}/raft/{group}/{operation}"
+        timeout = aiohttp.ClientTimeout(total=timeout_s, connect=CONNECT_TIMEOUT_S)
+        options = {"timeout": timeout, **self._endpoint.options}
         try:
             async with self._session.post(url, data=data, headers=self._said_now(), **options) as response:
                 body = await response.read()
                 if self._is_of_other_cluster(response.headers):
-                    raise ConnectionError(f"{self.peer} is of another cluster")
+                    raise ConnectionError(f"{self.peer} belongs to another cluster")
                 if response.status != 200 or (is_trust_needed and not self._trusts(group, response)):
                     raise ConnectionError(f"{self.peer} answered {response.status}")
                 return body
@@ -363,15 +359,15 @@ class PeerLink:
         return self._is_trusted(group, self.peer, response.headers)
 
     def _is_of_other_cluster(self, headers: Mapping[str, str]) -> bool:
-        """Returns True, and logs a warning, if these response headers come from a node of another cluster."""
-        said = headers.get(CLUSTER_HEADER, "")
-        if not self._cluster.is_other(said):
+        """Returns True, and logs a warning, if the responding node belongs to another cluster."""
+        peer_id = headers.get(CLUSTER_HEADER, "")
+        if not self._cluster.is_other(peer_id):
             return False
-        self._cluster.log_other("peer is of another cluster; its answers do not count", self.peer, said)
+        self._cluster.log_other("peer belongs to another cluster; its replies are ignored", self.peer, peer_id)
         return True
 
     def _said_now(self) -> dict[str, str]:
-        return said_now(self._lives(), self._cluster.id)
+        return changing_headers(self._lives(), self._cluster.id)
 
     # Stream
 
@@ -381,21 +377,19 @@ class PeerLink:
         refused = False
         while True:
             try:
-                opened = await self._session.ws_connect(
-                    f"{self._way.url}/raft/stream", headers=self._said_now(), compress=0, **self._way.options
-                )
+                url, options = f"{self._endpoint.url}/raft/stream", self._endpoint.options
+                opened = await self._session.ws_connect(url, headers=self._said_now(), compress=0, **options)
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError):
                     if not self._is_of_other_cluster(error.headers or {}) and not refused:
                         logger.warning("peer refuses the stream", peer=self.peer, status=error.status)
                     refused = True
                 if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
-                    sparse_log.warning("no TLS with the peer", self.peer, peer=self.peer, error=str(error.os_error))
+                    sparse_log.warning("TLS handshake failed", self.peer, peer=self.peer, error=str(error.os_error))
                 self._tell_lost()
-                # An HTTP error proves that the peer was reached, except for 400, which a port that requires TLS
-                # returns.
+                # An HTTP error means that the peer was reached. The exception is 400 from a port that needs TLS.
                 is_reached = isinstance(error, aiohttp.WSServerHandshakeError) and error.status != 400
-                if not is_reached and self._way.maybe_change():
+                if not is_reached and self._endpoint.maybe_change():
                     continue
                 self._retry.clear()
                 with suppress(TimeoutError):
@@ -415,7 +409,7 @@ class PeerLink:
         if connection is not None:
             set_tcp_options(connection, {"TCP_NOTSENT_LOWAT": KERNEL_BYTES_MAX})
         self._timed.clear()
-        self._said, self._said_for_good = "", None
+        self._sent_identity, self._final_cluster_id = "", None
         stream = Stream(opened.transport, self._on_unexpected, on_room=self.flush, has_connected=True)
         self._stream = stream
         try:
@@ -434,8 +428,7 @@ class PeerLink:
         return True
 
     def _tell_lost(self) -> None:
-        """Reports the lost peer to all groups. Drops the queued messages, because the groups resend what they need.
-        """
+        """Reports the lost peer to all groups. Drops the queued messages, because the groups will resend."""
         self._drop_waiting()
         for receiver in self._receivers.values():
             receiver.peer_lost(self.peer)

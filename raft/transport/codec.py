@@ -101,7 +101,7 @@ _read_chunk = unpacker(tuple[_InstallSnapshot, str, int, int, bytes, int])
 _read_chunk_reply = unpacker(_ChunkReply)
 
 
-def _written(message: PeerMessage) -> Any:
+def _to_wire(message: PeerMessage) -> Any:
     """Converts a message to the value that is packed."""
     if type(message) is AppendEntries:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
@@ -131,8 +131,8 @@ def _snapshot_to_list(snapshot: SnapshotMeta) -> list[Any]:
     ]
 
 
-def _read(message: Any) -> Any:
-    """Converts an unpacked value to a message. The inverse of `_written`."""
+def _from_wire(message: Any) -> Any:
+    """Converts an unpacked value to a message. The inverse of `_to_wire`."""
     if type(message) is _AppendEntries:
         values = list(astuple(message))
         previous = values[_PREVIOUS_AT]
@@ -146,21 +146,19 @@ def _read(message: Any) -> Any:
 
 
 def encode(message: PeerMessage) -> bytes:
-    """Encodes a message as the body of a POST."""
-    return pack_known(_written(message))
+    return pack_known(_to_wire(message))
 
 
 def decode(data: bytes) -> PeerMessage:
     """Decodes the body of a POST. Raises WireError."""
-    message: PeerMessage = _read(_read_message(data))
+    message: PeerMessage = _from_wire(_read_message(data))
     return message
 
 
 def encode_chunk(chunk: SnapshotChunk) -> bytes:
-    """Encodes a snapshot chunk as the body of a POST."""
     return pack_known(
         [
-            _written(chunk.message),
+            _to_wire(chunk.message),
             chunk.snapshot_id,
             chunk.size,
             chunk.offset,
@@ -171,9 +169,8 @@ def encode_chunk(chunk: SnapshotChunk) -> bytes:
 
 
 def decode_chunk(data: bytes) -> SnapshotChunk:
-    """Raises WireError."""
     shape, *others = _read_chunk(data)
-    return SnapshotChunk(_read(shape), *others)
+    return SnapshotChunk(_from_wire(shape), *others)
 
 
 def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
@@ -183,21 +180,18 @@ def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
 
 
 def decode_chunk_reply(data: bytes) -> SnapshotChunkReply:
-    """Raises WireError."""
     read = _read_chunk_reply(data)
     return SnapshotChunkReply(read.next_offset, read.reply, read.refusal)
 
 
 def encode_for(group: str, message: PeerMessage) -> bytes:
     """Encodes a message as one element of a stream frame."""
-    return pack_known((group, _written(message)))
+    return pack_known((group, _to_wire(message)))
 
 
 def take_frame(waiting: deque[bytes]) -> bytes:
-    """Pops messages that `encode_for` has encoded and returns them as one frame.
-
-    Takes the first message in any case, and further messages while the frame stays within its limits.
-    """
+    """Pops messages that `encode_for` has encoded and returns them as one frame. Always takes the first message,
+    and further messages while the frame stays within its limits."""
     taken = [waiting.popleft()]
     size = len(taken[0])
     while waiting and len(taken) < FRAME_MESSAGES_MAX and size + len(waiting[0]) <= FRAME_BYTES_MAX:
@@ -208,7 +202,7 @@ def take_frame(waiting: deque[bytes]) -> bytes:
 
 def decode_frame(data: bytes | bytearray) -> list[tuple[str, PeerMessage]]:
     """Returns the `(group, message)` pairs of a frame. Raises WireError."""
-    return [(group, _read(each)) for group, each in _read_frame(data)]
+    return [(group, _from_wire(each)) for group, each in _read_frame(data)]
 
 
 # Membership messages, which are sent by POST
@@ -229,8 +223,8 @@ def encode_admission_request(request: JoinRequest) -> bytes:
 def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
     """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
 
-    Set `to_version0` if the requester runs release `fc3f489`. It must be able to decode that this node has data, or
-    it would found a second group.
+    Set `to_version0` for a requester of release `fc3f489`. It would found a second group if it could not decode the
+    reply of a node that has data.
     """
     values = astuple(reply)
     if to_version0 and reply.verdict != EMPTY:
@@ -239,7 +233,6 @@ def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> by
 
 
 def decode_admission_reply(data: bytes) -> JoinReply:
-    """Raises WireError."""
     reply = _read_admission_reply(data)
     is_version0 = len(unpack(data)) == _VERSION_0_REPLY_FIELDS
     return replace(reply, verdict=TOO_OLD) if is_version0 and reply.verdict in (ADMITTED, EMPTY) else reply

@@ -26,54 +26,51 @@ log = SparseLog(get_logger("raft.transport"))
 
 
 async def look_for_namesake(
-    identity: Identity, tls: PeerTls | None = None, tell: Callable[[str], None] = lambda reason: None
+    identity: Identity, tls: PeerTls | None = None, report: Callable[[str], None] = lambda reason: None
 ) -> None:
-    """Polls this node's configured address until this process itself responds.
-
-    Args:
-        tell: called with the reason why this node may be misconfigured, and with "" once it has reached itself.
-    """
-    way = Way(identity.node, peer_url(identity.address), tls)
+    """Polls this node's configured address until this process itself responds. Calls `report` with the reason why
+    this node may be misconfigured, and with "" once the node has reached itself."""
+    endpoint = Way(identity.node, peer_url(identity.address), tls)
     headers = {**identity.request_headers(), BOOT_HEADER: identity.boot}
     timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
     # Use a new connection for each attempt, because the address may lead to this node by then.
     connector = aiohttp.TCPConnector(force_close=True, ttl_dns_cache=0)
     async with aiohttp.ClientSession(headers=headers, timeout=timeout, connector=connector) as session:
-        while not await _meets_itself(session, way, identity, tell):  # noqa: ASYNC110 - no event tells of it
+        while not await _reaches_itself(session, endpoint, identity, report):  # noqa: ASYNC110 - no event tells of it
             await asyncio.sleep(ASK_SECONDS)
 
 
-async def _meets_itself(
-    session: aiohttp.ClientSession, way: Way, identity: Identity, tell: Callable[[str], None]
+async def _reaches_itself(
+    session: aiohttp.ClientSession, endpoint: Way, identity: Identity, report: Callable[[str], None]
 ) -> bool:
     try:
-        async with session.get(f"{way.url}{PATH}", **way.options) as answer:
-            # 404 comes from an earlier release, which does not have this route.
+        async with session.get(f"{endpoint.url}{PATH}", **endpoint.options) as answer:
+            # An earlier release does not have this route, and responds with 404.
             if answer.status in (404, 409):
                 log.error(
-                    "another node is at the address that MUFAKAT_CLUSTER has for this one",
+                    "another node responds at this node's address in MUFAKAT_CLUSTER",
                     address=identity.address, its=answer.headers.get(NODE_HEADER, "unknown"),
-                    advice="correct MUFAKAT_NODE_ID of the node that has a wrong one",
+                    advice="correct MUFAKAT_NODE_ID on the misconfigured node",
                 )  # fmt: skip
-                tell(
-                    f"another node is at {identity.address}, where MUFAKAT_CLUSTER has this one; correct "
-                    "MUFAKAT_NODE_ID of the node that has a wrong one"
+                report(
+                    f"another node is at {identity.address}, which is this node's address in MUFAKAT_CLUSTER; "
+                    "correct MUFAKAT_NODE_ID on the misconfigured node"
                 )
             if answer.status == 200:
-                tell("")
+                report("")
             return answer.status == 200
     except (aiohttp.ClientError, TimeoutError, OSError):
-        way.maybe_change()
+        endpoint.maybe_change()
         return False
 
 
-def answer_namesake(request: web.Request, identity: Identity) -> web.Response:
-    """Responds with 200 if the request comes from this very process, and with 409 otherwise."""
+def respond_to_check(request: web.Request, identity: Identity) -> web.Response:
+    """Responds with 200 if this very process sent the request, and with 409 otherwise."""
     if request.headers.get(BOOT_HEADER) == identity.boot:
         return web.Response()
     if request.headers.get(NODE_HEADER) == identity.node:
         log.error(
-            "another node has the name of this one", asked_from=request.remote,
-            advice="correct MUFAKAT_NODE_ID of the node that has a wrong one",
+            "another node has the same node id", asked_from=request.remote,
+            advice="correct MUFAKAT_NODE_ID on the misconfigured node",
         )  # fmt: skip
     return web.Response(status=409, headers={NODE_HEADER: identity.node})

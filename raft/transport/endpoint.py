@@ -52,9 +52,8 @@ class Way:
     def maybe_change(self) -> bool:
         """Switches between TLS and plain HTTP after a failed connection, if TLS is optional.
 
-        Returns:
-            True if the caller should retry immediately, which is only after a failed TLS attempt. So each round of
-                attempts starts with TLS, also when a peer comes back after an outage.
+        Returns True if the caller should retry immediately, which is only after a failed TLS attempt. So each round
+        of attempts starts with TLS, also when a peer returns after an outage.
         """
         if self._tls is None or not self._tls.is_optional:
             return False
@@ -63,8 +62,6 @@ class Way:
 
 
 def is_named(certificate: Mapping[str, Any] | None, peer: NodeId) -> bool:
-    """Returns True if the certificate (from `getpeercert`) contains the node id `peer`.
-
-    Also returns True for None, which means a plain connection. The listener decides whether those are allowed.
-    """
+    """Returns True if the certificate (from `getpeercert`) contains the node id `peer`. Also returns True for None,
+    which means a plain connection. The listener decides whether plain connections are allowed."""
     return certificate is None or peer.lower() in names_of(certificate)

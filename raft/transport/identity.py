@@ -72,13 +72,14 @@ class Identity:
         }
 
     def answer_headers(self) -> dict[str, str]:
-        return {INCARNATIONS_HEADER: encode_groups(self.incarnations), **said_now(self.lives(), self.cluster.id)}
+        changing = changing_headers(self.lives(), self.cluster.id)
+        return {INCARNATIONS_HEADER: encode_groups(self.incarnations), **changing}
 
 
 class Stated:
     """The information that a peer has sent about itself: data directories, group identities, cluster and version."""
 
-    __slots__ = ("_incarnations", "_judged", "_lives", "cluster", "known")
+    __slots__ = ("_incarnations", "_lives", "_verdicts", "cluster", "known")
 
     def __init__(self, headers: Mapping[str, str]) -> None:
         #: The peer's cluster id, or "" if it sent no id.
@@ -87,29 +88,29 @@ class Stated:
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
-        #: Cache for `judged`: group -> (configuration, leader, local group identity, result). The identity is None
+        #: Cache for `verdicts`: group -> (configuration, leader, local group identity, result). The identity is None
         #: if it is final, because it then needs no comparison.
-        self._judged: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
+        self._verdicts: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
 
-    def says(self, frame: str) -> None:
+    def update(self, frame: str) -> None:
         """Updates the group identities and the cluster id from a text frame of the stream."""
         self._lives = _decode(frame)
         self.cluster = self._lives.pop(_CLUSTER, self.cluster)
-        self._judged.clear()
+        self._verdicts.clear()
 
-    def judged(self, node: RaftNode, peer: NodeId) -> tuple[bool, bool]:
+    def verdicts(self, node: RaftNode, peer: NodeId) -> tuple[bool, bool]:
         """Returns `(requests are accepted, replies count)` for `peer`. Cached, because it runs for every message."""
         core = node.core
         configuration, leader = core.configurations.latest, core.state.leader
-        before = self._judged.get(node.group)
+        before = self._verdicts.get(node.group)
         if before is not None and before[0] is configuration and before[1] == leader:
             life = before[2]
             if life is None or life == node.life:
                 return before[3]
-        said, life = self.of(node.group), node.life
-        judged = (is_request_heard(node, peer, *said), does_answer_count(node, peer, *said))
-        self._judged[node.group] = (configuration, leader, None if is_life(life) else life, judged)
-        return judged
+        peer_data, life = self.of(node.group), node.life
+        verdicts = (is_request_accepted(node, peer, *peer_data), does_answer_count(node, peer, *peer_data))
+        self._verdicts[node.group] = (configuration, leader, None if is_life(life) else life, verdicts)
+        return verdicts
 
     def of(self, group: str) -> tuple[str, str]:
         """Returns the peer's incarnation and group identity for `group`. A missing value is ""."""
@@ -121,13 +122,13 @@ def encode_groups(by_group: Mapping[str, str]) -> str:
     return ",".join(f"{group}={value}" for group, value in sorted(by_group.items()))
 
 
-def said_now(lives: Mapping[str, str], cluster: str) -> dict[str, str]:
-    """Returns the headers whose values can change while a node runs."""
-    said = {LIVES_HEADER: encode_groups(lives)}
-    return {**said, CLUSTER_HEADER: cluster} if cluster else said
+def changing_headers(lives: Mapping[str, str], cluster: str) -> dict[str, str]:
+    """Returns the headers that can change while a node runs."""
+    headers = {LIVES_HEADER: encode_groups(lives)}
+    return {**headers, CLUSTER_HEADER: cluster} if cluster else headers
 
 
-def said_frame(lives: Mapping[str, str], cluster: str) -> str:
+def identity_frame(lives: Mapping[str, str], cluster: str) -> str:
     """Returns the group identities and the cluster id as a text frame for a stream."""
     return encode_groups({**lives, _CLUSTER: cluster} if cluster else lives)
 
@@ -147,7 +148,7 @@ def does_answer_count(node: RaftNode, peer: NodeId, incarnation: str, life: str 
     return node.core.configuration.incarnation_of(peer) in ("", incarnation) and may_be_the_same(node.life, life)
 
 
-def is_request_heard(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
+def is_request_accepted(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
     """Returns True if `node` accepts requests from `peer` with this data directory and group identity."""
     if not may_be_the_same(node.life, life):
         return False

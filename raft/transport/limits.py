@@ -44,6 +44,6 @@ def check_limits(config: CoreConfig) -> None:
         "FRAME_BYTES_MAX": FRAME_BYTES_MAX + around,
     }
     for limit, size in largest.items():
-        # A receiver also rejects a frame whose size equals the limit.
+        # A receiver also rejects a frame of exactly the limit.
         if size >= MESSAGE_BYTES_MAX:
-            raise ValueError(f"{limit}: a message may take {size} bytes, and {MESSAGE_BYTES_MAX} are too many")
+            raise ValueError(f"{limit}: a message can have {size} bytes, but must stay below {MESSAGE_BYTES_MAX}")

@@ -31,7 +31,13 @@ from mufakat_server.raft.peer_messages import (
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request
 from mufakat_server.raft.transport.endpoint import PeerTls, Way
-from mufakat_server.raft.transport.identity import CLUSTER_HEADER, Identity, Stated, does_answer_count, said_now
+from mufakat_server.raft.transport.identity import (
+    CLUSTER_HEADER,
+    Identity,
+    Stated,
+    changing_headers,
+    does_answer_count,
+)
 from mufakat_server.raft.transport.stream import SILENCE_MS
 
 #: Timeout of a join request. The leader may wait for a commit before it replies.
@@ -77,8 +83,8 @@ class Peers:
         #: For each peer, the identity that it sent on each of its open streams, and the address that it reported.
         self._streams: dict[NodeId, list[Stated]] = {}
         self._named: dict[NodeId, str] = {}
-        #: The peers whose release sends group identities.
-        self._say_lives: set[NodeId] = set()
+        #: The peers that run a release with group identities.
+        self._sends_lives: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
 
@@ -114,42 +120,40 @@ class Peers:
                 tls=self.tls,
             )
             link.start(self._on_failure)
-            self._tell_link(peer)
+            self._update_link(peer)
 
-    def stream_opened(self, peer: NodeId, stated: Stated, address: str, *, says_lives: bool) -> None:
+    def stream_opened(self, peer: NodeId, claims: Stated, address: str, *, sends_lives: bool) -> None:
         """Registers an incoming stream from `peer`, with the identity and the address that the peer sent."""
-        self._streams.setdefault(peer, []).append(stated)
+        self._streams.setdefault(peer, []).append(claims)
         self._named[peer] = address
-        (self._say_lives.add if says_lives else self._say_lives.discard)(peer)
+        (self._sends_lives.add if sends_lives else self._sends_lives.discard)(peer)
         if peer not in self.links:
             self.sync()
-        self._tell_link(peer)
+        self._update_link(peer)
 
-    def stream_closed(self, peer: NodeId, stated: Stated) -> None:
-        left = self._streams[peer] = [each for each in self._streams[peer] if each is not stated]
-        self._tell_link(peer)
+    def stream_closed(self, peer: NodeId, claims: Stated) -> None:
+        left = self._streams[peer] = [each for each in self._streams[peer] if each is not claims]
+        self._update_link(peer)
         if not left:
             del self._streams[peer]
             self.sync()
 
     def knows_lives(self, peer: NodeId) -> bool:
         """Returns True if `peer` is connected and its release supports group identities."""
-        return peer in self._streams and peer in self._say_lives
+        return peer in self._streams and peer in self._sends_lives
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
-        """Returns the log version that `peer` supports, or None if it is not connected with the expected disk.
-
-        A stream of a dead process can still look open. With several streams, the lowest version is the safe choice.
-        """
+        """Returns the log version that `peer` supports, or None unless it is connected with the expected disk. A
+        stream of a dead process can still look open, so the lowest version of all streams is used."""
         node = self.nodes[group]
         streams = self._streams.get(peer, ())
-        said = [each.known for each in streams if does_answer_count(node, peer, *each.of(group))]
-        return min(said, default=None)
+        versions = [each.known for each in streams if does_answer_count(node, peer, *each.of(group))]
+        return min(versions, default=None)
 
-    def _tell_link(self, peer: NodeId) -> None:
+    def _update_link(self, peer: NodeId) -> None:
         link = self.links.get(peer)
         if link is not None:
-            link.is_told_time = self.knows_lives(peer)
+            link.supports_time = self.knows_lives(peer)
             link.on_peer_streams(len(self._streams.get(peer, ())))
 
     async def close(self) -> None:
@@ -210,10 +214,9 @@ class HttpTransport:
         return await self._link(chunk.message.to).send_chunk(self._group, chunk)
 
     def _link(self, to: NodeId) -> PeerLink:
-        """Raises ConnectionError if there is no link to the peer."""
         link = self._links.get(to)
         if link is None:
-            raise ConnectionError(f"no way to {to} is known")
+            raise ConnectionError(f"there is no link to {to}")
         return link
 
 
@@ -230,20 +233,20 @@ class JoinClient:
         )
 
     async def ask(self, group: str, id: NodeId, address: str, request: JoinRequest) -> JoinReply | None:
-        """Sends a join request to the node with this id and client address. Returns None if no valid reply arrives.
-        """
+        """Sends a join request to the node with this id and client address. Returns its reply, or None."""
         try:
-            way = Way(id, peer_url(address), self._tls)
+            endpoint = Way(id, peer_url(address), self._tls)
         except ValueError:
             return None
         data = encode_admission_request(request)
-        reply = await self._ask(group, way, address, data)
-        return await self._ask(group, way, address, data) if reply is None and way.maybe_change() else reply
+        reply = await self._ask(group, endpoint, address, data)
+        return await self._ask(group, endpoint, address, data) if reply is None and endpoint.maybe_change() else reply
 
-    async def _ask(self, group: str, way: Way, address: str, data: bytes) -> JoinReply | None:
-        url, said = f"{way.url}/raft/{group}/admission", said_now(self._identity.lives(), self._identity.cluster.id)
+    async def _ask(self, group: str, endpoint: Way, address: str, data: bytes) -> JoinReply | None:
+        url = f"{endpoint.url}/raft/{group}/admission"
+        headers = changing_headers(self._identity.lives(), self._identity.cluster.id)
         try:
-            async with self._session.post(url, data=data, headers=said, **way.options) as response:
+            async with self._session.post(url, data=data, headers=headers, **endpoint.options) as response:
                 body = await response.read()
                 if self._identity.cluster.is_other(response.headers.get(CLUSTER_HEADER, "")):
                     return JoinReply(OTHER_CLUSTER, reason=self._other_cluster(address, response))
@@ -252,11 +255,11 @@ class JoinClient:
             return None
 
     def _other_cluster(self, address: str, response: aiohttp.ClientResponse) -> str:
-        said, ours = response.headers[CLUSTER_HEADER], self._identity.cluster
-        ours.log_other("node is of another cluster; it is not asked for admission", address, said)
+        peer_id, ours = response.headers[CLUSTER_HEADER], self._identity.cluster
+        ours.log_other("node belongs to another cluster; its join reply is ignored", address, peer_id)
         return (
-            f"the node at {address} is of the cluster {said[:CLUSTER_ID_LENGTH_MAX]} and this one of {ours.id}; two "
-            "clusters never mix. Correct MUFAKAT_CLUSTER or MUFAKAT_CLUSTER_ID of the one that is wrong"
+            f"the node at {address} belongs to cluster {peer_id[:CLUSTER_ID_LENGTH_MAX]} and this node to {ours.id}. "
+            "Correct MUFAKAT_CLUSTER or MUFAKAT_CLUSTER_ID on the misconfigured node"
         )
 
     async def close(self) -> None:

@@ -60,7 +60,7 @@ from mufakat_server.raft.transport.identity import (
     LIVES_HEADER,
     NODE_HEADER,
     Stated,
-    is_request_heard,
+    is_request_accepted,
 )
 from mufakat_server.raft.transport.peers import Peers
 from mufakat_server.raft.transport.stream import TEXT, Stream
@@ -84,7 +84,7 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
 }
 #: Replies that count towards quorums, so they are always checked strictly. A ReadIndex request counts too, but only
 #: at a leader, and a leader accepts requests only from data directories that it knows.
-_ANSWERS = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
+_REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 logger = get_logger("raft.transport")
 #: Rate-limited log for events that a peer can trigger at any rate.
@@ -92,23 +92,20 @@ sparse_log = SparseLog(logger)
 
 
 class PeerListener:
-    """The request handlers of the peer port."""
-
     def __init__(self, nodes: Mapping[str, RaftNode], peers: Peers, secret: str) -> None:
         self._nodes = nodes
         self._peers = peers
         self._cluster = peers.identity.cluster
         self._authorization = f"Bearer {secret}".encode()
         #: The `(group, peer, group identity)` mismatches that were already logged.
-        self._strangers: set[tuple[str, NodeId, str]] = set()
-        #: Number of rejected requests and messages, for example with a wrong secret, malformed or from a
-        #: non-member.
+        self._logged_mismatches: set[tuple[str, NodeId, str]] = set()
+        #: Number of rejected requests and messages: wrong secret, malformed data, sender is not a member.
         self.refused = 0
 
     def application(self) -> web.Application:
         app = web.Application(client_max_size=MESSAGE_BYTES_MAX, middlewares=[_refuse_in_json])
         app.router.add_get("/raft/stream", self.stream)
-        app.router.add_get(duplicate_id.PATH, self.meet)
+        app.router.add_get(duplicate_id.PATH, self.check_duplicate_id)
         app.router.add_post("/raft/{group}/install_snapshot", self.install_snapshot)
         app.router.add_post("/raft/{group}/members", self.change_members)
         app.router.add_post("/raft/{group}/inquiry", self.inquire)
@@ -117,7 +114,7 @@ class PeerListener:
         return app
 
     async def call(self, request: web.Request) -> web.Response:
-        node = self._heard_by(request)
+        node = self._accepting_node(request)
         expected = _OPERATIONS.get(request.match_info["operation"])
         if expected is None:
             raise web.HTTPNotFound
@@ -127,30 +124,30 @@ class PeerListener:
             raise self._unreadable(error) from error
         if not isinstance(message, expected) or message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
-            raise web.HTTPBadRequest(text=f"not a {expected.__name__} of the sender's own")
+            raise web.HTTPBadRequest(text=f"expected a {expected.__name__} with the sender's node id")
         reply = await node.call(message, REPLY_TIMEOUT_S)
         if reply is None:
             raise web.HTTPGatewayTimeout
         return self._answer(encode(reply))
 
     async def install_snapshot(self, request: web.Request) -> web.Response:
-        node = self._heard_by(request)
+        node = self._accepting_node(request)
         try:
             chunk = decode_chunk(await request.read())
         except WireError as error:
             raise self._unreadable(error) from error
         if chunk.message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
-            raise web.HTTPBadRequest(text="not the sender's own")
+            raise web.HTTPBadRequest(text="the node id in the body differs from the header")
         try:
             reply = await node.snapshotter.receive(chunk)
         except (DiskClosed, OSError) as error:
-            # A node whose disk has failed stops and logs the cause itself.
-            raise web.HTTPServiceUnavailable(text="takes nothing more") from error
+            # After a disk failure, the node stops and logs the cause itself.
+            raise web.HTTPServiceUnavailable(text="this node's storage has failed or is closed") from error
         return self._answer(encode_chunk_reply(reply))
 
     async def change_members(self, request: web.Request) -> web.Response:
-        node = self._heard_by(request)
+        node = self._accepting_node(request)
         try:
             change = decode_change(await request.read())
         except WireError as error:
@@ -158,11 +155,11 @@ class PeerListener:
         return self._answer(encode_change_reply(await node.membership.change_here(change)))
 
     async def inquire(self, request: web.Request) -> web.Response:
-        node = self._heard_by(request)
+        node = self._accepting_node(request)
         return self._answer(node.leader_queries.answer_here(await request.read()))
 
     async def admit(self, request: web.Request) -> web.Response:
-        peer, stated = self._known_peer(request)
+        peer, claims = self._authenticate(request)
         node = self._node(request)
         try:
             asked = decode_admission_request(await request.read())
@@ -170,46 +167,45 @@ class PeerListener:
             raise self._unreadable(error) from error
         if asked.node != peer:
             self.refused += 1
-            raise web.HTTPBadRequest(text="not the sender's own")
-        life = stated.of(node.group)[1]
+            raise web.HTTPBadRequest(text="the node id in the body differs from the header")
+        life = claims.of(node.group)[1]
         # Release `fc3f489` sends no group identities. It is never admitted, and the reply asks for a newer release.
         is_version0 = LIVES_HEADER not in request.headers
-        known = VERSION_0 if is_version0 else stated.known
+        known = VERSION_0 if is_version0 else claims.known
         reply = await joining.answer(node, asked, life, known=known)
         return self._answer(encode_admission_reply(reply, to_version0=is_version0))
 
-    async def meet(self, request: web.Request) -> web.Response:
-        self._known_peer(request)
-        return duplicate_id.answer_namesake(request, self._peers.identity)
+    async def check_duplicate_id(self, request: web.Request) -> web.Response:
+        self._authenticate(request)
+        return duplicate_id.respond_to_check(request, self._peers.identity)
 
     async def stream(self, request: web.Request) -> web.StreamResponse:
-        peer, stated = self._known_peer(request)
-        if not any([self._hears(node, peer, stated) for node in self._nodes.values()]):
+        peer, claims = self._authenticate(request)
+        if not any([self._accepts(node, peer, claims) for node in self._nodes.values()]):
             raise self._refusal(peer)
         opened = web.WebSocketResponse(compress=False)
         await opened.prepare(request)
         transport = request.transport
-        assert transport is not None, "it stood a moment ago"
+        assert transport is not None, "the handshake has just succeeded"
         break_on_silence(transport.get_extra_info("socket"), self._peers.silence_ms)
 
-        stream = Stream(transport, partial(self._on_message, peer, stated))
-        says_lives = LIVES_HEADER in request.headers
+        stream = Stream(transport, partial(self._on_message, peer, claims))
+        sends_lives = LIVES_HEADER in request.headers
         address = request.headers.get(ADDRESS_HEADER, "")
-        self._peers.stream_opened(peer, stated, address, says_lives=says_lives)
+        self._peers.stream_opened(peer, claims, address, sends_lives=sends_lives)
         try:
             await stream.ended
         finally:
-            self._peers.stream_closed(peer, stated)
+            self._peers.stream_closed(peer, claims)
             stream.close()
         return opened
 
-    def _on_message(self, peer: NodeId, stated: Stated, kind: int, data: bytearray) -> bool:
+    def _on_message(self, peer: NodeId, claims: Stated, kind: int, data: bytearray) -> bool:
         """Handles a frame from a peer's stream. Returns False to close the stream."""
         if kind == TEXT:
-            stated.says(data.decode("utf-8", "replace"))
-        if stated.cluster != self._cluster.id and self._is_of_other_cluster(peer, stated):
-            # One side learned its cluster id after the stream was opened. The next handshake gets the error
-            # response.
+            claims.update(data.decode("utf-8", "replace"))
+        if claims.cluster != self._cluster.id and self._is_of_other_cluster(peer, claims):
+            # A cluster id was learned after the stream opened. The next handshake gets the error response.
             return False
         if kind == TEXT:
             return True
@@ -225,33 +221,32 @@ class PeerListener:
             if node is None or message.sender != peer:
                 self.refused += 1
                 continue
-            heard, counts = stated.judged(node, peer)
-            if not (counts if isinstance(message, _ANSWERS) else heard or self._hears(node, peer, stated)):
+            accepted, counts = claims.verdicts(node, peer)
+            if not (counts if isinstance(message, _REPLIES) else accepted or self._accepts(node, peer, claims)):
                 self.refused += 1
                 continue
             if link is not None and isinstance(message, AppendEntriesReply):
                 link.on_reply(group, message)
             node.receive(message)
-            if stated.cluster and not self._cluster.id:
-                self._maybe_learn_cluster(node, peer, stated)
+            if claims.cluster and not self._cluster.id:
+                self._maybe_learn_cluster(node, peer, claims)
         return True
 
-    def _heard_by(self, request: web.Request) -> RaftNode:
-        """Returns the replica of the request's group. Raises an HTTP error if the replica does not accept the
-        request."""
-        peer, stated = self._known_peer(request)
+    def _accepting_node(self, request: web.Request) -> RaftNode:
+        """Returns the replica of the request's group. Raises an HTTP error if it rejects the sender."""
+        peer, claims = self._authenticate(request)
         node = self._node(request)
-        if not self._hears(node, peer, stated):
+        if not self._accepts(node, peer, claims):
             raise self._refusal(peer)
         if not node.admitted:
-            raise web.HTTPServiceUnavailable(text="takes no part yet")
-        self._maybe_learn_cluster(node, peer, stated)
+            raise web.HTTPServiceUnavailable(text="this node has not joined the group yet")
+        self._maybe_learn_cluster(node, peer, claims)
         return node
 
-    def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, stated: Stated) -> None:
+    def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, claims: Stated) -> None:
         """Adopts the leader's cluster id if this node has no id yet. A node has no leader before it is admitted."""
         if node.admitted and peer == node.core.state.leader:
-            self._cluster.maybe_learn(stated.cluster)
+            self._cluster.maybe_learn(claims.cluster)
 
     def _node(self, request: web.Request) -> RaftNode:
         node = self._nodes.get(request.match_info["group"])
@@ -259,39 +254,36 @@ class PeerListener:
             raise web.HTTPNotFound
         return node
 
-    def _known_peer(self, request: web.Request) -> tuple[NodeId, Stated]:
-        """Authenticates the sender and returns its id and identity headers.
-
-        Checks the cluster secret, the node id in the certificate (with TLS) and the cluster id.
-        """
+    def _authenticate(self, request: web.Request) -> tuple[NodeId, Stated]:
+        """Checks the cluster secret, the TLS certificate and the cluster id. Returns the sender's identity."""
         given = request.headers.get(AUTHORIZATION_HEADER, "").encode("utf-8", "surrogateescape")
         if not hmac.compare_digest(given, self._authorization):
             self.refused += 1
             raise web.HTTPUnauthorized(text="this port is for the nodes of the cluster; it needs the cluster secret")
-        peer, stated = request.headers.get(NODE_HEADER, ""), Stated(request.headers)
+        peer, claims = request.headers.get(NODE_HEADER, ""), Stated(request.headers)
         if not is_named(request.get_extra_info("peercert"), peer):
             self.refused += 1
-            sparse_log.warning("peer's certificate is not that of the node that it says it is", peer, peer=peer)
+            sparse_log.warning("peer's certificate does not match its node id", peer, peer=peer)
             raise web.HTTPForbidden(text=f"this connection's certificate does not name {peer!r}")
-        if self._is_of_other_cluster(peer, stated):
+        if self._is_of_other_cluster(peer, claims):
             self.refused += 1
             raise web.HTTPForbidden(
-                text=f"this node is of the cluster {self._cluster.id}, and {peer!r} is of "
-                f"{stated.cluster[:CLUSTER_ID_LENGTH_MAX]!r}; two clusters never mix. Correct MUFAKAT_CLUSTER or "
-                "MUFAKAT_CLUSTER_ID of the one that is wrong",
+                text=f"this node belongs to cluster {self._cluster.id}, and {peer!r} to "
+                f"{claims.cluster[:CLUSTER_ID_LENGTH_MAX]!r}. Correct MUFAKAT_CLUSTER or "
+                "MUFAKAT_CLUSTER_ID on the misconfigured node",
                 headers={CLUSTER_HEADER: self._cluster.id},
             )
-        return peer, stated
+        return peer, claims
 
-    def _is_of_other_cluster(self, peer: NodeId, stated: Stated) -> bool:
-        if not self._cluster.is_other(stated.cluster):
+    def _is_of_other_cluster(self, peer: NodeId, claims: Stated) -> bool:
+        if not self._cluster.is_other(claims.cluster):
             return False
-        self._cluster.log_other("peer is of another cluster; it is not heard", peer, stated.cluster)
+        self._cluster.log_other("peer belongs to another cluster; its requests are rejected", peer, claims.cluster)
         return True
 
     def _refusal(self, peer: NodeId) -> web.HTTPException:
         self.refused += 1
-        return web.HTTPForbidden(text=f"{peer!r} is no member, or its data is not what is known of it")
+        return web.HTTPForbidden(text=f"{peer!r} is not a member, or has unexpected data")
 
     def _unreadable(self, error: WireError) -> web.HTTPException:
         self.refused += 1
@@ -300,15 +292,15 @@ class PeerListener:
     def _answer(self, body: bytes) -> web.Response:
         return web.Response(body=body, content_type=CONTENT_TYPE, headers=self._peers.identity.answer_headers())
 
-    def _hears(self, node: RaftNode, peer: NodeId, stated: Stated) -> bool:
-        incarnation, life = stated.of(node.group)
-        if is_request_heard(node, peer, incarnation, life):
+    def _accepts(self, node: RaftNode, peer: NodeId, claims: Stated) -> bool:
+        incarnation, life = claims.of(node.group)
+        if is_request_accepted(node, peer, incarnation, life):
             return True
-        stranger = (node.group, peer, life)
-        if stranger not in self._strangers and not may_be_the_same(node.life, life):
-            self._strangers.add(stranger)
+        mismatch = (node.group, peer, life)
+        if mismatch not in self._logged_mismatches and not may_be_the_same(node.life, life):
+            self._logged_mismatches.add(mismatch)
             logger.warning(
-                "peer's data is of another life of the group; it is not heard",
+                "peer's data has a different group identity; its requests are rejected",
                 group=node.group, peer=peer, its=described_life(life), ours=described_life(node.life),
             )  # fmt: skip
         return False

@@ -12,8 +12,7 @@ from collections.abc import Iterator
 #: (`inflight_bytes_max` plus one command of maximum size) fits, so entries are never dropped for lack of space.
 LANE_MAX = 4096
 LANE_BYTES_MAX = 16 << 20
-#: A lower limit for forwarded commands. The rest wait in `raft.proposals`, where they can still fail with
-#: `NotDone`.
+#: A lower limit for forwarded commands. The rest wait in `raft.proposals` and can still fail with `NotDone`.
 FORWARDED_BYTES_MAX = 256 << 10
 
 
@@ -36,7 +35,7 @@ class _Lanes(dict[tuple[str, bool], Lane]):
         return lane
 
 
-class Waiting:
+class SendQueue:
     """The lanes of one stream. Hot path: `PeerLink` changes the fields directly, to save a call for each message."""
 
     def __init__(self) -> None:
@@ -50,7 +49,6 @@ class Waiting:
         return sum([len(lane.messages) for lane in self.turns])
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yields the queued messages, lane by lane."""
         for lane in self.turns:
             yield from lane.messages
 

@@ -76,8 +76,8 @@ class Stream(asyncio.Protocol):
         self._is_ping_answered = True
         #: State for `_ping`: the bytes written after the last ping, and whether the ping was still in transit and
         #: how many bytes were unsent at the last check.
-        self._behind_ping = 0
-        self._was_ping_on_way = False
+        self._bytes_after_ping = 0
+        self._was_ping_in_transit = False
         self._unsent_then = 0
         self._pinging = self._loop.call_later(PING_SECONDS, self._ping) if has_connected else None
         #: aiohttp's protocol. It must be notified of the close, because aiohttp counts its connections.
@@ -94,7 +94,7 @@ class Stream(asyncio.Protocol):
         size, transport = len(data), self._transport
         if transport.is_closing():
             return
-        self._behind_ping += size
+        self._bytes_after_ping += size
         if size < 126:
             transport.write(_SMALL.pack(FINAL | kind, self._masked | size) + self._mask + data)
         elif size < 1 << 16:
@@ -147,19 +147,17 @@ class Stream(asyncio.Protocol):
             self.close()
 
     def _ping(self) -> None:
-        """Sends a ping, or aborts the connection if the last ping was delivered long ago and got no pong.
-
-        A ping that is still in transit may just be on a slow link. The kernel's timeout handles that case.
-        """
+        """Sends a ping, or aborts the connection if the last ping was delivered long ago and got no pong. A ping
+        that is still in transit may just be on a slow link. The kernel's timeout handles that case."""
         unsent, before = self.unsent_bytes, self._unsent_then
         queued = unsent + unacknowledged_bytes(self._transport.get_extra_info("socket"))
-        is_on_way, was_on_way = queued > self._behind_ping, self._was_ping_on_way
-        self._unsent_then, self._was_ping_on_way = unsent, is_on_way
+        in_transit, was_in_transit = queued > self._bytes_after_ping, self._was_ping_in_transit
+        self._unsent_then, self._was_ping_in_transit = unsent, in_transit
         if self._is_ping_answered:
-            self._is_ping_answered = self._was_ping_on_way = False
+            self._is_ping_answered = self._was_ping_in_transit = False
             self.write(PING, b"")
-            self._behind_ping = 0
-        elif not is_on_way and not was_on_way and unsent == before:
+            self._bytes_after_ping = 0
+        elif not in_transit and not was_in_transit and unsent == before:
             self.ended.set_result(TimeoutError("a ping was not answered"))
             self._transport.abort()
             return
