@@ -20,7 +20,7 @@ import mufakat.sync
 from mufakat.testing import GROUPS, WAIT_SECONDS_MAX, ClusterFailed, Failover, SimulatedCluster
 from mufakat_server.services.queue.local import consuming
 from mufakat_server.services.simulation.node import Node
-from mufakat_server.services.simulation.python import chance_of, clocks_of, replaced, threads_of
+from mufakat_server.services.simulation.python import clocks_of, replaced, seeded_random, threads_of
 from mufakat_server.services.simulation.skipping import Skipping
 from mufakat_server.services.simulation.world import World, open_world
 
@@ -194,7 +194,7 @@ def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[Simula
         # Consumers recheck each second only in case a snapshot replaced the queue. That would prevent skipping.
         stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
-        stack.enter_context(chance_of(seed))
+        stack.enter_context(seeded_random(seed))
         world = stack.enter_context(open_world(_World(seed, nodes=nodes)))
         now_s = (now or NOW).timestamp()
         clock = stack.enter_context(clocks_of(world, now_s))

@@ -33,7 +33,7 @@ CAPACITY_BYTES = 1 << 30
 #: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
 
-#: The `life` of a closed file or lock. The values of processes start at 0.
+#: The `generation` of a closed file or lock. The values of processes start at 0.
 CLOSED = -1
 #: Marks an exclusive lock in `Disk.locks`.
 EXCLUSIVE = -1
@@ -50,7 +50,8 @@ class Disk:
         count: Callable[[str], None] = lambda name: None,
     ) -> None:
         """
-        Args:            pause: blocks the calling thread for a number of seconds. During that time, other threads may use the
+        Args:
+            pause: blocks the calling thread for a number of seconds. During that time, other threads may use the
                 disk, the process may die and the power may fail. Returns True if the caller cannot block and
                 continues immediately.
             count: called with the name of each fault that took effect.
@@ -64,9 +65,9 @@ class Disk:
         #: If True, files cannot grow beyond their reserved space.
         self.is_full = False
         #: Incremented when a process dies. Handles with an older value are invalid.
-        self.life = 0
+        self.generation = 0
         #: True if the disk hangs or the next sync will fail. Operations then take the slow path.
-        self.is_troubled = False
+        self.has_fault = False
         self.root = Directory()
         #: The locked files, each with `EXCLUSIVE` or its number of shared holders.
         self.locks: dict[Inode, int] = {}
@@ -80,15 +81,15 @@ class Disk:
 
     def hang(self) -> None:
         """Blocks all new reads, writes and syncs until `resume`. Operations in progress still complete."""
-        self._hangs = self.is_troubled = True
+        self._hangs = self.has_fault = True
 
     def resume(self) -> None:
         self._hangs = False
-        self.is_troubled = self._sync_fails
+        self.has_fault = self._sync_fails
 
     def heal(self) -> None:
         """Removes all faults."""
-        self.is_full = self._hangs = self._sync_fails = self.is_troubled = False
+        self.is_full = self._hangs = self._sync_fails = self.has_fault = False
         self.delay_s, self.bytes_per_s = (0.0, 0.0), 0
 
     def wipe(self) -> None:
@@ -102,7 +103,7 @@ class Disk:
         After a failed file sync, the written data stays readable and counts as clean, but is not on the disk. After
         a failed directory sync, the changes are still unsynced.
         """
-        self._sync_fails = self.is_troubled = True
+        self._sync_fails = self.has_fault = True
 
     def space(self) -> DiskSpace:
         """Returns the free and the total space. Never blocks, even if the disk hangs."""
@@ -110,13 +111,13 @@ class Disk:
 
     def process_died(self) -> None:
         """Releases the locks of the process and invalidates its open files. Its writes stay readable."""
-        self.life += 1
-        self.files = DiskFiles(self, self.life)
+        self.generation += 1
+        self.files = DiskFiles(self, self.generation)
         self.locks.clear()
 
     def power_lost(self) -> None:
         """Like `process_died`, but each piece of unsynced data is also kept, lost or torn at random."""
-        self.root = PowerLoss(self._random, self._count).left_of(self.root)
+        self.root = PowerLoss(self._random, self._count).survivor_of(self.root)
         self.process_died()
 
     # Helpers for `DiskFile` and `DiskFiles`
@@ -133,31 +134,31 @@ class Disk:
         """
         if self._hangs:
             self._count("fault: disk hangs")
-        while self._hangs and user.life == self.life:
+        while self._hangs and user.generation == self.generation:
             if self._pause(HANG_STEP_SECONDS):
                 break
         if sync_bytes is not None and self.is_slow:
             self._count("fault: slow disk")
             worn_s = sync_bytes / self.bytes_per_s if self.bytes_per_s else 0.0
             self._pause(worn_s + (self._random.uniform(*self.delay_s) if self.delay_s[1] > 0 else 0.0))
-        if user.life != self.life:
+        if user.generation != self.generation:
             raise os_error(errno.EBADF, path)
         if sync_bytes is not None and self._sync_fails:
             self._sync_fails = False
-            self.is_troubled = self._hangs
+            self.has_fault = self._hangs
             self._count("fault: sync failed")
             raise os_error(errno.EIO, path)
 
-    def lookup(self, path: Path, *asked: Path) -> Node:
-        """Returns the file or directory at `path`. An error names the paths in `asked`."""
+    def lookup(self, path: Path, *error_paths: Path) -> Node:
+        """Returns the file or directory at `path`. An error names the paths in `error_paths`."""
         assert path.is_absolute(), f"a disk has no current directory for {path}"
         node: Node = self.root
         for name in path.parts[1:]:
             if not isinstance(node, Directory):
-                raise os_error(errno.ENOTDIR, *asked)
+                raise os_error(errno.ENOTDIR, *error_paths)
             found = node.entries.get(name)
             if found is None:
-                raise os_error(errno.ENOENT, *asked)
+                raise os_error(errno.ENOENT, *error_paths)
             node = found
         return node
 
@@ -166,20 +167,20 @@ class Disk:
         if self.is_full:
             self._count("fault: disk full")
             raise os_error(errno.ENOSPC, path)
-        inode.room = end
+        inode.reserved = end
 
 
 class DiskFile:
     """Implements `File`."""
 
-    __slots__ = ("_disk", "_inode", "life", "path")
+    __slots__ = ("_disk", "_inode", "generation", "path")
 
     def __init__(self, disk: Disk, inode: Inode, path: Path) -> None:
         self._disk = disk
         self._inode = inode
         self.path = path
-        #: The `Disk.life` at which the file was opened; `CLOSED` after `close`.
-        self.life = disk.life
+        #: The `Disk.generation` at which the file was opened; `CLOSED` after `close`.
+        self.generation = disk.generation
 
     def read(self, offset: int, size: int) -> bytes:
         self._begin()
@@ -187,18 +188,18 @@ class DiskFile:
 
     def write(self, offset: int, data: bytes) -> None:
         disk, inode = self._disk, self._inode
-        if disk.is_troubled or self.life != disk.life:
+        if disk.has_fault or self.generation != disk.generation:
             self._begin()
         if not data:
             return
         end = offset + len(data)
-        if end > inode.room:
+        if end > inode.reserved:
             disk.reserve(inode, end, self.path)
         inode.change(offset, bytes(data))
 
     def sync(self) -> None:
         disk, inode = self._disk, self._inode
-        if not (disk.is_troubled or disk.is_slow or self.life != disk.life):
+        if not (disk.has_fault or disk.is_slow or self.generation != disk.generation):
             inode.sync()
             return
         self._check_open()
@@ -218,7 +219,7 @@ class DiskFile:
 
     def preallocate(self, size: int) -> None:
         self._begin()
-        if size > self._inode.room:
+        if size > self._inode.reserved:
             self._disk.reserve(self._inode, size, self.path)
         if size > self._inode.cached.size:
             self._inode.change(size, None)
@@ -228,17 +229,17 @@ class DiskFile:
         return self._inode.cached.size
 
     def close(self) -> None:
-        if self.life == CLOSED:
+        if self.generation == CLOSED:
             raise os_error(errno.EBADF, self.path)
-        self.life = CLOSED
+        self.generation = CLOSED
 
     def _begin(self) -> None:
         self._check_open()
-        if self._disk.is_troubled:
+        if self._disk.has_fault:
             self._disk.wait(self, self.path)
 
     def _check_open(self) -> None:
-        if self.life != self._disk.life:
+        if self.generation != self._disk.generation:
             raise os_error(errno.EBADF, self.path)
 
 
@@ -261,12 +262,12 @@ class DiskLock:
     def __init__(self, disk: Disk, inode: Inode) -> None:
         self._disk = disk
         self._inode = inode
-        self._life = disk.life
+        self._generation = disk.generation
 
     def close(self) -> None:
-        if self._life != self._disk.life:
+        if self._generation != self._disk.generation:
             return
-        self._life = CLOSED
+        self._generation = CLOSED
         locks, inode = self._disk.locks, self._inode
         if locks[inode] in (EXCLUSIVE, 1):
             del locks[inode]
@@ -277,9 +278,9 @@ class DiskLock:
 class DiskFiles:
     """Implements `Files` for one process."""
 
-    def __init__(self, disk: Disk, life: int) -> None:
+    def __init__(self, disk: Disk, generation: int) -> None:
         self._disk = disk
-        self.life = life
+        self.generation = generation
 
     def make_directory(self, path: Path) -> bool:
         self._begin(path)
@@ -327,7 +328,7 @@ class DiskFiles:
                 raise os_error(errno.ENOTEMPTY, old, new)
         elif replaced is not None and isinstance(node, Directory):
             raise os_error(errno.ENOTDIR, old, new)
-        directory.name(new.name, node, gone=old.name)
+        directory.name(new.name, node, old_name=old.name)
 
     def remove(self, path: Path) -> None:
         self._begin(path)
@@ -359,15 +360,15 @@ class DiskFiles:
         return DiskLock(self._disk, inode)
 
     def _begin(self, *paths: Path) -> None:
-        if self.life != self._disk.life:
+        if self.generation != self._disk.generation:
             raise os_error(errno.EBADF, *paths)
-        if self._disk.is_troubled:
+        if self._disk.has_fault:
             self._disk.wait(self, paths[0])
 
-    def _directory(self, path: Path, *asked: Path) -> Directory:
-        node = self._disk.lookup(path, *asked)
+    def _directory(self, path: Path, *error_paths: Path) -> Directory:
+        node = self._disk.lookup(path, *error_paths)
         if not isinstance(node, Directory):
-            raise os_error(errno.ENOTDIR, *asked)
+            raise os_error(errno.ENOTDIR, *error_paths)
         return node
 
     def _file(self, path: Path) -> Inode:

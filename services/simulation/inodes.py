@@ -17,7 +17,7 @@ from typing import Union
 
 SECTOR_BYTES = 512
 #: Probability that a file with unsynced writes gets a torn sector.
-TORN_CHANCE = 0.2
+TORN_PROBABILITY = 0.2
 
 #: A change of a file: (offset, data) for a write, or (size, None) for a new size.
 Change = tuple[int, bytes | None]
@@ -67,7 +67,7 @@ class Content:
 class Inode:
     """A file, independent of its name."""
 
-    __slots__ = ("cached", "changes", "durable", "passed", "room")
+    __slots__ = ("cached", "changes", "durable", "passed", "reserved")
 
     def __init__(self, durable: Content | None = None) -> None:
         #: The content that survives a power loss.
@@ -78,7 +78,7 @@ class Inode:
         self.changes: list[Change] = []
         self.passed = 0
         #: Bytes of reserved space. Writes below this offset succeed on a full disk.
-        self.room = self.durable.size
+        self.reserved = self.durable.size
 
     def change(self, offset: int, data: bytes | None) -> None:
         self.cached.apply(offset, data)
@@ -86,7 +86,7 @@ class Inode:
 
     def cut(self, size: int) -> None:
         """Sets the size. Data and reserved space beyond it are dropped."""
-        self.room = min(self.room, size)
+        self.reserved = min(self.reserved, size)
         self.change(size, None)
 
     def sync(self) -> None:
@@ -133,8 +133,8 @@ class Directory:
         #: The unsynced changes, in order.
         self.namings: list[Naming] = []
 
-    def name(self, name: str, node: Node | None, gone: str = "") -> None:
-        naming = (name, node, gone)
+    def name(self, name: str, node: Node | None, old_name: str = "") -> None:
+        naming = (name, node, old_name)
         _apply(naming, self.entries)
         self.namings.append(naming)
 
@@ -159,13 +159,13 @@ class PowerLoss:
         self._contents: dict[Inode, Content] = {}
         self._entries: dict[Directory, dict[str, Node]] = {}
 
-    def left_of(self, directory: Directory) -> Directory:
+    def survivor_of(self, directory: Directory) -> Directory:
         """Returns a copy of the directory tree as it is after the power loss. Old references cannot change the
         copy."""
         left = Directory()
         for name, node in sorted(self._entries_of(directory).items()):
             if isinstance(node, Directory):
-                left.durable[name] = self.left_of(node)
+                left.durable[name] = self.survivor_of(node)
             else:
                 left.durable[name] = Inode(self._content_of(node).copy())
         left.entries = dict(left.durable)
@@ -186,12 +186,12 @@ class PowerLoss:
         if found is None:
             found = self._contents[inode] = inode.durable.copy()
             if inode.changes:
-                for offset, data in self._left_of(_pieces(inode.changes)):
+                for offset, data in self._surviving(_pieces(inode.changes)):
                     found.apply(offset, data)
         return found
 
-    def _left_of(self, pieces: list[Change]) -> list[Change]:
-        if self._random.random() < TORN_CHANCE:
+    def _surviving(self, pieces: list[Change]) -> list[Change]:
+        if self._random.random() < TORN_PROBABILITY:
             torn = self._random.randrange(len(pieces))
             offset, data = pieces[torn]
             if data is not None and len(data) > 1:
@@ -232,12 +232,12 @@ class PowerLoss:
 
 
 def _apply(naming: Naming, names: dict[str, Node]) -> None:
-    name, node, gone = naming
+    name, node, old_name = naming
     if node is None:
         names.pop(name, None)
     else:
         names[name] = node
-    names.pop(gone, None)
+    names.pop(old_name, None)
 
 
 def _pieces(changes: list[Change]) -> list[Change]:

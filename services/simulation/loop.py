@@ -70,22 +70,22 @@ class WorldFuture(asyncio.Future[Result]):
 class Timer(asyncio.TimerHandle):
     """A delayed callback of a process."""
 
-    __slots__ = ("is_over", "maker", "process")
+    __slots__ = ("creator", "has_fired", "process")
 
     def __init__(self, when: float, callback: Callable[..., Any], arguments: Any, process: Process,
                  context: Context) -> None:  # fmt: skip
         super().__init__(when, callback, arguments, process.loop, context)
         self.process = process
-        #: `maker` is the name of the coroutine function of the task that created this timer.
+        #: `creator` is the name of the coroutine function of the task that created this timer.
         task = asyncio.current_task(process.loop)
-        self.maker: str = getattr(task.get_coro(), "__qualname__", "") if task is not None else ""
+        self.creator: str = getattr(task.get_coro(), "__qualname__", "") if task is not None else ""
         #: True once the timer has fired.
-        self.is_over = False
+        self.has_fired = False
 
     def is_awaited(self) -> bool:
-        return not self.is_over and not self.cancelled()
+        return not self.has_fired and not self.cancelled()
 
-    def put_off(self, seconds: float) -> None:
+    def postpone(self, seconds: float) -> None:
         """Postpones the timer."""
         self._when += seconds  # type: ignore[attr-defined]  # private attribute of `TimerHandle`
 
@@ -173,7 +173,7 @@ class Process:
 
     def clock_changed(self) -> None:
         """Reschedules the timers of the process after its clock was adjusted."""
-        self.loop.look_again_at_timers(self)
+        self.loop.reschedule_timers(self)
 
     def _schedule(self) -> None:
         if not self._is_scheduled and self._ready and self.state is State.RUNS:
@@ -257,8 +257,8 @@ class WorldLoop(asyncio.AbstractEventLoop):
         """Runs the simulation for a duration of true time."""
         self.run_while(lambda: True, duration_us)
 
-    def run_while(self, goes_on: Callable[[], bool], limit_us: int | None = None) -> bool:
-        """Runs events while `goes_on()` is true, checking after each event. Returns False if the time limit is
+    def run_while(self, condition: Callable[[], bool], limit_us: int | None = None) -> bool:
+        """Runs events while `condition()` is true, checking after each event. Returns False if the time limit is
         reached."""
         if events._get_running_loop() is not None:
             raise RuntimeError(
@@ -270,7 +270,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self._finalize)
         try:
-            while goes_on():
+            while condition():
                 if not queue or (until_us is not None and queue[0][0] > until_us):
                     if until_us is None:
                         raise RuntimeError("nothing is left that could happen, and something is still awaited")
@@ -293,25 +293,25 @@ class WorldLoop(asyncio.AbstractEventLoop):
             elif arguments[0].is_awaited():
                 yield at_us, arguments[0]
 
-    def skip(self, by_us: int, stands_still: Callable[[Timer], bool]) -> None:
-        """Advances the time without running events. Timers that match `stands_still` are postponed by the same
+    def skip(self, by_us: int, is_postponed: Callable[[Timer], bool]) -> None:
+        """Advances the time without running events. Timers that match `is_postponed` are postponed by the same
         amount."""
         self.now_us += by_us
         self.skipped_us += by_us
         #: Keyed by id, because a timer is in the queue several times after a clock adjustment.
         late: dict[int, Timer] = {}
-        for place, (at_us, number, call, arguments) in enumerate(self._queue):
-            if call == self._on_due and arguments[0].is_awaited() and stands_still(arguments[0]):
+        for index, (at_us, number, call, arguments) in enumerate(self._queue):
+            if call == self._on_due and arguments[0].is_awaited() and is_postponed(arguments[0]):
                 late[id(arguments[0])] = arguments[0]
-                self._queue[place] = at_us + by_us, number, call, arguments
+                self._queue[index] = at_us + by_us, number, call, arguments
         for timer in late.values():
-            timer.put_off(by_us / 1_000_000)
+            timer.postpone(by_us / 1_000_000)
         heapify(self._queue)
 
-    def look_again_at_timers(self, process: Process) -> None:
+    def reschedule_timers(self, process: Process) -> None:
         """Reschedules each timer of a process according to its current clock."""
         for _, _, call, arguments in tuple(self._queue):
-            if call == self._on_due and arguments[0].process is process and not arguments[0].is_over:
+            if call == self._on_due and arguments[0].process is process and not arguments[0].has_fired:
                 self._set(arguments[0])
 
     def _set(self, timer: Timer) -> None:
@@ -326,7 +326,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         if due_us is None or due_us > self.now_us:
             # This entry is stale: the clock was adjusted, and the timer has another entry in the queue.
             return
-        timer.is_over = True
+        timer.has_fired = True
         timer.process.when_running(lambda: timer.process.add(timer))
 
     def _process_of(self, context: Context) -> Process:

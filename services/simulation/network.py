@@ -98,7 +98,7 @@ class Host:
 
     def power_on(self) -> None:
         self.is_up = True
-        self.network.carries_again(self)
+        self.network.on_link_restored(self)
 
 
 class Network:
@@ -155,10 +155,10 @@ class Network:
     def mend(self, sender: Host, to: Host) -> None:
         """Repairs the link from `sender` to `to`. Stalled data arrives with its next retransmission."""
         self.link(sender, to).is_cut = False
-        self.carries_again(sender)
-        self.carries_again(to)
+        self.on_link_restored(sender)
+        self.on_link_restored(to)
 
-    def carries_again(self, host: Host) -> None:
+    def on_link_restored(self, host: Host) -> None:
         """Notifies the sockets to and from this host that their link may work again."""
         for other in self.hosts.values():
             for each in other.sockets:

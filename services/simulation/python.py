@@ -49,7 +49,7 @@ def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
     clocks = {getattr(time, name): loop.time for name in steady if hasattr(time, name)}
     clocks[time.CLOCK_REALTIME] = wall_s
     clock_gettime = time.clock_gettime
-    told: dict[str, Callable[..., object]] = {
+    patched: dict[str, Callable[..., object]] = {
         "time": wall_s,
         "time_ns": lambda: round(wall_s() * 1_000_000) * 1_000,
         "monotonic": loop.time,
@@ -57,7 +57,7 @@ def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
         "clock_gettime": lambda clock: clocks[clock]() if clock in clocks else clock_gettime(clock),
         "sleep": lambda seconds: world.threads.pause(seconds) and None,
     }
-    with replaced(time, **{name: _told_in(loop, each, getattr(time, name)) for name, each in told.items()}):
+    with replaced(time, **{name: _switch_by_loop(loop, each, getattr(time, name)) for name, each in patched.items()}):
         yield _datetime_of(wall_s)
 
 
@@ -78,12 +78,12 @@ def threads_of(world: World) -> Iterator[None]:
 
     with ExitStack() as pools:
         for pool in (ThreadPoolExecutor, Threads):
-            pools.enter_context(replaced(pool, submit=_told_in(world.loop, submit_there, pool.submit)))
+            pools.enter_context(replaced(pool, submit=_switch_by_loop(world.loop, submit_there, pool.submit)))
         yield
 
 
 @contextmanager
-def chance_of(seed: int) -> Iterator[None]:
+def seeded_random(seed: int) -> Iterator[None]:
     """Seeds the global `random` generator, and restores its state on exit."""
     before = random.getstate()
     random.seed(seed)
@@ -93,11 +93,11 @@ def chance_of(seed: int) -> Iterator[None]:
         random.setstate(before)
 
 
-def _told_in(loop: object, there: Callable[..., Any], elsewhere: Callable[..., Any]) -> Callable[..., Any]:
-    def tell(*arguments: Any, **named: Any) -> Any:
+def _switch_by_loop(loop: object, there: Callable[..., Any], elsewhere: Callable[..., Any]) -> Callable[..., Any]:
+    def dispatch(*arguments: Any, **named: Any) -> Any:
         return (there if events._get_running_loop() is loop else elsewhere)(*arguments, **named)
 
-    return tell
+    return dispatch
 
 
 class _AnyDatetime(type):

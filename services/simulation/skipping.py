@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from mufakat_server.services.simulation.world import World
 
 #: Interval between the checks for a possible skip.
-LOOK_US = 10_000
+CHECK_US = 10_000
 #: A skip ends this long before a delay, hold or cache line expires, because the leader may check the clock this
 #: late.
 BEFORE_END_US = 100_000
@@ -71,11 +71,11 @@ class Skipping:
         self._not_before_us = 0
         #: The processes, leaders and partitions at the last check.
         self._before: object = None
-        self._look()
+        self._check()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         loop = self._loop
-        now = self._who_leads()
+        now = self._cluster_state()
         if now != self._before:
             self._before, self._not_before_us = now, loop.now_us + SETTLE_US
         next_us = self._not_before_us
@@ -83,9 +83,9 @@ class Skipping:
             next_us = self._due_us()
             if next_us > loop.now_us:
                 self._skip((next_us - loop.now_us) // 1000)
-        loop.at(max(next_us, loop.now_us) + LOOK_US, self._look)
+        loop.at(max(next_us, loop.now_us) + CHECK_US, self._check)
 
-    def _who_leads(self) -> object:
+    def _cluster_state(self) -> object:
         nodes = [(node.process, node.is_frozen) for node in self._world.nodes.values()]
         states = [each.core.state for group in self._world.groups for each in self._awake(group)]
         return nodes, [(state.term, state.leader) for state in states], tuple(self._world.cuts)
@@ -112,10 +112,10 @@ class Skipping:
             if end_ms is not None:
                 left_ms = end_ms - replica.core.cluster_time_ms(replica.now_ms())
                 dues.append(now_us + left_ms * 1000 - BEFORE_END_US)
-        dues += self._chores_due_us()
+        dues += self._background_due_us()
         return min(dues, default=now_us)
 
-    def _chores_due_us(self) -> Iterator[int]:
+    def _background_due_us(self) -> Iterator[int]:
         """Yields the times at which the queue leader has background work: moves, schedules and dated messages."""
         for node in self._world.nodes.values():
             context = node.context
@@ -153,7 +153,7 @@ class Skipping:
     def _may_be_late(self, due: Timer | Callable[..., None]) -> bool:
         call: Any = due
         if isinstance(due, Timer):
-            if due.maker in TASKS and due.process.name in self._world.nodes:
+            if due.creator in TASKS and due.process.name in self._world.nodes:
                 return True
             call = due._callback  # type: ignore[attr-defined]  # private attribute of `Handle`
         return f"{call.__module__}.{getattr(call, '__qualname__', '')}" in CALLS

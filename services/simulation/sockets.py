@@ -37,7 +37,7 @@ def os_error(number: int) -> OSError:
     return OSError(number, os.strerror(number))
 
 
-class Ways(Protocol):
+class NetworkInterface(Protocol):
     """The part of `services.simulation.network.Network` that a socket uses."""
 
     loop: WorldLoop
@@ -51,7 +51,7 @@ class Ways(Protocol):
     def splits(self, sender: Any, to: Any) -> bool: ...
 
 
-class Place(Protocol):
+class HostInterface(Protocol):
     """The part of `services.simulation.network.Host` that a socket uses."""
 
     name: str
@@ -59,20 +59,20 @@ class Place(Protocol):
     sockets: dict[Socket, None]
 
     @property
-    def network(self) -> Ways: ...
+    def network(self) -> NetworkInterface: ...
 
 
 class Socket:
     """One end of a connection."""
 
-    def __init__(self, host: Place, process: Process, *, port: int) -> None:
+    def __init__(self, host: HostInterface, process: Process, *, port: int) -> None:
         self.host = host
         self.process = process
         self.port = port
         self._network = host.network
         self._loop = host.network.loop
         self.peer: Socket | None = None
-        self.peer_host: Place | None = None
+        self.peer_host: HostInterface | None = None
         self.is_open = True
         #: The transport, which is notified of data, free buffer space and errors. None until the socket is
         #: accepted.
@@ -86,7 +86,7 @@ class Socket:
         self._unsent: deque[bytes] = deque()
         self.unsent_bytes = 0
         #: Bytes that were sent but have not arrived yet.
-        self._under_way = 0
+        self._in_transit = 0
         self._latest_us = 0
         self._ends = False
         #: Segments that are waiting for a cut link, in order, and the time at which the stall began.
@@ -105,14 +105,14 @@ class Socket:
     # Interface for the transport
 
     @property
-    def is_left(self) -> bool:
+    def is_peer_closed(self) -> bool:
         """True if this kernel knows that the peer has closed the connection, or that the connection is broken."""
         return self.at_end or self.error is not None
 
     @property
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """Free space in the send buffer."""
-        return SEND_BUFFER_BYTES - self.unsent_bytes - self._under_way
+        return SEND_BUFFER_BYTES - self.unsent_bytes - self._in_transit
 
     def send(self, data: bytes) -> None:
         """Queues data for sending. The caller must have checked the free space."""
@@ -157,7 +157,7 @@ class Socket:
         peer = self.peer
         self.forget()
         if peer is not None:
-            self._tell(peer, lambda: peer.fail(os_error(errno.ECONNRESET)))
+            self._send_control(peer, lambda: peer.fail(os_error(errno.ECONNRESET)))
 
     def forget(self) -> None:
         """Drops the socket without notifying the peer or the owner."""
@@ -166,7 +166,7 @@ class Socket:
         # Stalled segments will not be retransmitted, so later segments must not arrive either.
         self._has_gap = self._has_gap or bool(self._stalled)
         self._stalled.clear()
-        self.unsent_bytes = self._under_way = 0
+        self.unsent_bytes = self._in_transit = 0
         self.host.sockets.pop(self, None)
 
     def fail(self, error: OSError) -> None:
@@ -191,7 +191,7 @@ class Socket:
         if peer is None:
             return
         while self._unsent:
-            free = RECEIVE_BUFFER_BYTES - peer.unread_bytes - self._under_way
+            free = RECEIVE_BUFFER_BYTES - peer.unread_bytes - self._in_transit
             if free <= 0:
                 return
             data = self._unsent.popleft()
@@ -202,48 +202,48 @@ class Socket:
                 self._unsent.appendleft(data[size:])
                 data = data[:size]
             self.unsent_bytes -= size
-            self._under_way += size
-            self._put_on_way(data)
+            self._in_transit += size
+            self._transmit(data)
         if self._ends and self._latest_us >= 0:
-            self._put_on_way(None)
+            self._transmit(None)
             self._latest_us = -1
             if not self.is_open:
                 self._forget_once_sent()
 
-    def _put_on_way(self, piece: bytes | None) -> None:
+    def _transmit(self, segment: bytes | None) -> None:
         assert self.peer is not None
-        size = 0 if piece is None else len(piece)
+        size = 0 if segment is None else len(segment)
         at_us = max(self._loop.now_us + self._network.delay_us(self.host, self.peer.host, size), self._latest_us)
         self._latest_us = at_us
         self._loop.note(f"{self.host.name} {at_us} {size}")
-        self._loop.at(at_us, self._arrive, piece)
+        self._loop.at(at_us, self._arrive, segment)
 
-    def _arrive(self, piece: bytes | None) -> None:
+    def _arrive(self, segment: bytes | None) -> None:
         """Delivers a segment, or FIN for None, to the peer. Stalls it if the link is cut."""
         peer = self.peer
         assert peer is not None
         if self._has_gap:
             return
         if self._stalled or not self._network.carries(self.host, peer.host):
-            self._stalled.append(piece)
+            self._stalled.append(segment)
             self._stall()
             return
         if peer not in peer.host.sockets:
             # The peer's kernel does not know this connection and replies with a reset.
-            if piece is not None:
-                self._tell(self, lambda: self.fail(os_error(errno.ECONNRESET)))
+            if segment is not None:
+                self._send_control(self, lambda: self.fail(os_error(errno.ECONNRESET)))
             return
-        if piece is None:
+        if segment is None:
             peer.at_end = True
         else:
-            self._under_way -= len(piece)
+            self._in_transit -= len(segment)
             if not peer.is_open:
                 # The peer's process has closed the socket and will not read this data.
                 peer.forget()
-                self._tell(self, lambda: self.fail(os_error(errno.ECONNRESET)))
+                self._send_control(self, lambda: self.fail(os_error(errno.ECONNRESET)))
                 return
-            peer._unread.append(piece)
-            peer.unread_bytes += len(piece)
+            peer._unread.append(segment)
+            peer.unread_bytes += len(segment)
             self._notify()
         peer._notify()
 
@@ -259,8 +259,8 @@ class Socket:
             return
         self._stalled_since_us = None
         stalled, self._stalled = self._stalled, deque()
-        for piece in stalled:
-            self._arrive(piece)
+        for segment in stalled:
+            self._arrive(segment)
 
     def _stall(self) -> None:
         if self._stalled_since_us is not None:
@@ -301,15 +301,15 @@ class Socket:
 
     def _forget_once_sent(self) -> None:
         """Removes a closed socket from its host, unless it still has data to deliver."""
-        if not self._under_way and not self.unsent_bytes:
+        if not self._in_transit and not self.unsent_bytes:
             self.host.sockets.pop(self, None)
         elif self.process.state is State.DEAD:
             self._loop.after(RESEND_US_MAX, self.forget)
 
-    def _tell(self, whom: Socket, call: Callable[[], None]) -> None:
+    def _send_control(self, receiver: Socket, call: Callable[[], None]) -> None:
         """Delivers a control packet, such as a reset, to a socket after the link's delay. A cut link drops it."""
         network = self._network
-        sender, to = (whom.peer_host or self.host), whom.host
+        sender, to = (receiver.peer_host or self.host), receiver.host
         if network.carries(sender, to):
             self._loop.after(network.delay_us(sender, to), call)
 

@@ -65,22 +65,22 @@ class SimulatedThreads:
     def start(self, process: Process, name: str, body: Callable[[], None]) -> None:
         thread = Thread(process, name, body)
         self._alive[thread] = None
-        self._go_on(thread, thread.waits, self._loop.random.randint(*SWITCH_US))
+        self._resume_after(thread, thread.waits, self._loop.random.randint(*SWITCH_US))
 
     def block(self, until_us: int | None) -> bool:
         """Blocks this thread until it is woken, for at most `until_us` microseconds. Returns True if it was woken."""
         thread = getcurrent()
         assert isinstance(thread, Thread), "an event loop would block here forever"
         if until_us is not None:
-            self._go_on(thread, thread.waits, until_us, False)
+            self._resume_after(thread, thread.waits, until_us, False)
         woken: bool = thread.parent.switch()
         return woken
 
     def wake(self, thread: Thread, waits: int) -> None:
         """Wakes a thread from its wait with the number `waits`."""
-        self._go_on(thread, waits, self._loop.random.randint(*SWITCH_US))
+        self._resume_after(thread, waits, self._loop.random.randint(*SWITCH_US))
 
-    def _go_on(self, thread: Thread, waits: int, delay_us: int, woken: bool = True) -> None:
+    def _resume_after(self, thread: Thread, waits: int, delay_us: int, woken: bool = True) -> None:
         self._loop.after(delay_us, thread.process.when_running, lambda: self._switch(thread, waits, woken))
 
     def _switch(self, thread: Thread, waits: int, woken: bool) -> None:
@@ -134,11 +134,11 @@ class _Waiters:
     def wait(self, timeout: float | None) -> bool:
         thread = getcurrent()
         assert isinstance(thread, Thread), "an event loop would block here forever"
-        place = (thread, thread.waits)
-        self._waiting.append(place)
+        waiter = (thread, thread.waits)
+        self._waiting.append(waiter)
         woken = self._threads.block(None if timeout is None else round(timeout * 1_000_000))
-        if not woken and place in self._waiting:
-            self._waiting.remove(place)
+        if not woken and waiter in self._waiting:
+            self._waiting.remove(waiter)
         return woken
 
     def wake_one(self) -> None:

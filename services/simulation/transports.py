@@ -112,7 +112,7 @@ class Server(asyncio.AbstractServer):
         if self._closed.done():
             accepted.close(reset=True)
             return
-        if self._is_beyond(accepted):
+        if self._exceeds_limit(accepted):
             self._process.loop.call_exception_handler(
                 {"message": "socket.accept() out of system resource", "exception": os_error(errno.EMFILE)}
             )
@@ -122,7 +122,7 @@ class Server(asyncio.AbstractServer):
             accepted.options.setdefault(option, value)
         Transport(accepted, self._process, self._protocol_factory(), None).begin()
 
-    def _is_beyond(self, accepted: Socket) -> bool:
+    def _exceeds_limit(self, accepted: Socket) -> bool:
         """Returns True if this socket, which is already among the host's sockets, exceeds the descriptor limit."""
         own = [each for each in self._host.sockets if each.process is self._process]
         return own.index(accepted) >= self._host.descriptors_max
@@ -184,7 +184,7 @@ class SocketOptions:
 
     def has_hung_up(self) -> bool:
         """Returns True if poll(2) would report POLLRDHUP, POLLHUP or POLLERR."""
-        return self._kernel is not None and self._kernel.is_left
+        return self._kernel is not None and self._kernel.is_peer_closed
 
 
 class Transport(asyncio.Transport):
@@ -207,7 +207,7 @@ class Transport(asyncio.Transport):
         self._closing = False
         self._ending = False
         self._lost = False
-        self._eof_told = False
+        self._eof_delivered = False
         self._read_scheduled = False
 
     def begin(self) -> None:
@@ -222,9 +222,9 @@ class Transport(asyncio.Transport):
         """Called when data has arrived, buffer space is free, or the connection broke."""
         if not self._read_scheduled and not self._lost:
             self._read_scheduled = True
-            self._process.call_soon(self._look)
+            self._process.call_soon(self._handle_events)
 
-    def _look(self) -> None:
+    def _handle_events(self) -> None:
         self._read_scheduled = False
         kernel = self.kernel
         if self._lost:
@@ -237,8 +237,8 @@ class Transport(asyncio.Transport):
                 return
         if kernel.error is not None:
             self._lose(kernel.error)
-        elif kernel.at_end and not kernel.unread_bytes and not self._eof_told and not self._is_paused:
-            self._eof_told = True
+        elif kernel.at_end and not kernel.unread_bytes and not self._eof_delivered and not self._is_paused:
+            self._eof_delivered = True
             if not self._closing and not self._protocol.eof_received():
                 self.close()
 
@@ -246,7 +246,7 @@ class Transport(asyncio.Transport):
         """Moves as much buffered data as possible to the kernel."""
         kernel = self.kernel
         if self._buffer and kernel.error is None:
-            size = min(len(self._buffer), kernel.room)
+            size = min(len(self._buffer), kernel.free_bytes)
             if size > 0:
                 kernel.send(bytes(self._buffer[:size]))
                 del self._buffer[:size]
@@ -276,10 +276,10 @@ class Transport(asyncio.Transport):
         if self._lost or self._closing or not data:
             return
         data = bytes(data)
-        if self.kernel.on_written is not None and not self.kernel.is_left:
+        if self.kernel.on_written is not None and not self.kernel.is_peer_closed:
             self.kernel.on_written(data)
         if not self._buffer and self.kernel.error is None:
-            size = min(len(data), max(0, self.kernel.room))
+            size = min(len(data), max(0, self.kernel.free_bytes))
             if size:
                 self.kernel.send(data[:size])
                 data = data[size:]

@@ -99,7 +99,7 @@ class World:
         self.cuts: list[tuple[str, str]] = []
         self._ended: list[str] = []
         #: Called with (node, process, failure) when a node exits without being killed.
-        self.on_exit: Callable[[Node, Process, BaseException | None], None] = self._tell_exit
+        self.on_exit: Callable[[Node, Process, BaseException | None], None] = self._record_exit
         for _ in range(nodes):
             self._new_node()
         self._founders = tuple(self.nodes)
@@ -263,7 +263,7 @@ class World:
         self.loop.close()
         close_real_sockets(self._sockets)
 
-    def _tell_exit(self, node: Node, process: Process, failure: BaseException | None) -> None:
+    def _record_exit(self, node: Node, process: Process, failure: BaseException | None) -> None:
         text = f"{node.name} ended" + (f": {failure!r}" if failure else "")
         self.tell(text)
         if failure is not None:

@@ -17,7 +17,7 @@ from mufakat_server.services.sqs.addresses import arn_of, queue_of_arn
 from mufakat_server.services.sqs.errors import SqsError
 
 #: Prefix of the labels that store attributes.
-MARK = "sqs/"
+LABEL_PREFIX = "sqs/"
 CREATED, MODIFIED = "CreatedTimestamp", "LastModifiedTimestamp"
 
 #: Numeric attributes: minimum, maximum and default.
@@ -40,9 +40,9 @@ TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
 #: Size limit of each text attribute. Settings are in every snapshot, and no other limit counts them.
 TEXT_BYTES_MAX = 8_192
 #: Attributes that only FIFO queues have.
-OF_FIFO = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
+FIFO_ONLY = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
 #: Read-only attributes.
-TOLD: dict[str, Callable[[Queue], object]] = {
+READ_ONLY: dict[str, Callable[[Queue], object]] = {
     "ApproximateNumberOfMessages": lambda queue: queue.ready,
     "ApproximateNumberOfMessagesNotVisible": lambda queue: len(queue.in_flight),
     "ApproximateNumberOfMessagesDelayed": lambda queue: len(queue.delayed),
@@ -57,7 +57,7 @@ RECEIVES_MAX = 1_000
 
 def label_of(queue: Queue, name: str) -> str | None:
     """Returns an attribute that is stored as a label, or None if it is not set."""
-    return dict(queue.settings.labels).get(MARK + name)
+    return dict(queue.settings.labels).get(LABEL_PREFIX + name)
 
 
 def number_of(queue: Queue, name: str) -> int:
@@ -67,7 +67,7 @@ def number_of(queue: Queue, name: str) -> int:
 
 
 def tags_of(queue: Queue) -> dict[str, str]:
-    return {name: text for name, text in queue.settings.labels if not name.startswith(MARK)}
+    return {name: text for name, text in queue.settings.labels if not name.startswith(LABEL_PREFIX)}
 
 
 def attributes_of(queue: Queue) -> dict[str, str]:
@@ -83,19 +83,19 @@ def attributes_of(queue: Queue) -> dict[str, str]:
         found["RedrivePolicy"] = json.dumps({"deadLetterTargetArn": to, "maxReceiveCount": settings.max_deliveries})
     found["SqsManagedSseEnabled"] = "false"
     if queue.name.endswith(FIFO):
-        found |= {name: CHOICES[name][0] for name in OF_FIFO} | {"FifoQueue": "true"}
-    kept = {name.removeprefix(MARK): text for name, text in settings.labels if name.startswith(MARK)}
-    return found | kept | {name: str(tell(queue)) for name, tell in TOLD.items()}
+        found |= {name: CHOICES[name][0] for name in FIFO_ONLY} | {"FifoQueue": "true"}
+    kept = {name.removeprefix(LABEL_PREFIX): text for name, text in settings.labels if name.startswith(LABEL_PREFIX)}
+    return found | kept | {name: str(getter(queue)) for name, getter in READ_ONLY.items()}
 
 
-def asked_for(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
+def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
     """Returns the attributes that `names` selects.
 
     Raises:
         SqsError: a name is unknown.
     """
     for name in names:
-        if name not in (*NUMBERS, *CHOICES, *TEXTS, *TOLD, "RedrivePolicy", "FifoQueue", "All"):
+        if name not in (*NUMBERS, *CHOICES, *TEXTS, *READ_ONLY, "RedrivePolicy", "FifoQueue", "All"):
             raise SqsError("InvalidAttributeName", f"There is no attribute `{name[:60]}`.")
     return {name: text for name, text in attributes.items() if name in names or "All" in names}
 
@@ -128,7 +128,7 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
         elif attribute in CHOICES:
             if text not in CHOICES[attribute]:
                 raise _wrong_value(attribute, text, " or ".join(CHOICES[attribute]))
-            if attribute in OF_FIFO and not name.endswith(FIFO):
+            if attribute in FIFO_ONLY and not name.endswith(FIFO):
                 raise SqsError("InvalidAttributeName", f"Only a FIFO queue has the attribute {attribute}.")
             labels[attribute] = text
         elif attribute in TEXTS:
@@ -139,7 +139,7 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
             labels[attribute] = text or None
         else:
             raise SqsError("InvalidAttributeName", f"There is no attribute `{attribute[:60]}` that can be set.")
-    marked = tuple((MARK + label, text) for label, text in labels.items())
+    marked = tuple((LABEL_PREFIX + label, text) for label, text in labels.items())
     return Configure(name, **changes, labels=marked, begins=False)
 
 
@@ -153,10 +153,10 @@ def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str],
         SqsError: an attribute name or value is invalid.
     """
     usual = {each: str(NUMBERS[each][2]) for each in ("VisibilityTimeout", "MessageRetentionPeriod")}
-    said = configure_of(name, {"FifoQueue": "false", **usual, **attributes}, queues, now_s)
-    labels = (*(said.labels or ()), (MARK + CREATED, str(now_s)), *tags.items())
-    deliveries = 0 if said.max_deliveries is None else said.max_deliveries
-    return replace(said, labels=labels, max_deliveries=deliveries, begins=True)
+    command = configure_of(name, {"FifoQueue": "false", **usual, **attributes}, queues, now_s)
+    labels = (*(command.labels or ()), (LABEL_PREFIX + CREATED, str(now_s)), *tags.items())
+    deliveries = 0 if command.max_deliveries is None else command.max_deliveries
+    return replace(command, labels=labels, max_deliveries=deliveries, begins=True)
 
 
 def _number(name: str, text: str) -> int:

@@ -45,7 +45,7 @@ def read_entries(
 
 def failed_entry(entry_id: str, error: SqsError) -> BatchResultErrorEntry:
     return BatchResultErrorEntry(
-        id=entry_id, sender_fault=error.kind.is_senders, code=error.query_code, message=error.message
+        id=entry_id, sender_fault=error.kind.is_sender_fault, code=error.query_code, message=error.message
     )
 
 

@@ -16,7 +16,7 @@ from mufakat_server.services.sqs import shapes
 from mufakat_server.services.sqs.batches import failed_entry, read_entries, visibility_ms_of
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.errors import SqsError
-from mufakat_server.services.sqs.queues import the_queue
+from mufakat_server.services.sqs.queues import find_queue
 
 _HANDLE = re.compile(r"([1-9][0-9]{0,17})-([1-9][0-9]{0,17})")
 
@@ -25,15 +25,15 @@ def handle_of(delivery: dict[str, Any]) -> str:
     return f"{delivery['msg_id']}-{delivery['receipt']}"
 
 
-async def delete_message(call: SqsCall, asked: shapes.DeleteMessage) -> None:
+async def delete_message(call: SqsCall, params: shapes.DeleteMessage) -> None:
     """Deletes a message. If it was redelivered to another consumer, it is kept without an error, as in Amazon SQS."""
-    queue = await the_queue(call, asked.queue_url)
-    await _delete(call, queue, [_delivery(call, queue, asked.receipt_handle)])
+    queue = await find_queue(call, params.queue_url)
+    await _delete(call, queue, [_delivery(call, queue, params.receipt_handle)])
 
 
-async def delete_message_batch(call: SqsCall, asked: shapes.DeleteMessageBatch) -> shapes.DeleteMessageBatchResult:
-    queue = await the_queue(call, asked.queue_url)
-    good, failed = read_entries(asked.entries, lambda entry: _delivery(call, queue, entry.receipt_handle))
+async def delete_message_batch(call: SqsCall, params: shapes.DeleteMessageBatch) -> shapes.DeleteMessageBatchResult:
+    queue = await find_queue(call, params.queue_url)
+    good, failed = read_entries(params.entries, lambda entry: _delivery(call, queue, entry.receipt_handle))
     if good:
         await _delete(call, queue, [delivery for _, delivery in good])
     successful = [shapes.DeleteMessageBatchResultEntry(id=entry.id) for entry, _ in good]
@@ -57,16 +57,16 @@ async def _delete(call: SqsCall, queue: Queue, deliveries: Sequence[tuple[int, s
         check(await call.replicate_anew(Cancel(late)))
 
 
-async def change_message_visibility(call: SqsCall, asked: shapes.ChangeMessageVisibility) -> None:
-    queue = await the_queue(call, asked.queue_url)
-    await _change_visibility(call, queue, asked.receipt_handle, asked.visibility_timeout)
+async def change_message_visibility(call: SqsCall, params: shapes.ChangeMessageVisibility) -> None:
+    queue = await find_queue(call, params.queue_url)
+    await _change_visibility(call, queue, params.receipt_handle, params.visibility_timeout)
 
 
 async def change_message_visibility_batch(
-    call: SqsCall, asked: shapes.ChangeMessageVisibilityBatch
+    call: SqsCall, params: shapes.ChangeMessageVisibilityBatch
 ) -> shapes.ChangeMessageVisibilityBatchResult:
-    queue = await the_queue(call, asked.queue_url)
-    entries, failed = read_entries(asked.entries, lambda entry: entry)
+    queue = await find_queue(call, params.queue_url)
+    entries, failed = read_entries(params.entries, lambda entry: entry)
 
     async def change(entry: shapes.ChangeMessageVisibilityBatchRequestEntry) -> SqsError | None:
         try:

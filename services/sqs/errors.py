@@ -21,25 +21,25 @@ class Kind:
     json: str = ""
 
     @property
-    def is_senders(self) -> bool:
+    def is_sender_fault(self) -> bool:
         """True if the error is the fault of the request, not of the service."""
         return self.status < 500
 
 
-def _ours(name: str, status: int = 400) -> Kind:
+def _prefixed(name: str, status: int = 400) -> Kind:
     """Returns a row with the SQS prefix in its query code."""
     return Kind(status, query=f"AWS.SimpleQueueService.{name}")
 
 
 ERRORS: dict[str, Kind] = {
     # Errors from the SQS service model.
-    "BatchEntryIdsNotDistinct": _ours("BatchEntryIdsNotDistinct"),
-    "BatchRequestTooLong": _ours("BatchRequestTooLong"),
-    "EmptyBatchRequest": _ours("EmptyBatchRequest"),
+    "BatchEntryIdsNotDistinct": _prefixed("BatchEntryIdsNotDistinct"),
+    "BatchRequestTooLong": _prefixed("BatchRequestTooLong"),
+    "EmptyBatchRequest": _prefixed("EmptyBatchRequest"),
     "InvalidAddress": Kind(404),
     "InvalidAttributeName": Kind(),
     "InvalidAttributeValue": Kind(),
-    "InvalidBatchEntryId": _ours("InvalidBatchEntryId"),
+    "InvalidBatchEntryId": _prefixed("InvalidBatchEntryId"),
     "InvalidIdFormat": Kind(),
     "InvalidMessageContents": Kind(),
     "InvalidSecurity": Kind(403),
@@ -50,17 +50,17 @@ ERRORS: dict[str, Kind] = {
     "KmsNotFound": Kind(query="KMS.NotFoundException"),
     "KmsOptInRequired": Kind(403, query="KMS.OptInRequired"),
     "KmsThrottled": Kind(query="KMS.ThrottlingException"),
-    "MessageNotInflight": _ours("MessageNotInflight"),
+    "MessageNotInflight": _prefixed("MessageNotInflight"),
     "OverLimit": Kind(403),
-    "PurgeQueueInProgress": _ours("PurgeQueueInProgress", 403),
-    "QueueDeletedRecently": _ours("QueueDeletedRecently"),
-    "QueueDoesNotExist": _ours("NonExistentQueue"),
+    "PurgeQueueInProgress": _prefixed("PurgeQueueInProgress", 403),
+    "QueueDeletedRecently": _prefixed("QueueDeletedRecently"),
+    "QueueDoesNotExist": _prefixed("NonExistentQueue"),
     "QueueNameExists": Kind(query="QueueAlreadyExists"),
     "ReceiptHandleIsInvalid": Kind(404),
     "RequestThrottled": Kind(403),
     "ResourceNotFoundException": Kind(404),
-    "TooManyEntriesInBatchRequest": _ours("TooManyEntriesInBatchRequest"),
-    "UnsupportedOperation": _ours("UnsupportedOperation"),
+    "TooManyEntriesInBatchRequest": _prefixed("TooManyEntriesInBatchRequest"),
+    "UnsupportedOperation": _prefixed("UnsupportedOperation"),
     # Errors that all AWS services share.
     "AccessDenied": Kind(403, json="AccessDeniedException"),
     "IncompleteSignature": Kind(400, json="IncompleteSignatureException"),
@@ -104,12 +104,12 @@ class SqsError(Exception):
         return self.kind.json or self.code
 
     @property
-    def whose(self) -> str:
+    def fault(self) -> str:
         """The party at fault, as SQS names it."""
-        return "Sender" if self.kind.is_senders else "Receiver"
+        return "Sender" if self.kind.is_sender_fault else "Receiver"
 
 
-def misread(error: BaseException | None, message: str) -> SqsError:
+def from_decode_error(error: BaseException | None, message: str) -> SqsError:
     """Converts a decoding error of msgspec to an `SqsError`."""
     if not isinstance(error, ValidationError):
         return SqsError("MalformedInput", message)

@@ -22,9 +22,9 @@ from mufakat_server.services.sqs.shapes import MessageAttributes, MessageAttribu
 ATTRIBUTES_MAX = 10
 
 #: Prefix of the headers that store system attributes.
-NOTED = "AWS."
+SYSTEM_PREFIX = "AWS."
 SENT, GROUP, DEDUP_ID, TRACE = (
-    f"{NOTED}{name}" for name in ("SentTimestamp", "MessageGroupId", "MessageDeduplicationId", "TraceHeader")
+    f"{SYSTEM_PREFIX}{name}" for name in ("SentTimestamp", "MessageGroupId", "MessageDeduplicationId", "TraceHeader")
 )
 
 _NAME = re.compile(r"(?!aws\.|amazon\.)(?!\.)(?!.*\.\.)[a-z0-9_.-]{1,256}(?<!\.)", re.IGNORECASE)
@@ -68,10 +68,10 @@ def _wrong(message: str) -> SqsError:
     return SqsError("InvalidParameterValue", message)
 
 
-def headers_of(attributes: MessageAttributes, noted: Mapping[str, str | int | None]) -> bytes:
+def headers_of(attributes: MessageAttributes, system_headers: Mapping[str, str | int | None]) -> bytes:
     """Encodes message attributes and system attributes as one JSON object. Omits values that are None."""
     headers: dict[str, Any] = {name: _header(value) for name, value in attributes.items()}
-    return encode(headers | {name: value for name, value in noted.items() if value is not None})
+    return encode(headers | {name: value for name, value in system_headers.items() if value is not None})
 
 
 def _header(value: MessageAttributeValue) -> Any:
@@ -86,13 +86,13 @@ def _header(value: MessageAttributeValue) -> Any:
 def read_headers(headers: bytes) -> tuple[MessageAttributes, dict[str, str]]:
     """Decodes headers into message attributes and system attributes."""
     attributes: MessageAttributes = {}
-    noted: dict[str, str] = {}
+    system_headers: dict[str, str] = {}
     for name, value in _decode(headers).items() if headers else ():
-        if name.startswith(NOTED):
-            noted[name] = text_of(bytes(value))
+        if name.startswith(SYSTEM_PREFIX):
+            system_headers[name] = text_of(bytes(value))
         else:
             attributes[name] = _attribute(bytes(value))
-    return attributes, noted
+    return attributes, system_headers
 
 
 def _attribute(value: bytes) -> MessageAttributeValue:

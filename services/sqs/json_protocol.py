@@ -6,7 +6,7 @@ The header `X-Amz-Target` names the operation, for example `AmazonSQS.SendMessag
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.json import encode
 from mufakat_server.common.web import decode_body
-from mufakat_server.services.sqs.errors import SqsError, misread
+from mufakat_server.services.sqs.errors import SqsError, from_decode_error
 from mufakat_server.services.sqs.shapes import AnyShape, Shape
 
 #: Prefix of the operation name in `X-Amz-Target`.
@@ -31,7 +31,7 @@ class JsonRequest:
         try:
             return decode_body(self._body or b"{}", kind)
         except ApiError as error:
-            raise misread(error.__cause__, error.detail) from error
+            raise from_decode_error(error.__cause__, error.detail) from error
 
     def answer(self, result: Shape | None, request_id: str) -> bytes:
         """Returns the body of a response. This protocol sends the request id only in a header."""

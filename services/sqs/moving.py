@@ -16,7 +16,7 @@ from mufakat_server.services.sqs.errors import SqsError
 
 PER_SECOND_MAX = 500
 #: Maximum number of tasks in one listing.
-TOLD_MAX = 10
+RESULTS_MAX = 10
 
 _FAILURE: dict[Trouble, str] = {
     "no_source": "CouldNotDetermineMessageSource",
@@ -26,14 +26,14 @@ _FAILURE: dict[Trouble, str] = {
 
 
 async def start_message_move_task(
-    call: Call, asked: shapes.StartMessageMoveTask
+    call: Call, params: shapes.StartMessageMoveTask
 ) -> shapes.StartMessageMoveTaskResult:
     """Starts a move. Without a destination, each message returns to the queue in which it became a dead letter."""
-    per_second = asked.max_number_of_messages_per_second
+    per_second = params.max_number_of_messages_per_second
     check_range("MaxNumberOfMessagesPerSecond", per_second, PER_SECOND_MAX, 1)
     queues = (await call.linearizable()).store.queues
-    source = _named(queues, "SourceArn", asked.source_arn)
-    to = "" if asked.destination_arn is None else _named(queues, "DestinationArn", asked.destination_arn)
+    source = _named(queues, "SourceArn", params.source_arn)
+    to = "" if params.destination_arn is None else _named(queues, "DestinationArn", params.destination_arn)
     if all(each.settings.dead_letter_queue != source for each in queues.values()):
         message = "SourceArn must name the dead letter queue of another queue: one that a RedrivePolicy names."
         raise SqsError("InvalidParameterValue", message)
@@ -50,9 +50,9 @@ async def start_message_move_task(
 
 
 async def cancel_message_move_task(
-    call: Call, asked: shapes.CancelMessageMoveTask
+    call: Call, params: shapes.CancelMessageMoveTask
 ) -> shapes.CancelMessageMoveTaskResult:
-    result = await call.replicate(CancelMove(message_id_of(asked.task_handle)))
+    result = await call.replicate(CancelMove(message_id_of(params.task_handle)))
     check(result)
     if result["ok"]:
         return shapes.CancelMessageMoveTaskResult(approximate_number_of_messages_moved=result["moved"])
@@ -62,13 +62,13 @@ async def cancel_message_move_task(
 
 
 async def list_message_move_tasks(
-    call: Call, asked: shapes.ListMessageMoveTasks
+    call: Call, params: shapes.ListMessageMoveTasks
 ) -> shapes.ListMessageMoveTasksResult:
     """Lists tasks, newest first. Returns only one task unless MaxResults is higher."""
-    check_range("MaxResults", asked.max_results, TOLD_MAX, 1)
+    check_range("MaxResults", params.max_results, RESULTS_MAX, 1)
     store = (await call.linearizable()).store
-    moves = store.moves.of(_named(store.queues, "SourceArn", asked.source_arn))
-    return shapes.ListMessageMoveTasksResult(results=[_told(each) for each in moves[: asked.max_results or 1]])
+    moves = store.moves.of(_named(store.queues, "SourceArn", params.source_arn))
+    return shapes.ListMessageMoveTasksResult(results=[_task_entry(each) for each in moves[: params.max_results or 1]])
 
 
 def _named(queues: Mapping[str, Queue], field: str, arn: str) -> str:
@@ -78,7 +78,7 @@ def _named(queues: Mapping[str, Queue], field: str, arn: str) -> str:
     return name
 
 
-def _told(move: Moving) -> shapes.ListMessageMoveTasksResultEntry:
+def _task_entry(move: Moving) -> shapes.ListMessageMoveTasksResultEntry:
     said = move.said
     return shapes.ListMessageMoveTasksResultEntry(
         task_handle=str(move.id) if move.state == "running" else None,

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import inspect
 
 from mufakat_server.common.parse_errors import refusal_of
-from mufakat_server.services.sqs.errors import SqsError, misread
+from mufakat_server.services.sqs.errors import SqsError, from_decode_error
 from mufakat_server.services.sqs.shapes import AnyShape, Shape
 from mufakat_server.services.sqs.texts import as_xml
 
@@ -64,7 +64,7 @@ class QueryRequest:
         try:
             return msgspec.convert(_read(inspect.type_info(kind), asked), kind, strict=False)
         except msgspec.ValidationError as error:
-            raise misread(error, refusal_of(error, kind, noun="parameter", whole="request")) from error
+            raise from_decode_error(error, refusal_of(error, kind, noun="parameter", whole="request")) from error
 
     def answer(self, result: Shape | None, request_id: str) -> bytes:
         """Returns the body of a response."""
@@ -76,9 +76,9 @@ class QueryRequest:
     @staticmethod
     def refuse(error: SqsError, request_id: str) -> bytes:
         """Returns the body of an error response."""
-        whose = _element("Type", error.whose)
+        fault = _element("Type", error.fault)
         what = _element("Code", error.query_code) + _element("Message", as_xml(error.message)) + "<Detail/>"
-        return _document("ErrorResponse", _element("Error", whose + what) + _element("RequestId", request_id))
+        return _document("ErrorResponse", _element("Error", fault + what) + _element("RequestId", request_id))
 
 
 def _tree(body: bytes) -> Tree:
@@ -145,15 +145,15 @@ def _member(field: inspect.Field) -> Member:
     kind, query = field.type, field.encode_name
     if isinstance(kind, inspect.UnionType):
         (kind,) = (each for each in kind.types if not isinstance(each, inspect.NoneType))
-    said: dict[str, str] = {}
+    extra: dict[str, str] = {}
     if isinstance(kind, inspect.Metadata):
-        said = kind.extra or {}
+        extra = kind.extra or {}
         kind = kind.type
     if isinstance(kind, inspect.ListType) and isinstance(kind.item_type, inspect.StructType):
         query = kind.item_type.cls.__name__
     elif isinstance(kind, inspect.ListType | inspect.DictType):
         query = query[0].upper() + query[1:].removesuffix("s")
-    return Member(field.name, field.encode_name, said.get("query", query), kind, said.get("key", "Name"))
+    return Member(field.name, field.encode_name, extra.get("query", query), kind, extra.get("key", "Name"))
 
 
 def _read(kind: inspect.Type, node: Any, key: str = "") -> Any:

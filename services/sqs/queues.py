@@ -16,14 +16,14 @@ from mufakat_server.services.replicated.machine import machine_of
 from mufakat_server.services.sqs import shapes
 from mufakat_server.services.sqs.addresses import arn_of, queue_of_url, url_of
 from mufakat_server.services.sqs.attributes import (
-    MARK,
-    asked_for,
+    LABEL_PREFIX,
     attributes_of,
     configure_of,
     label_of,
     new_queue,
     number_of,
     policy_of,
+    select_attributes,
     tags_of,
 )
 from mufakat_server.services.sqs.batches import check_range
@@ -38,7 +38,7 @@ _NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
 
-async def the_queue(call: SqsCall, url: str) -> Queue:
+async def find_queue(call: SqsCall, url: str) -> Queue:
     """Returns a queue from the local replica, or by a linearizable read if the replica does not have it yet.
 
     Raises:
@@ -46,10 +46,10 @@ async def the_queue(call: SqsCall, url: str) -> Queue:
     """
     name = queue_of_url(url)
     queue = store_of(call.node()).queues.get(name)
-    return await _present(call, name) if queue is None else queue
+    return await _read_queue(call, name) if queue is None else queue
 
 
-async def _present(call: SqsCall, name: str) -> Queue:
+async def _read_queue(call: SqsCall, name: str) -> Queue:
     """Returns a queue by a linearizable read.
 
     Raises:
@@ -57,15 +57,15 @@ async def _present(call: SqsCall, name: str) -> Queue:
     """
     queue: Queue | None = (await call.linearizable()).store.queues.get(name)
     if queue is None:
-        raise _none_of(name)
+        raise _no_such_queue(name)
     return queue
 
 
-def _none_of(name: str) -> SqsError:
+def _no_such_queue(name: str) -> SqsError:
     return SqsError("QueueDoesNotExist", f"There is no queue `{name[:100]}`; CreateQueue creates one.")
 
 
-def check_of(name: str, result: dict[str, Any]) -> None:
+def check_queue_result(name: str, result: dict[str, Any]) -> None:
     """Checks the result of a command with `begins=False`, which does not create a missing queue.
 
     Raises:
@@ -74,24 +74,24 @@ def check_of(name: str, result: dict[str, Any]) -> None:
     """
     check(result)
     if result.get("reason") == "queue_gone":
-        raise _none_of(name)
+        raise _no_such_queue(name)
 
 
-async def create_queue(call: SqsCall, asked: shapes.CreateQueue) -> shapes.CreateQueueResult:
+async def create_queue(call: SqsCall, params: shapes.CreateQueue) -> shapes.CreateQueueResult:
     """Creates a queue. If it already exists with the requested attributes, returns its URL."""
-    name, tags = asked.queue_name, asked.tags or {}
+    name, tags = params.queue_name, params.tags or {}
     if not _NAME.fullmatch(name):
         message = "A queue's name has 1 to 80 letters, digits, hyphens and underscores, and may end with .fifo."
         raise SqsError("InvalidParameterValue", message)
     _check_tags(tags)
-    attributes = asked.attributes or {}
+    attributes = params.attributes or {}
     queues = (await call.linearizable()).store.queues
     if name not in queues:
         command = new_queue(name, attributes, tags, queues, _now_s(call))
         result = await call.replicate_anew(command)
         check(result)
     # Another client may have created the queue concurrently, so always compare the attributes.
-    queue = await _present(call, name)
+    queue = await _read_queue(call, name)
     has = {"FifoQueue": "false"} | attributes_of(queue)
     for attribute, text in attributes.items():
         if not _is_same(has.get(attribute, ""), text):
@@ -104,27 +104,27 @@ def _is_same(has: str, wanted: str) -> bool:
     """Compares two values of an attribute. Ignores leading zeros in numbers and the order of keys in a policy."""
     if has.isdecimal():
         return has == (wanted.lstrip("0") or "0")
-    return has == wanted or (has.startswith("{") and _said(has) == _said(wanted))
+    return has == wanted or (has.startswith("{") and _normalized_policy(has) == _normalized_policy(wanted))
 
 
-def _said(text: str) -> dict[str, str] | None:
+def _normalized_policy(text: str) -> dict[str, str] | None:
     policy = policy_of(text)
     if policy is None:
         return None
-    said = {name: str(value) for name, value in policy.items()}
-    if "deadLetterTargetArn" in said:
+    normalized = {name: str(value) for name, value in policy.items()}
+    if "deadLetterTargetArn" in normalized:
         # A hand-written ARN may have any region and account, so compare only the name.
-        said["deadLetterTargetArn"] = said["deadLetterTargetArn"].rpartition(":")[2]
-    return said
+        normalized["deadLetterTargetArn"] = normalized["deadLetterTargetArn"].rpartition(":")[2]
+    return normalized
 
 
-async def delete_queue(call: SqsCall, asked: shapes.DeleteQueue) -> None:
-    name = queue_of_url(asked.queue_url)
+async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
+    name = queue_of_url(params.queue_url)
     command = Delete(name, force=True)
     result = await swept(call, command, "purged")
     check(result)
     if not result["deleted"]:
-        raise _none_of(name)
+        raise _no_such_queue(name)
     # Deleting a large queue takes several log entries, and a message sent between them recreates the queue. Delete
     # that queue, too, unless this request is a retry of a completed request.
     call.key = None
@@ -133,30 +133,30 @@ async def delete_queue(call: SqsCall, asked: shapes.DeleteQueue) -> None:
         check(result)
 
 
-async def purge_queue(call: SqsCall, asked: shapes.PurgeQueue) -> None:
-    queue = await the_queue(call, asked.queue_url)
+async def purge_queue(call: SqsCall, params: shapes.PurgeQueue) -> None:
+    queue = await find_queue(call, params.queue_url)
     check(await swept(call, Purge(queue.name, (READY, DELAYED, IN_FLIGHT)), "purged"))
 
 
-async def get_queue_url(call: SqsCall, asked: shapes.GetQueueUrl) -> shapes.GetQueueUrlResult:
-    queue = await _present(call, asked.queue_name)
+async def get_queue_url(call: SqsCall, params: shapes.GetQueueUrl) -> shapes.GetQueueUrlResult:
+    queue = await _read_queue(call, params.queue_name)
     return shapes.GetQueueUrlResult(queue_url=url_of(call.origin, queue.name))
 
 
-async def list_queues(call: SqsCall, asked: shapes.ListQueues) -> shapes.ListQueuesResult:
-    prefix = asked.queue_name_prefix or ""
+async def list_queues(call: SqsCall, params: shapes.ListQueues) -> shapes.ListQueuesResult:
+    prefix = params.queue_name_prefix or ""
     names = [name for name in (await call.linearizable()).store.queues if name.startswith(prefix)]
-    urls, token = _page(call, names, asked.next_token, asked.max_results)
+    urls, token = _page(call, names, params.next_token, params.max_results)
     return shapes.ListQueuesResult(queue_urls=urls or None, next_token=token)
 
 
 async def list_dead_letter_source_queues(
-    call: SqsCall, asked: shapes.ListDeadLetterSourceQueues
+    call: SqsCall, params: shapes.ListDeadLetterSourceQueues
 ) -> shapes.ListDeadLetterSourceQueuesResult:
-    name = (await the_queue(call, asked.queue_url)).name
+    name = (await find_queue(call, params.queue_url)).name
     queues = (await call.linearizable()).store.queues.values()
     names = [each.name for each in queues if each.settings.dead_letter_queue == name]
-    urls, token = _page(call, names, asked.next_token, asked.max_results)
+    urls, token = _page(call, names, params.next_token, params.max_results)
     return shapes.ListDeadLetterSourceQueuesResult(queue_urls=urls, next_token=token)
 
 
@@ -172,44 +172,44 @@ def _page(
 
 
 async def get_queue_attributes(
-    call: SqsCall, asked: shapes.GetQueueAttributes
+    call: SqsCall, params: shapes.GetQueueAttributes
 ) -> shapes.GetQueueAttributesResult:
-    queue = await _present(call, queue_of_url(asked.queue_url))
-    found = asked_for(asked.attribute_names or [], attributes_of(queue))
+    queue = await _read_queue(call, queue_of_url(params.queue_url))
+    found = select_attributes(params.attribute_names or [], attributes_of(queue))
     return shapes.GetQueueAttributesResult(attributes=found or None)
 
 
-async def set_queue_attributes(call: SqsCall, asked: shapes.SetQueueAttributes) -> None:
-    queue = await _present(call, queue_of_url(asked.queue_url))
+async def set_queue_attributes(call: SqsCall, params: shapes.SetQueueAttributes) -> None:
+    queue = await _read_queue(call, queue_of_url(params.queue_url))
     old_s = number_of(queue, "DelaySeconds")
-    await _configure(call, configure_of(queue.name, asked.attributes, store_of(call.node()).queues, _now_s(call)))
-    new_s = int(asked.attributes.get("DelaySeconds", old_s))
+    await _configure(call, configure_of(queue.name, params.attributes, store_of(call.node()).queues, _now_s(call)))
+    new_s = int(params.attributes.get("DelaySeconds", old_s))
     # Amazon applies the new delay of a FIFO queue to the messages that are already in it.
     if new_s != old_s and queue.name.endswith(FIFO) and machine_of(call.node()).version >= ChangeDelay.SINCE:
         check(await swept(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000), "changed"))
 
 
 async def _configure(call: SqsCall, command: Configure) -> None:
-    check_of(command.queue, await call.replicate_anew(command))
+    check_queue_result(command.queue, await call.replicate_anew(command))
 
 
 # Tags
 
 
-async def tag_queue(call: SqsCall, asked: shapes.TagQueue) -> None:
-    queue = await _present(call, queue_of_url(asked.queue_url))
-    _check_tags(tags_of(queue) | asked.tags)
-    await _configure(call, Configure(queue.name, labels=tuple(asked.tags.items()), begins=False))
+async def tag_queue(call: SqsCall, params: shapes.TagQueue) -> None:
+    queue = await _read_queue(call, queue_of_url(params.queue_url))
+    _check_tags(tags_of(queue) | params.tags)
+    await _configure(call, Configure(queue.name, labels=tuple(params.tags.items()), begins=False))
 
 
-async def untag_queue(call: SqsCall, asked: shapes.UntagQueue) -> None:
-    queue = await the_queue(call, asked.queue_url)
-    gone = tuple((key, None) for key in asked.tag_keys if not key.startswith(MARK))
+async def untag_queue(call: SqsCall, params: shapes.UntagQueue) -> None:
+    queue = await find_queue(call, params.queue_url)
+    gone = tuple((key, None) for key in params.tag_keys if not key.startswith(LABEL_PREFIX))
     await _configure(call, Configure(queue.name, labels=gone, begins=False))
 
 
-async def list_queue_tags(call: SqsCall, asked: shapes.ListQueueTags) -> shapes.ListQueueTagsResult:
-    queue = await _present(call, queue_of_url(asked.queue_url))
+async def list_queue_tags(call: SqsCall, params: shapes.ListQueueTags) -> shapes.ListQueueTagsResult:
+    queue = await _read_queue(call, queue_of_url(params.queue_url))
     return shapes.ListQueueTagsResult(tags=tags_of(queue) or None)
 
 
@@ -217,41 +217,41 @@ def _check_tags(tags: dict[str, str]) -> None:
     if len(tags) > TAGS_MAX:
         raise SqsError("InvalidParameterValue", f"A queue has at most {TAGS_MAX} tags.")
     for key, value in tags.items():
-        if not 1 <= len(key) <= 128 or len(value) > 256 or key.startswith((MARK, "aws:")):
+        if not 1 <= len(key) <= 128 or len(value) > 256 or key.startswith((LABEL_PREFIX, "aws:")):
             raise SqsError(
                 "InvalidParameterValue",
-                f"The tag `{key[:60]}` must have a key of 1 to 128 letters that does not begin with aws: or {MARK}, "
-                "and a value of at most 256.",
+                f"The tag `{key[:60]}` must have a key of 1 to 128 letters that does not begin with aws: or "
+                f"{LABEL_PREFIX}, and a value of at most 256.",
             )
 
 
 # Permissions are stored and returned, but not enforced. The role of the token controls access.
 
 
-async def add_permission(call: SqsCall, asked: shapes.AddPermission) -> None:
-    queue = await _present(call, queue_of_url(asked.queue_url))
+async def add_permission(call: SqsCall, params: shapes.AddPermission) -> None:
+    queue = await _read_queue(call, queue_of_url(params.queue_url))
     policy = _policy_of(queue)
-    if not _LABEL.fullmatch(asked.label) or any(_is_labelled(each, asked.label) for each in policy["Statement"]):
-        message = f"The Label `{asked.label[:80]}` must be new, with 1 to 80 letters, digits, hyphens or underscores."
+    if not _LABEL.fullmatch(params.label) or any(_is_labelled(each, params.label) for each in policy["Statement"]):
+        message = f"The Label `{params.label[:80]}` must be new, of 1 to 80 letters, digits, hyphens or underscores."
         raise SqsError("InvalidParameterValue", message)
-    if not asked.aws_account_ids or not asked.actions:
+    if not params.aws_account_ids or not params.actions:
         raise SqsError("MissingParameter", "A permission must have AWSAccountIds and Actions.")
     statement = {
-        "Sid": asked.label,
+        "Sid": params.label,
         "Effect": "Allow",
-        "Principal": {"AWS": [f"arn:aws:iam::{account}:root" for account in asked.aws_account_ids]},
-        "Action": [f"SQS:{action}" for action in asked.actions],
+        "Principal": {"AWS": [f"arn:aws:iam::{account}:root" for account in params.aws_account_ids]},
+        "Action": [f"SQS:{action}" for action in params.actions],
         "Resource": arn_of(queue.name),
     }
     await _keep_policy(call, queue, {**policy, "Statement": [*policy["Statement"], statement]})
 
 
-async def remove_permission(call: SqsCall, asked: shapes.RemovePermission) -> None:
-    queue = await _present(call, queue_of_url(asked.queue_url))
+async def remove_permission(call: SqsCall, params: shapes.RemovePermission) -> None:
+    queue = await _read_queue(call, queue_of_url(params.queue_url))
     policy = _policy_of(queue)
-    left = [each for each in policy["Statement"] if not _is_labelled(each, asked.label)]
+    left = [each for each in policy["Statement"] if not _is_labelled(each, params.label)]
     if len(left) == len(policy["Statement"]):
-        raise SqsError("InvalidParameterValue", f"There is no permission with the Label `{asked.label[:80]}`.")
+        raise SqsError("InvalidParameterValue", f"There is no permission with the Label `{params.label[:80]}`.")
     await _keep_policy(call, queue, {**policy, "Statement": left})
 
 

@@ -19,42 +19,42 @@ from mufakat_server.services.sqs.batches import BATCH_MAX, check_range, visibili
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
 from mufakat_server.services.sqs.deliveries import handle_of
-from mufakat_server.services.sqs.queues import the_queue
+from mufakat_server.services.sqs.queues import find_queue
 from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_of
 
 #: Retry interval of a long poll while there is no leader.
-AGAIN_SECONDS = 0.5
+RETRY_SECONDS = 0.5
 
 
-async def receive_message(call: SqsCall, asked: shapes.ReceiveMessage) -> shapes.ReceiveMessageResult:
-    queue = await the_queue(call, asked.queue_url)
-    count = 1 if asked.max_number_of_messages is None else asked.max_number_of_messages
+async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shapes.ReceiveMessageResult:
+    queue = await find_queue(call, params.queue_url)
+    count = 1 if params.max_number_of_messages is None else params.max_number_of_messages
     check_range("MaxNumberOfMessages", count, BATCH_MAX, lowest=1)
-    wait_s = asked.wait_time_seconds
+    wait_s = params.wait_time_seconds
     if wait_s is None:
         wait_s = number_of(queue, "ReceiveMessageWaitTimeSeconds")
     check_range("WaitTimeSeconds", wait_s, NUMBERS["ReceiveMessageWaitTimeSeconds"][1])
     keeps_order = queue.name.endswith(FIFO)
-    attempt = asked.receive_request_attempt_id if keeps_order else None
+    attempt = params.receive_request_attempt_id if keeps_order else None
     check_id("ReceiveRequestAttemptId", attempt)
     # Without an attempt id, a retry is a new request. If the first response was lost, its messages are redelivered
     # after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     command = Dequeue(
-        queue.name, count, visibility_ms_of(asked.visibility_timeout), waits=wait_s > 0, several=keeps_order,
+        queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=keeps_order,
         wall_ms=call.context.environment.wall_ms(), **named_in(call, None),
     )  # fmt: skip
-    result = await _outlast(call, command, wait_s)
+    result = await _consume_with_retries(call, command, wait_s)
     check(result)
     deliveries = result.get("messages", [])
     count_deliveries(call, queue.name, [each["delivery"] for each in deliveries])
     held = store_of(call.node()).messages
     return shapes.ReceiveMessageResult(
-        messages=[_received(call, asked, each, held.get(int(each["msg_id"]))) for each in deliveries] or None
+        messages=[_received(call, params, each, held.get(int(each["msg_id"]))) for each in deliveries] or None
     )
 
 
-async def _outlast(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
+async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
     """Like `consume`, but retries after a leader failure, because Celery workers exit on such an error.
 
     If an attempt with an unknown outcome took messages, they are redelivered after their visibility timeout.
@@ -65,19 +65,19 @@ async def _outlast(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, An
         try:
             return await consume(call, command, max(0.0, give_up - now()))
         except (NoLeader, NoQuorum, OutcomeUnknown):
-            if now() + AGAIN_SECONDS > give_up or call.has_gone():
+            if now() + RETRY_SECONDS > give_up or call.has_gone():
                 raise
-        await asyncio.sleep(AGAIN_SECONDS)
+        await asyncio.sleep(RETRY_SECONDS)
 
 
 def _received(
-    call: SqsCall, asked: shapes.ReceiveMessage, delivery: dict[str, Any], held: Message | None
+    call: SqsCall, params: shapes.ReceiveMessage, delivery: dict[str, Any], held: Message | None
 ) -> shapes.Message:
     body = headers.text_of(delivery["payload"])
     attributes, noted = headers.read_headers(delivery.get("headers", b""))
-    wanted = asked.message_attribute_names or ()
+    wanted = params.message_attribute_names or ()
     chosen = {name: value for name, value in attributes.items() if _is_chosen(name, wanted)}
-    names = {*(asked.attribute_names or ()), *(asked.message_system_attribute_names or ())}
+    names = {*(params.attribute_names or ()), *(params.message_system_attribute_names or ())}
     system = _system_attributes(call, delivery, held, noted) if names else {}
     return shapes.Message(
         message_id=uuid_of(call, delivery["msg_id"]),

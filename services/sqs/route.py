@@ -70,7 +70,7 @@ class SqsResource(web.DynamicResource):
             route = request.match_info.route.resource or self
             refusal = as_sqs(error) or from_api(unforeseen(error, route.canonical))
             # SDKs report the code of the query protocol to applications, even if they use the JSON protocol.
-            headers["x-amzn-query-error"] = f"{refusal.query_code};{refusal.whose}"
+            headers["x-amzn-query-error"] = f"{refusal.query_code};{refusal.fault}"
             return web.Response(
                 body=protocol.refuse(refusal, request_id), status=refusal.kind.status, headers=headers
             )

@@ -22,7 +22,7 @@ from mufakat_server.services.sqs.batches import check_range, read_entries
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
 from mufakat_server.services.sqs.errors import SqsError
-from mufakat_server.services.sqs.queues import check_of, the_queue
+from mufakat_server.services.sqs.queues import check_queue_result, find_queue
 from mufakat_server.services.sqs.texts import check_text
 
 #: Maximum length of a message group id, a deduplication id or a receive attempt id.
@@ -30,7 +30,7 @@ ID_MAX = 128
 _ID = re.compile(rf"[!-~]{{1,{ID_MAX}}}")
 
 
-class New(NamedTuple):
+class PreparedMessage(NamedTuple):
     """A validated message that is ready to be enqueued."""
 
     fields: NewFields
@@ -41,19 +41,19 @@ class New(NamedTuple):
     result: dict[str, Any]
 
 
-async def send_message(call: SqsCall, asked: shapes.SendMessage) -> shapes.SendMessageResult:
-    queue = await the_queue(call, asked.queue_url)
-    new = _new(call, queue, asked)
-    (result,) = await _put_in(call, queue.name, [new])
+async def send_message(call: SqsCall, params: shapes.SendMessage) -> shapes.SendMessageResult:
+    queue = await find_queue(call, params.queue_url)
+    prepared = _prepare(call, queue, params)
+    (result,) = await _enqueue(call, queue.name, [prepared])
     return shapes.SendMessageResult(**result)
 
 
-async def send_message_batch(call: SqsCall, asked: shapes.SendMessageBatch) -> shapes.SendMessageBatchResult:
-    queue = await the_queue(call, asked.queue_url)
-    good, failed = read_entries(asked.entries, partial(_new, call, queue))
-    if sum(new.size for _, new in good) > NUMBERS["MaximumMessageSize"][1]:
+async def send_message_batch(call: SqsCall, params: shapes.SendMessageBatch) -> shapes.SendMessageBatchResult:
+    queue = await find_queue(call, params.queue_url)
+    good, failed = read_entries(params.entries, partial(_prepare, call, queue))
+    if sum(prepared.size for _, prepared in good) > NUMBERS["MaximumMessageSize"][1]:
         raise SqsError("BatchRequestTooLong", f"A batch has at most {NUMBERS['MaximumMessageSize'][1]} bytes.")
-    results = await _put_in(call, queue.name, [new for _, new in good]) if good else []
+    results = await _enqueue(call, queue.name, [prepared for _, prepared in good]) if good else []
     successful = [
         shapes.SendMessageBatchResultEntry(id=entry.id, **result)
         for (entry, _), result in zip(good, results, strict=True)
@@ -61,15 +61,15 @@ async def send_message_batch(call: SqsCall, asked: shapes.SendMessageBatch) -> s
     return shapes.SendMessageBatchResult(successful=successful, failed=failed)
 
 
-async def _put_in(call: SqsCall, name: str, new: Sequence[New]) -> list[dict[str, Any]]:
-    messages = tuple(each.fields for each in new)
-    command = EnqueueBatch(messages, tuple(each.more for each in new), begins=False)
-    fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in new))
+async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]) -> list[dict[str, Any]]:
+    messages = tuple(each.fields for each in prepared)
+    command = EnqueueBatch(messages, tuple(each.more for each in prepared), begins=False)
+    fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in prepared))
     answer = await call.replicate_at(call.node(), command, fingerprint)
-    check_of(name, answer)
-    count_put(call, len(new))
+    check_queue_result(name, answer)
+    count_put(call, len(prepared))
     results = []
-    for each, message_id in zip(new, answer["msg_ids"], strict=True):
+    for each, message_id in zip(prepared, answer["msg_ids"], strict=True):
         result = each.result | {"message_id": uuid_of(call, message_id)}
         if name.endswith(FIFO):
             result["sequence_number"] = sequence_number(message_id)
@@ -89,11 +89,11 @@ def uuid_of(call: SqsCall, message_id: str) -> str:
     Frameworks parse it as a UUID. It must differ between clusters, because consumers use it to detect duplicates.
     """
     digits = message_id.zfill(18)
-    return f"{_mark_of(call.context.cluster.id)}-8{digits[:3]}-8{digits[3:6]}-{digits[6:]}"
+    return f"{_uuid_prefix(call.context.cluster.id)}-8{digits[:3]}-8{digits[3:6]}-{digits[6:]}"
 
 
 @lru_cache(maxsize=1)
-def _mark_of(cluster: str) -> str:
+def _uuid_prefix(cluster: str) -> str:
     """Returns the cluster's prefix of message ids. They are UUIDs of version 8, which allows a custom layout."""
     digits = sha256(cluster.encode()).hexdigest()
     return f"{digits[:8]}-{digits[8:12]}"
@@ -104,10 +104,10 @@ def sequence_number(message_id: str) -> str:
     return message_id.zfill(20)
 
 
-def _new(call: SqsCall, queue: Queue, asked: shapes.MessageToSend) -> New:
+def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> PreparedMessage:
     """Validates and converts a message. Raises `SqsError` if this queue cannot accept it."""
-    body, attributes = asked.message_body, asked.message_attributes or {}
-    system = asked.message_system_attributes or {}
+    body, attributes = params.message_body, params.message_attributes or {}
+    system = params.message_system_attributes or {}
     if not body:
         raise SqsError("MissingParameter", "A message must have a MessageBody that is not empty.")
     for value in (*attributes.values(), *system.values()):
@@ -123,9 +123,9 @@ def _new(call: SqsCall, queue: Queue, asked: shapes.MessageToSend) -> New:
     if system and (len(system) > 1 or trace is None or trace.data_type != "String" or not trace.string_value):
         message = "The only system attribute that can be sent is AWSTraceHeader, a String that is not empty."
         raise SqsError("InvalidParameterValue", message)
-    group, dedup_id = _order_of(queue, asked)
+    group, dedup_id = _order_of(queue, params)
     noted: dict[str, str | int | None] = {
-        headers.GROUP: asked.message_group_id,
+        headers.GROUP: params.message_group_id,
         headers.DEDUP_ID: dedup_id or None,
         headers.TRACE: None if trace is None else trace.string_value,
     }
@@ -137,8 +137,8 @@ def _new(call: SqsCall, queue: Queue, asked: shapes.MessageToSend) -> New:
         result["md5_of_message_attributes"] = md5_of_attributes(attributes)
     if system:
         result["md5_of_message_system_attributes"] = md5_of_attributes(system)
-    return New(
-        (queue.name, msgspec.json.encode(body), 0, _delay_ms(queue, asked.delay_seconds), 0),
+    return PreparedMessage(
+        (queue.name, msgspec.json.encode(body), 0, _delay_ms(queue, params.delay_seconds), 0),
         (group, dedup_id, False, headers.headers_of(attributes, noted | sent)),
         (group, dedup_id, False, headers.headers_of(attributes, noted)),
         size,
@@ -156,12 +156,12 @@ def _delay_ms(queue: Queue, asked_s: int | None) -> int:
     return 1_000 * (number_of(queue, "DelaySeconds") if asked_s is None else asked_s)
 
 
-def _order_of(queue: Queue, asked: shapes.MessageToSend) -> tuple[str, str]:
+def _order_of(queue: Queue, params: shapes.MessageToSend) -> tuple[str, str]:
     """Returns the message group and the deduplication id of a message.
 
     Both are empty for a standard queue, which only passes the message group id on to the receiver.
     """
-    group, dedup_id = asked.message_group_id, asked.message_deduplication_id
+    group, dedup_id = params.message_group_id, params.message_deduplication_id
     for name, text in (("MessageGroupId", group), ("MessageDeduplicationId", dedup_id)):
         check_id(name, text)
     if not queue.name.endswith(FIFO):
@@ -177,5 +177,5 @@ def _order_of(queue: Queue, asked: shapes.MessageToSend) -> tuple[str, str]:
                 "A message for this FIFO queue must have a MessageDeduplicationId, or the queue the attribute "
                 "ContentBasedDeduplication=true.",
             )
-        dedup_id = sha256(asked.message_body.encode()).hexdigest()
+        dedup_id = sha256(params.message_body.encode()).hexdigest()
     return group, dedup_id

@@ -48,12 +48,12 @@ def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> 
             "MissingAuthenticationToken",
             "The request is not signed; give your SDK a role as access key and its token as secret.",
         )
-    said: dict[str, str] = dict(_PART.findall(authorization))
-    key_id, *scope = said.get("Credential", "").split("/")
+    parts: dict[str, str] = dict(_PART.findall(authorization))
+    key_id, *scope = parts.get("Credential", "").split("/")
     moment = request.headers.get("X-Amz-Date", "")
-    signed = said.get("SignedHeaders", "").split(";")
+    signed = parts.get("SignedHeaders", "").split(";")
     # The scope is date, region, service and `aws4_request`. Repeated header names would multiply the work.
-    is_whole = len(scope) == 4 and "host" in signed and len(set(signed)) == len(signed) and "Signature" in said
+    is_whole = len(scope) == 4 and "host" in signed and len(set(signed)) == len(signed) and "Signature" in parts
     if not is_whole or not authorization.isascii():
         raise _incomplete("Authorization needs Credential, SignedHeaders with host, and Signature.")
     _check_moment(moment, scope[0], now_s)
@@ -61,7 +61,7 @@ def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> 
     if not secrets:
         raise SqsError("InvalidClientTokenId", "There is no such access key; it is a role: reader, client or admin.")
     to_sign = "\n".join((ALGORITHM, moment, "/".join(scope), _digest_of(request, signed)))
-    if not any(compare_digest(_signature(secret, scope, to_sign), said["Signature"].encode()) for secret in secrets):
+    if not any(compare_digest(_signature(secret, scope, to_sign), parts["Signature"].encode()) for secret in secrets):
         raise SqsError(
             "SignatureDoesNotMatch",
             "The signature is not that of this request; check the secret, and that no proxy changes path or Host.",

@@ -50,7 +50,7 @@ def find_here() -> Here | None:
 
 
 @contextmanager
-def _given_by(option: str) -> Iterator[None]:
+def _as_bad_parameter(option: str) -> Iterator[None]:
     """Reports a `ValueError` as an invalid value of `option`."""
     try:
         yield
@@ -69,7 +69,7 @@ class Cluster:
         #: True if responses are printed as JSON.
         self.is_json = False
         #: True if the user gave the addresses of the cluster.
-        self.is_named = bool(nodes)
+        self.has_addresses = bool(nodes)
         self._nodes = nodes
         self._token = token
         self._ca = ca
@@ -85,7 +85,7 @@ class Cluster:
             self._runner.close()
 
     @functools.cached_property
-    def where(self) -> Here:
+    def connection_info(self) -> Here:
         """The validated addresses, token and CA file.
 
         Raises:
@@ -102,23 +102,21 @@ class Cluster:
                 "or MUFAKAT_NODES in the environment."
             )
         ca = self._ca or (here.ca if here else None)
-        with _given_by("--node"):
+        with _as_bad_parameter("--node"):
             addresses = addresses_of(",".join(self._nodes if here is None else here.addresses))
-        with _given_by("--token"):
+        with _as_bad_parameter("--token"):
             token_of(self._token or None)
-        with _given_by("--ca"):
+        with _as_bad_parameter("--ca"):
             trusting(ca)
         return Here(tuple(addresses), self._token or (here.token if here else None), ca)
 
     @functools.cached_property
     def client(self) -> "Client":
-        """The library client. Raises the same errors as `where`."""
+        """The library client. Raises the same errors as `connection_info`."""
         from mufakat import Client
 
-        where = self.where
-        return Client(
-            where.addresses, token=where.token, ca=where.ca, timeout=TIMEOUT_SECONDS, parse_float=Number
-        )
+        info = self.connection_info
+        return Client(info.addresses, token=info.token, ca=info.ca, timeout=TIMEOUT_SECONDS, parse_float=Number)
 
     def run(self, work: "Callable[[Client], Coroutine[Any, Any, Found]]") -> Found:
         """Calls `work` with the library client and returns its result.
@@ -133,7 +131,7 @@ class Cluster:
         try:
             return self.finish(work(client))
         except MufakatError as error:
-            raise ended_by(error) from error
+            raise to_command_error(error) from error
         except UnicodeEncodeError:
             raise
         except ValueError as error:
@@ -163,41 +161,42 @@ class Cluster:
         body = {name: value for name, value in fields.items() if value is not None}
         if wait:
             body["wait"] = wait
-        answer = self.run(
+        response = self.run(
             lambda client: client.ask(operation, body, changes=changes, wait=wait, key=idempotency_key)
         )
         # Older releases send no `ok`. Their response is a success if it contains a value or a message.
-        return {"ok": bool(answer.get("hit") or answer.get("msg_id")), **answer}
+        return {"ok": bool(response.get("hit") or response.get("msg_id")), **response}
 
     def read(self, operation: str, **fields: Any) -> dict[str, Any]:
         """Like `ask`, for a read-only operation."""
         return self.ask(operation, changes=False, **fields)
 
-    def listed(
+    def read_pages(
         self, operation: str, rows: str, limit: int, *, page_max: int | None = None, **fields: Any
     ) -> dict[str, Any]:
         """Reads pages until it has `limit` rows, and merges them into one response. `next` is the cursor for more."""
         found: list[Any] = []
         after = fields.pop("after", None)
         while True:
-            answer = self.read(operation, limit=min(limit - len(found), page_max or PAGE_MAX), after=after, **fields)
-            found += answer[rows]
+            count = min(limit - len(found), page_max or PAGE_MAX)
+            response = self.read(operation, limit=count, after=after, **fields)
+            found += response[rows]
             # Older releases return some lists in a single page, without `next`.
-            after = answer.get("next")
+            after = response.get("next")
             if after is None or len(found) >= limit:
-                return {**answer, rows: found, "next": after}
+                return {**response, rows: found, "next": after}
 
-    def tell(self, answer: Mapping[str, Any], people: Callable[[], object]) -> None:
-        """Prints the response as JSON with `--json`. Otherwise calls `people`, and mentions the next page, if any."""
+    def print_response(self, response: Mapping[str, Any], print_text: Callable[[], object]) -> None:
+        """With `--json`, prints the response. Otherwise calls `print_text` and mentions the next page, if any."""
         if self.is_json:
-            print_json(answer)
+            print_json(response)
             return
-        people()
-        if answer.get("next") is not None:
-            note(f"There are more: --after {answer['next']}")
+        print_text()
+        if response.get("next") is not None:
+            note(f"There are more: --after {response['next']}")
 
 
-def reaches(command: Callable[..., None]) -> Callable[..., None]:
+def with_cluster(command: Callable[..., None]) -> Callable[..., None]:
     """Decorator that adds the connection options and passes a `Cluster` as the first positional argument."""
 
     @click.option(
@@ -224,11 +223,11 @@ def reaches(command: Callable[..., None]) -> Callable[..., None]:
     return call
 
 
-def asks(command: Callable[..., None]) -> Callable[..., None]:
-    """Like `reaches`, but also adds `--json`."""
+def with_cluster_and_json(command: Callable[..., None]) -> Callable[..., None]:
+    """Like `with_cluster`, but also adds `--json`."""
 
     @click.option("--json", "is_json", is_flag=True, help="Print the whole response as JSON.")
-    @reaches
+    @with_cluster
     @functools.wraps(command)
     def call(cluster: Cluster, *passed: Any, is_json: bool, **given: Any) -> None:
         cluster.is_json = is_json
@@ -236,25 +235,25 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
             command(cluster, *passed, **given)
         except CommandFailed as ended:
             if is_json:
-                print_json(ended.answer)
+                print_json(ended.response)
             raise
 
     return call
 
 
-def ended_by(error: "MufakatError") -> CommandFailed:
+def to_command_error(error: "MufakatError") -> CommandFailed:
     """Converts an error of the library to the command error that has the right exit code."""
     from mufakat import Deadlock, Fenced, OutcomeUnknown, Unavailable, VersionMismatch
 
-    answer = {"ok": False, "reason": error.reason, "detail": error.detail, **error.facts}
+    response = {"ok": False, "reason": error.reason, "detail": error.detail, **error.facts}
     kinds: tuple[tuple[tuple[type[MufakatError], ...], type[CommandFailed]], ...] = (
         ((Deadlock, Fenced, VersionMismatch), Conflict),
         ((Unavailable,), NoCluster),
         ((OutcomeUnknown,), UnknownOutcome),
     )
     if error.reason in ("bad_request", "too_large"):
-        return BadUsage(error.detail, answer)
+        return BadUsage(error.detail, response)
     for kind, ended in kinds:
         if isinstance(error, kind):
-            return ended(error.detail, answer)
-    return CommandFailed(TOKEN_WANTED if error.reason == "unauthenticated" else error.detail, answer)
+            return ended(error.detail, response)
+    return CommandFailed(TOKEN_WANTED if error.reason == "unauthenticated" else error.detail, response)

@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.asking import Cluster, asks
-from mufakat_cli.commands import Verbs
+from mufakat_cli.asking import Cluster, with_cluster_and_json
+from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.errors import NotFound
 from mufakat_cli.showing import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
 from mufakat_cli.values import HELP, Seconds, value_of
@@ -17,20 +17,20 @@ _TTL = click.option("--ttl", type=Seconds(above=True), help="Time until the valu
 _IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version.")
 
 
-@click.group("cache", cls=Verbs)
+@click.group("cache", cls=ServiceCommands)
 def command() -> None:
     """Read and write values, and watch them."""
 
 
 @command.command("get")
 @click.argument("key")
-@asks
+@with_cluster_and_json
 def get_command(cluster: Cluster, key: str) -> None:
     """Print the value of KEY: a string as it is, other values as JSON. Exit code 5: the key does not exist."""
-    answer = cluster.ask("cache.get", changes=False, key=key)
-    if not answer["ok"]:
-        raise NotFound(f"There is no value for `{key}`.", answer)
-    cluster.tell(answer, lambda: print_value(answer["val"]))
+    response = cluster.ask("cache.get", changes=False, key=key)
+    if not response["ok"]:
+        raise NotFound(f"There is no value for `{key}`.", response)
+    cluster.print_response(response, lambda: print_value(response["val"]))
 
 
 @command.command(
@@ -44,7 +44,7 @@ def get_command(cluster: Cluster, key: str) -> None:
 @_TTL
 @click.option("--tag", "tags", multiple=True, help="A tag for `invalidate`. Can be repeated.")
 @click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version; 0: key is absent.")
-@asks
+@with_cluster_and_json
 def put_command(
     cluster: Cluster,
     key: str,
@@ -56,73 +56,73 @@ def put_command(
     is_text: bool,
 ) -> None:
     given = value_of(value, is_text=is_text)
-    answer = cluster.ask("cache.put", key=key, val=given, ttl=ttl, tags=tags or None, if_version=if_version)
-    cluster.tell(answer, lambda: click.echo(answer["version"]))
+    response = cluster.ask("cache.put", key=key, val=given, ttl=ttl, tags=tags or None, if_version=if_version)
+    cluster.print_response(response, lambda: click.echo(response["version"]))
 
 
 @command.command("delete")
 @click.argument("key")
 @_IF_VERSION
-@asks
+@with_cluster_and_json
 def delete_command(cluster: Cluster, key: str, if_version: int | None) -> None:
     """Delete KEY. Exit code 5: the key does not exist."""
-    answer = cluster.ask("cache.delete", key=key, if_version=if_version)
-    if not answer["deleted"]:
-        raise NotFound(f"There is no value for `{key}`.", answer)
-    cluster.tell(answer, lambda: None)
+    response = cluster.ask("cache.delete", key=key, if_version=if_version)
+    if not response["deleted"]:
+        raise NotFound(f"There is no value for `{key}`.", response)
+    cluster.print_response(response, lambda: None)
 
 
 @command.command("invalidate")
 @click.argument("tag")
-@asks
+@with_cluster_and_json
 def invalidate_command(cluster: Cluster, tag: str) -> None:
     """Delete all values that were put with --tag TAG, and print their number. Exit code 5: no value has the tag."""
-    answer = cluster.ask("cache.invalidate", tag=tag)
-    if not answer["invalidated"]:
-        raise NotFound(f"No value has the tag `{tag}`.", answer)
-    cluster.tell(answer, lambda: click.echo(answer["invalidated"]))
+    response = cluster.ask("cache.invalidate", tag=tag)
+    if not response["invalidated"]:
+        raise NotFound(f"No value has the tag `{tag}`.", response)
+    cluster.print_response(response, lambda: click.echo(response["invalidated"]))
 
 
 @command.command("incr")
 @click.argument("key")
 @click.option("--by", type=int, default=1, show_default=True)
 @_TTL
-@asks
+@with_cluster_and_json
 def incr_command(cluster: Cluster, key: str, by: int, ttl: float | None) -> None:
     """Add to the number under KEY and print the sum. A missing key counts as 0."""
-    answer = cluster.ask("cache.incr", key=key, by=by, ttl=ttl)
-    cluster.tell(answer, lambda: click.echo(answer["value"]))
+    response = cluster.ask("cache.incr", key=key, by=by, ttl=ttl)
+    cluster.print_response(response, lambda: click.echo(response["value"]))
 
 
 @command.command("line")
 @click.argument("key")
-@asks
+@with_cluster_and_json
 def line_command(cluster: Cluster, key: str) -> None:
     """Show which nodes cache KEY, and in which MESI state.
 
     M: the node wrote the value last. E: only this node has a copy. S: other nodes may have a copy, too.
     """
-    answer = cluster.read("cache.line", key=key)
-    if not answer["ok"]:
-        raise NotFound(f"There is no value for `{key}`.", answer)
-    cluster.tell(answer, lambda: _print_lines([answer]))
+    response = cluster.read("cache.line", key=key)
+    if not response["ok"]:
+        raise NotFound(f"There is no value for `{key}`.", response)
+    cluster.print_response(response, lambda: _print_lines([response]))
 
 
 @command.command("lines")
 @click.option("--prefix", default="", help="Only keys with this prefix.")
 @click.option("--after", metavar="KEY", help="Start after this key.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
-@asks
+@with_cluster_and_json
 def lines_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
     """List keys and the nodes that cache them (see `line`)."""
-    answer = cluster.listed("cache.lines", "lines", limit, prefix=prefix, after=after)
-    cluster.tell(answer, lambda: _print_lines(answer["lines"]))
+    response = cluster.read_pages("cache.lines", "lines", limit, prefix=prefix, after=after)
+    cluster.print_response(response, lambda: _print_lines(response["lines"]))
 
 
 @command.command("watch")
 @click.argument("key", required=False)
 @click.option("--prefix", default="", help="Watch all keys with this prefix.")
-@asks
+@with_cluster_and_json
 def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
     """Print the changes of KEY, or of all keys, until you press Ctrl-C. With --json, print one document per line.
 
@@ -137,8 +137,8 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
             # The library strips the prefix, but the user expects the full key.
             name = prefix + change.key if change.cause != "gap" else ""
             if cluster.is_json:
-                told = {"event": change.cause, "key": name, "version": change.version, "id": change.position}
-                print_json(told, is_one_of_many=True)
+                event = {"event": change.cause, "key": name, "version": change.version, "id": change.position}
+                print_json(event, is_one_of_many=True)
             else:
                 click.echo(f"{change.cause:<10}  {visible(name)}".rstrip())
 

@@ -25,7 +25,7 @@ GROUP = "mufakat.commands"
 
 #: Command names from other systems, mapped to ours. A search by similar spelling would find no match or a wrong
 #: one.
-_ELSEWHERE = {
+_FOREIGN_NAMES = {
     "lock": {"lock": "acquire", "unlock": "release"},
     "queue": {"publish": "send", "push": "send", "enq": "send", "get": "receive", "pop": "receive", "deq": "receive",
               "consume": "run", "create": "set", "config": "set"},
@@ -85,13 +85,13 @@ def _suggest(context: click.Context, name: str, *near: str) -> None:
         context.fail(f"No such command {name!r}. Did you mean {' or '.join(map(repr, near))}?")
 
 
-class Verbs(click.Group):
+class ServiceCommands(click.Group):
     """The subcommands of `lock`, `queue` or `cache`. Adds hints to common usage errors."""
 
     def resolve_command(
         self, context: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if meant := _ELSEWHERE[str(self.name)].get(args[0]):
+        if meant := _FOREIGN_NAMES[str(self.name)].get(args[0]):
             _suggest(context, args[0], meant)
         return super().resolve_command(context, args)
 
@@ -105,7 +105,7 @@ class Verbs(click.Group):
             raise click.UsageError(f"{error.format_message()} {hint}", error.ctx) from None
 
 
-class Data(click.Group):
+class DataCommands(click.Group):
     """The data commands. Each is imported on first use."""
 
     def list_commands(self, context: click.Context) -> list[str]:
@@ -168,7 +168,7 @@ class All(click.CommandCollection):
         return super().resolve_command(context, args)
 
 
-DATA = Data("mufakat", context_settings=_SETTINGS)
+DATA = DataCommands("mufakat", context_settings=_SETTINGS)
 
 
 def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.asking import GROUP, Cluster, asks
+from mufakat_cli.asking import GROUP, Cluster, with_cluster_and_json
 from mufakat_cli.errors import CommandFailed
 from mufakat_cli.showing import visible
 
@@ -27,13 +27,13 @@ QUEUES_MAX = 10_000
     type=click.Path(path_type=Path),
     help="Check this data directory instead. Its node may be stopped. Requires the package mufakat-server.",
 )
-@asks
+@with_cluster_and_json
 def command(cluster: Cluster, data_dir: Path | None) -> None:
     """Find problems in a cluster and suggest fixes. The exit code is 1 if there is a problem."""
     if data_dir is not None:
         found, well = _examine()(data_dir), f"Nothing is wrong with {data_dir}."
     else:
-        found, well = _look(cluster)
+        found, well = _check_cluster(cluster)
     document = {"ok": not found, "findings": [{"what": each.what, "advice": each.advice} for each in found]}
 
     def show() -> None:
@@ -44,27 +44,27 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
         if not found:
             click.echo(visible(well))
 
-    cluster.tell(document, show)
+    cluster.print_response(document, show)
     sys.exit(1 if found else 0)
 
 
-def _look(cluster: Cluster) -> "tuple[list[Finding], str]":
+def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
     from mufakat_cli.findings import findings_of
-    from mufakat_cli.site import Site, Told
+    from mufakat_cli.site import NodeResponses, Site
 
-    async def ask() -> tuple[list[Told], tuple[str, ...]]:
-        async with Site(cluster.where) as site:
+    async def ask() -> tuple[list[NodeResponses], tuple[str, ...]]:
+        async with Site(cluster.connection_info) as site:
             return await site.ask_all("node.status", "node.elections"), site.groups
 
     (status, elections), groups = cluster.finish(ask())
     try:
-        queues: list[Mapping[str, Any]] = cluster.listed("queue.list", "queues", QUEUES_MAX)["queues"]
+        queues: list[Mapping[str, Any]] = cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"]
     except CommandFailed:
         # The other findings explain why the queue group is unavailable.
         queues = []
-    found = findings_of(status, elections, queues, cluster.where.addresses, groups)
+    found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups)
     return found, f"Nothing is wrong: {len(status)} nodes answer and are ready."
 
 

@@ -20,12 +20,12 @@ from rich.console import Group
 from rich.text import Text
 
 from mufakat_cli.showing import visible
-from mufakat_cli.site import Told
+from mufakat_cli.site import NodeResponses
 
 #: Width of a lane, in columns.
 WIDTH = 60
 #: Time shown after the end of an election, as a fraction of its duration.
-AFTER_SHARE = 0.08
+AFTER_FRACTION = 0.08
 
 
 class Step(NamedTuple):
@@ -64,15 +64,15 @@ class Election:
         return next((step.at_s for step in self.steps if step.name == "committed"), None)
 
 
-def elections_of(told: Told, now_s: float) -> list[Election]:
+def elections_of(responses: NodeResponses, now_s: float) -> list[Election]:
     """Returns all elections that the nodes report, newest first.
 
     Args:
         now_s: Unix time at which the responses arrived, by this host's clock.
     """
     found: dict[tuple[str, int], Election] = {}
-    for by, answer, group, each in _remembered(told):
-        began_s = each["began_at"] + now_s - answer["now"]
+    for by, response, group, each in _records(responses):
+        began_s = each["began_at"] + now_s - response["now"]
         heard_s = began_s - (each["silence_ms"] or 0) / 1000
         election = found.setdefault((group, each["term"]), Election(group, each["term"], heard_s))
         election.began_s = min(election.began_s, heard_s)
@@ -85,26 +85,26 @@ def elections_of(told: Told, now_s: float) -> list[Election]:
     return sorted(found.values(), key=lambda each: each.began_s, reverse=True)
 
 
-def _remembered(told: Told) -> Iterator[tuple[str, Mapping[str, Any], str, Mapping[str, Any]]]:
-    for by, answer in told.items():
-        if isinstance(answer, dict):
-            for group, known in answer["groups"].items():
+def _records(responses: NodeResponses) -> Iterator[tuple[str, Mapping[str, Any], str, Mapping[str, Any]]]:
+    for by, response in responses.items():
+        if isinstance(response, dict):
+            for group, known in response["groups"].items():
                 for each in known["elections"]:
-                    yield by, answer, group, each
+                    yield by, response, group, each
 
 
-class Look(NamedTuple):
+class LaneStyle(NamedTuple):
     """The character and colour for one state of a node."""
 
     letter: str
     style: str
 
 
-LEADER, FOLLOWER = Look("█", "green"), Look("─", "blue")
-CANDIDATE, LOST, GONE = Look("▒", "yellow"), Look("·", "red"), Look(" ", "")
+LEADER, FOLLOWER = LaneStyle("█", "green"), LaneStyle("─", "blue")
+CANDIDATE, LOST, DOWN = LaneStyle("▒", "yellow"), LaneStyle("·", "red"), LaneStyle(" ", "")
 
 
-def after(step: Step) -> Look:
+def after(step: Step) -> LaneStyle:
     """Returns the state of the reporting node after the step."""
     is_itself = step.by == step.of
     looks = {
@@ -119,7 +119,7 @@ def after(step: Step) -> Look:
     return looks.get(step.name, LOST)
 
 
-def in_words(step: Step) -> str:
+def describe(step: Step) -> str:
     """Describes a step in one sentence."""
     by, of = step.by, step.of
     sentences = {
@@ -138,7 +138,7 @@ def drawn(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
     """Renders a lane for each node, and at most `steps_max` steps below the lanes."""
     last_s = max((step.at_s for step in election.steps if step.name == "elected"), default=election.began_s)
     end_s = max(election.ended_s or 0.0, last_s, election.began_s + 0.001)
-    length_s = (end_s - election.began_s) * (1 + AFTER_SHARE)
+    length_s = (end_s - election.began_s) * (1 + AFTER_FRACTION)
     # Leave out the steps of nodes that learned the result late.
     steps = [step for step in election.steps if step.at_s <= election.began_s + length_s]
     name_width = max(map(len, nodes), default=0)
@@ -152,16 +152,16 @@ def drawn(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
     # If the steps do not fit, show the first and the last ones.
     ends = steps_max // 2
     shown = steps if len(steps) <= steps_max else [*steps[: steps_max - ends], *steps[len(steps) - ends :]]
-    told = [Text(visible(f"+{(step.at_s - election.began_s) * 1000:>5.0f} ms  {in_words(step)}")) for step in shown]
-    return Group(*lanes, axis, *told)
+    lines = [Text(visible(f"+{(step.at_s - election.began_s) * 1000:>5.0f} ms  {describe(step)}")) for step in shown]
+    return Group(*lanes, axis, *lines)
 
 
-def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[Look]:
+def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[LaneStyle]:
     """Yields the state of the node for each column."""
     own = [step for step in steps if step.by == node]
     # A node that was down has no steps. A node that restarted during the election has no step for the lost leader.
     was_there = bool(own) and own[0].name in ("leader_lost", "transfer")
-    look = GONE if not was_there else LEADER if node == election.previous else FOLLOWER
+    look = DOWN if not was_there else LEADER if node == election.previous else FOLLOWER
     was_killed = not was_there and node == election.previous
     if was_killed:
         yield LEADER

@@ -26,14 +26,14 @@ class CommandFailed(click.ClickException):
 
     Args:
         sentence: the message, which states the problem and the fix.
-        answer: the response of the cluster, which `--json` prints.
+        response: the response of the cluster, which `--json` prints.
     """
 
     exit_code = 1
 
-    def __init__(self, sentence: str, answer: Mapping[str, Any] | None = None) -> None:
+    def __init__(self, sentence: str, response: Mapping[str, Any] | None = None) -> None:
         super().__init__(sentence)
-        self.answer = {"ok": False, "reason": "", "detail": sentence} if answer is None else answer
+        self.response = {"ok": False, "reason": "", "detail": sentence} if response is None else response
 
     def show(self, file: IO[Any] | None = None) -> None:
         """Prints the message without click's "Error:" prefix."""
@@ -70,6 +70,6 @@ class UnknownOutcome(CommandFailed):
     exit_code = 6
 
 
-def paused(queue: str, answer: Mapping[str, Any] | None = None) -> Conflict:
+def paused(queue: str, response: Mapping[str, Any] | None = None) -> Conflict:
     """Returns the error for a queue that has messages but is paused."""
-    return Conflict(f"`{queue}` is paused, and messages wait there. `mufakat queue resume` lets it go on.", answer)
+    return Conflict(f"`{queue}` is paused, and messages wait there. `mufakat queue resume` lets it go on.", response)

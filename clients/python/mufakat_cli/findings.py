@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from mufakat_cli.showing import in_bytes, seconds
-from mufakat_cli.site import Away, Seat, Told, leader_of, seats_of
+from mufakat_cli.site import Away, Member, NodeResponses, leader_of, seats_of
 from mufakat_cli.version import differing
 
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
@@ -57,8 +57,8 @@ class Finding:
 
 
 def findings_of(
-    status: Told,
-    elections: Told,
+    status: NodeResponses,
+    elections: NodeResponses,
     queues: Iterable[Mapping[str, Any]],
     addresses: Sequence[str],
     groups: Iterable[str],
@@ -71,20 +71,20 @@ def findings_of(
         addresses: the addresses at which the cluster was reached.
         groups: all Raft groups of the cluster.
     """
-    seats = seats_of(status)
-    answers = {node: answer for node, answer in status.items() if isinstance(answer, dict)}
+    members = seats_of(status)
+    responses = {node: response for node, response in status.items() if isinstance(response, dict)}
     return [
         *chain(
-            _silent(seats, groups),
-            _leaders(seats),
-            _away(status, seats, answers),
-            _unheard(answers),
-            _not_ready(seats),
-            _disks(answers),
-            _certificates(answers),
-            _alone(seats),
-            _authentication(answers, addresses),
-            _versions(answers),
+            _groups_down(members, groups),
+            _leaders(members),
+            _nodes_down(status, members, responses),
+            _disconnected_from_leader(responses),
+            _not_ready(members),
+            _disks(responses),
+            _certificates(responses),
+            _single_voter(members),
+            _authentication(responses, addresses),
+            _versions(responses),
             _elections(elections),
             _clocks(elections),
             _dead_letters(queues),
@@ -92,24 +92,24 @@ def findings_of(
     ]
 
 
-def _silent(seats: Sequence[Seat], groups: Iterable[str]) -> Iterator[Finding]:
+def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[Finding]:
     for group in groups:
-        if all(seat.group != group for seat in seats):
+        if all(member.group != group for member in members):
             yield Finding(f"`{group}` refuses all requests: none of its nodes answers.", "Start them again.")
 
 
-def _leaders(seats: Sequence[Seat]) -> Iterator[Finding]:
+def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
     # A ready node proves that a majority is running, even if that majority is of an older release and cannot be
     # queried.
-    ready = {seat.group for seat in seats if seat.state == "running"}
-    for group in dict.fromkeys(seat.group for seat in seats if seat.group not in ready):
-        voters = [seat for seat in seats if seat.group == group and seat.member == "voter"]
-        away = [seat.node for seat in voters if seat.state == "away"]
+    ready = {member.group for member in members if member.state == "running"}
+    for group in dict.fromkeys(member.group for member in members if member.group not in ready):
+        voters = [member for member in members if member.group == group and member.membership == "voter"]
+        away = [member.node for member in voters if member.state == "away"]
         # A node has lost its data if the data is damaged, or if its log is empty while other logs are not. In a new
         # group, all logs are empty.
-        has_begun = any(seat.known and seat.known["last_index"] for seat in voters)
-        here = [seat for seat in voters if seat.state != "away"]
-        lost = [seat.node for seat in here if not seat.known or (has_begun and not seat.known["last_index"])]
+        has_begun = any(member.known and member.known["last_index"] for member in voters)
+        here = [member for member in voters if member.state != "away"]
+        lost = [member.node for member in here if not member.known or (has_begun and not member.known["last_index"])]
         if voters and 2 * (len(here) - len(lost)) <= len(voters):
             count = len(voters)
             why = f"{len(here)} of {count} nodes run, and more than half must"
@@ -117,75 +117,77 @@ def _leaders(seats: Sequence[Seat]) -> Iterator[Finding]:
                 why = f"{', '.join(lost)} lost what was stored, and more than half of {count} nodes must have it"
             advice = f"Start {', '.join(away)} again." if away else _RECOVER
             yield Finding(f"`{group}` refuses all requests: {why}.", advice)
-        elif leader_of(seats, group) is None:
+        elif leader_of(members, group) is None:
             what = f"`{group}` has no leader, so it refuses requests."
             yield Finding(what, "An election takes a second. Look again.")
 
 
-def _away(status: Told, seats: Sequence[Seat], answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    learners = {seat.node for seat in seats if seat.member == "learner"}
-    for node, answer in status.items():
-        if isinstance(answer, Away):
+def _nodes_down(
+    status: NodeResponses, members: Sequence[Member], responses: Mapping[str, Mapping[str, Any]]
+) -> Iterator[Finding]:
+    learners = {member.node for member in members if member.membership == "learner"}
+    for node, response in status.items():
+        if isinstance(response, Away):
             advice = f"`mufakat start {node}` starts it, on the host where you ran `mufakat up`."
             if node in learners:
                 # The learner may have been added with a wrong address.
-                advice = f"Start it. {_move(node, answers)}"
-            yield Finding(f"{node} {answer.why}.", advice)
+                advice = f"Start it. {_address_advice(node, responses)}"
+            yield Finding(f"{node} {response.why}.", advice)
 
 
-def _unheard(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+def _disconnected_from_leader(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
     """Finds members that respond to us but not to their leader, for example due to a wrong secret or a firewall."""
     leaders: dict[str, dict[str, str]] = {}
-    for leader, answer in answers.items():
-        for group, known in answer["groups"].items():
-            members = {*known["voters"], *known["learners"]} if known["role_name"] == "leader" else set()
-            for node in members & answers.keys() - {leader, *known["connected"]}:
+    for leader, response in responses.items():
+        for group, known in response["groups"].items():
+            known_members = {*known["voters"], *known["learners"]} if known["role_name"] == "leader" else set()
+            for node in known_members & responses.keys() - {leader, *known["connected"]}:
                 leaders.setdefault(node, {})[group] = leader
     for node, by_group in sorted(leaders.items()):
         what = f"{node} answers, but not to the leader of {', '.join(f'`{group}`' for group in by_group)}."
-        yield Finding(what, f"`mufakat logs {min(by_group.values())}` says why. {_move(node, answers)}")
+        yield Finding(what, f"`mufakat logs {min(by_group.values())}` says why. {_address_advice(node, responses)}")
 
 
-def _move(node: str, answers: Mapping[str, Mapping[str, Any]]) -> str:
+def _address_advice(node: str, responses: Mapping[str, Mapping[str, Any]]) -> str:
     """Returns the advice for a member that was added with a wrong address."""
-    address = next((found for answer in answers.values() if (found := answer["members"].get(node))), "this")
+    address = next((found for response in responses.values() if (found := response["members"].get(node))), "this")
     again = f"`mufakat member remove {node}`, then `mufakat member add {node} HOST:PORT`"
     return f"If {address} is not its address: {again}."
 
 
-def _not_ready(seats: Sequence[Seat]) -> Iterator[Finding]:
+def _not_ready(members: Sequence[Member]) -> Iterator[Finding]:
     groups: dict[tuple[str, str], list[str]] = {}
-    for seat in seats:
+    for member in members:
         # A missing leader is already reported by `_leaders`.
-        if seat.state == "unready" and leader_of(seats, seat.group) is not None:
-            groups.setdefault((seat.node, seat.why), []).append(f"`{seat.group}`")
+        if member.state == "unready" and leader_of(members, member.group) is not None:
+            groups.setdefault((member.node, member.why), []).append(f"`{member.group}`")
     for (node, why), named in groups.items():
         advice = next((text for part, text in _ADVICE if part in why), "See `mufakat logs {node}`.")
         yield Finding(f"{node} is not ready for {', '.join(named)}: {why}.", advice.format(node=node))
 
 
-def _disks(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    for node, answer in answers.items():
-        disk = answer["disk"]
+def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    for node, response in responses.items():
+        disk = response["disk"]
         if disk and disk["free_bytes"] < min(DISK_FREE_SHARE * disk["total_bytes"], DISK_FREE_BYTES):
             what = f"The disk of {node} is nearly full: {in_bytes(disk['free_bytes'])} are left."
-            yield Finding(what, f"Free space for {answer['data_dir']}. A node with a full disk refuses changes.")
+            yield Finding(what, f"Free space for {response['data_dir']}. A node with a full disk refuses changes.")
 
 
-def _certificates(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    for node, answer in answers.items():
+def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    for node, response in responses.items():
         # Older releases do not report certificates.
-        for served, left_s in answer.get("certificates", {}).items():
+        for served, left_s in response.get("certificates", {}).items():
             if left_s < CERTIFICATE_SECONDS:
                 when = f"ends in {seconds(left_s)}" if left_s > 0 else "has ended"
                 what = f"The certificate that {node} shows to {served} {when}."
                 yield Finding(what, "Replace the file. The node loads it without a restart.")
 
 
-def _alone(seats: Sequence[Seat]) -> Iterator[Finding]:
+def _single_voter(members: Sequence[Member]) -> Iterator[Finding]:
     alone: dict[str, list[str]] = {}
-    for group in dict.fromkeys(seat.group for seat in seats):
-        voters = [seat.node for seat in seats if seat.group == group and seat.member == "voter"]
+    for group in dict.fromkeys(member.group for member in members):
+        voters = [member.node for member in members if member.group == group and member.membership == "voter"]
         if len(voters) == 1:
             alone.setdefault(voters[0], []).append(f"`{group}`")
     for node, groups in alone.items():
@@ -193,9 +195,9 @@ def _alone(seats: Sequence[Seat]) -> Iterator[Finding]:
         yield Finding(what, "`mufakat member add` adds nodes. Three nodes survive the loss of one.")
 
 
-def _authentication(answers: Mapping[str, Mapping[str, Any]], addresses: Sequence[str]) -> Iterator[Finding]:
+def _authentication(responses: Mapping[str, Mapping[str, Any]], addresses: Sequence[str]) -> Iterator[Finding]:
     open_to_others = [each for each in addresses if not _is_this_machine(each)]
-    if open_to_others and any(not answer["authentication"] for answer in answers.values()):
+    if open_to_others and any(not response["authentication"] for response in responses.values()):
         what = f"Anyone who can reach {open_to_others[0]} may do anything: authentication is off."
         yield Finding(what, "Set MUFAKAT_AUTH_TOKENS on all nodes.")
 
@@ -205,16 +207,16 @@ def _is_this_machine(address: str) -> bool:
     return host in ("localhost", "::1") or host.startswith("127.")
 
 
-def _versions(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    if what := differing({node: answer["version"] for node, answer in answers.items()}):
+def _versions(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    if what := differing({node: response["version"] for node, response in responses.items()}):
         yield Finding(what, "Upgrade all nodes to the newest release.")
 
 
-def _elections(elections: Told) -> Iterator[Finding]:
+def _elections(elections: NodeResponses) -> Iterator[Finding]:
     counts: dict[str, set[int]] = {}
-    for answer in [each for each in elections.values() if isinstance(each, dict)]:
-        since = answer["now"] - ELECTIONS_SECONDS
-        for group, known in answer["groups"].items():
+    for response in [each for each in elections.values() if isinstance(each, dict)]:
+        since = response["now"] - ELECTIONS_SECONDS
+        for group, known in response["groups"].items():
             lately = {each["term"] for each in known["elections"] if each["began_at"] > since}
             counts.setdefault(group, set()).update(lately)
     for group, terms in counts.items():
@@ -223,8 +225,8 @@ def _elections(elections: Told) -> Iterator[Finding]:
             yield Finding(what, "A node or the network is overloaded, or nodes die: `mufakat watch` shows when.")
 
 
-def _clocks(elections: Told) -> Iterator[Finding]:
-    clocks = sorted((answer["now"], node) for node, answer in elections.items() if isinstance(answer, dict))
+def _clocks(elections: NodeResponses) -> Iterator[Finding]:
+    clocks = sorted((response["now"], node) for node, response in elections.items() if isinstance(response, dict))
     if clocks and clocks[-1][0] - clocks[0][0] > CLOCKS_SECONDS:
         (behind_s, behind), (ahead_s, ahead) = clocks[0], clocks[-1]
         what = f"The clock of {ahead} is {seconds(ahead_s - behind_s)} ahead of that of {behind}."

@@ -29,7 +29,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 #: Signals that `lock run` passes on to the command. A terminal sends all but SIGTERM by itself.
-HANDED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 #: Exit codes for a command that cannot be started, as in shells.
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 #: Interval at which the process table is read while processes are ending.
@@ -216,7 +216,7 @@ class Guard:
         signal.set_wakeup_fd(self._wakeup_writer, warn_on_full_buffer=False)
         # The child may have been killed before its SIGCHLD could reach the pipe.
         signal.raise_signal(signal.SIGCHLD)
-        for number in HANDED_ON:
+        for number in FORWARDED_SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._signal_parent)
         self._report("started", self._pid)
@@ -235,7 +235,7 @@ class Guard:
     def _wait_for_remaining(self, ended_by: int) -> None:
         """Waits for the processes that outlive the command. Ends them if the lock ends first."""
         # A second signal makes many programs abort their shutdown. A terminal sends its signals to the whole group.
-        is_from_terminal = ended_by in HANDED_ON and ended_by != signal.SIGTERM
+        is_from_terminal = ended_by in FORWARDED_SIGNALS and ended_by != signal.SIGTERM
         is_group_signalled = self._was_signalled if self._leads_a_group else is_from_terminal
         left = descendants(group=self._own_group)
         signalled = {pid for pid in left if is_group_signalled and _is_in_group(pid, self._group)}

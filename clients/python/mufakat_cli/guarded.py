@@ -13,7 +13,7 @@ from mufakat.locks import lost_error
 from mufakat_cli import guard
 
 #: The lock's remaining time is sent again after this fraction of it, so the guard learns of each renewal in time.
-REFRESH_SHARE = 1 / 4
+REFRESH_FRACTION = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
 
 
@@ -96,7 +96,7 @@ class Guarded:
         exiting = asyncio.create_task(process.wait())
         while not exiting.done():
             self._send("held", held.expires_in)
-            await asyncio.wait({exiting}, timeout=max(held.expires_in * REFRESH_SHARE, REFRESH_SECONDS_MIN))
+            await asyncio.wait({exiting}, timeout=max(held.expires_in * REFRESH_FRACTION, REFRESH_SECONDS_MIN))
 
     def _send(self, word: str, number: float) -> None:
         # The guard may have exited.

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 #: Refresh interval of `--watch`.
 WATCH_SECONDS = 2.0
 
-Seen = TypeVar("Seen")
+Sample = TypeVar("Sample")
 
 #: Decorator that adds `--watch` to a command.
 watches = click.option(
@@ -26,31 +26,31 @@ watches = click.option(
 )
 
 
-def repeat(look: Callable[[], Seen], tell: Callable[[Seen], object], *, watch: bool) -> None:
+def repeat(poll: Callable[[], Sample], print_sample: Callable[[Sample], object], *, watch: bool) -> None:
     """Fetches and prints once, or forever with `watch`. On a terminal, each output replaces the previous one."""
     while True:
-        seen = look()
+        sample = poll()
         if watch:
             # Clear only after the fetch, so that the old output stays readable until then.
             click.clear()
-        tell(seen)
+        print_sample(sample)
         if not watch:
             return
         time.sleep(WATCH_SECONDS)
 
 
-class View(Protocol, Generic[Seen]):
+class View(Protocol, Generic[Sample]):
     """A view that is refreshed periodically."""
 
-    async def look(self) -> Seen:
+    async def poll(self) -> Sample:
         """Fetches the data from the cluster. Raises `CommandFailed` on failure."""
         ...
 
-    def document(self, seen: Seen) -> Mapping[str, Any]:
+    def document(self, sample: Sample) -> Mapping[str, Any]:
         """Returns the data for `--json`."""
         ...
 
-    def picture(self, seen: Seen, height: int) -> "RenderableType":
+    def render(self, sample: Sample, height: int) -> "RenderableType":
         """Renders the data for a screen with `height` lines."""
         ...
 
@@ -64,11 +64,11 @@ def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: floa
     # Imported late, so that `--help` stays fast.
     from mufakat_cli.site import Site
 
-    async def look() -> None:
-        async with Site(cluster.where) as site:
+    async def poll() -> None:
+        async with Site(cluster.connection_info) as site:
             await _show(view_of(site), every_s, is_json=cluster.is_json)
 
-    cluster.finish(look())
+    cluster.finish(poll())
 
 
 async def _show(view: View[Any], every_s: float, *, is_json: bool) -> None:
@@ -82,21 +82,21 @@ async def _show(view: View[Any], every_s: float, *, is_json: bool) -> None:
     from rich.live import Live
     from rich.text import Text
 
-    seen = await view.look()
+    sample = await view.poll()
     if is_json:
         while True:
-            print_json(view.document(seen), is_one_of_many=True)
+            print_json(view.document(sample), is_one_of_many=True)
             await asyncio.sleep(every_s)
-            seen = await view.look()
+            sample = await view.poll()
     screen = console()
     if not screen.is_terminal:
-        draw(view.picture(seen, 1_000))
+        draw(view.render(sample, 1_000))
         return
-    with Live(view.picture(seen, screen.height), console=screen, screen=True, auto_refresh=False) as live:
+    with Live(view.render(sample, screen.height), console=screen, screen=True, auto_refresh=False) as live:
         live.refresh()
         while True:
             await asyncio.sleep(every_s)
             try:
-                live.update(view.picture(await view.look(), screen.height), refresh=True)
+                live.update(view.render(await view.poll(), screen.height), refresh=True)
             except NoCluster as error:
                 live.update(Text(visible(error.message), "red"), refresh=True)

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.asking import PAGE_MAX, Cluster, asks, reaches
-from mufakat_cli.commands import Verbs
+from mufakat_cli.asking import PAGE_MAX, Cluster, with_cluster, with_cluster_and_json
+from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.errors import CommandFailed, Conflict, NoCluster, NotFound
 from mufakat_cli.periods import Period, period_of
 from mufakat_cli.showing import NONE, draw, note, print_table, seconds, visible
@@ -51,7 +51,7 @@ def _with_slots(command: Callable[..., None]) -> Callable[..., None]:
     return slots(take(command))
 
 
-@click.group("lock", cls=Verbs)
+@click.group("lock", cls=ServiceCommands)
 def command() -> None:
     """Acquire, release and inspect locks.
 
@@ -73,7 +73,7 @@ def command() -> None:
 @click.option("--owner", metavar="NAME", help="Owner name. Default: a new name for each call.")
 @click.option("--period", help="Like `run --once`: fail if the lock was released with --done in this period.")
 @_PERIOD_START
-@asks
+@with_cluster_and_json
 def acquire_command(
     cluster: Cluster,
     key: str,
@@ -93,29 +93,29 @@ def acquire_command(
     that another owner holds it, or that its --period is done.
     """
     name = f"{_me()}:{token_hex(3)}" if owner is None else owner
-    asked: dict[str, Any] = {"key": key, "client_id": name, "mode": "shared" if shared else "exclusive"}
+    fields: dict[str, Any] = {"key": key, "client_id": name, "mode": "shared" if shared else "exclusive"}
     if ttl is not None:
-        asked["ttl"] = ttl
+        fields["ttl"] = ttl
     once = period_of(period, period_start)
     if slots is not None or take > 1:
-        asked |= {"slots": slots, "take": take}
+        fields |= {"slots": slots, "take": take}
     # `_take` changes the SIGINT handler; restore it afterwards.
     click.get_current_context().call_on_close(partial(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT)))
 
-    def tell(answer: Mapping[str, Any]) -> None:
-        cluster.tell(answer, lambda: click.echo(answer["token"]))
+    def print_response(response: Mapping[str, Any]) -> None:
+        cluster.print_response(response, lambda: click.echo(response["token"]))
 
-    answer = cluster.run(lambda client: _take(client, asked, wait, once, tell))
-    if not answer["ok"]:
-        if answer["reason"] == "not_held":
-            raise CommandFailed(f"`{key}` was granted, and has ended already.", answer)
-        if answer["reason"] == "done" and once is not None:
+    response = cluster.run(lambda client: _take(client, fields, wait, once, print_response))
+    if not response["ok"]:
+        if response["reason"] == "not_held":
+            raise CommandFailed(f"`{key}` was granted, and has ended already.", response)
+        if response["reason"] == "done" and once is not None:
             unusual = cluster.run(partial(once.explain_skip, key=key))
-            raise Conflict(unusual or f"`{key}` was done for {once.name} already.", answer)
-        raise Conflict(f"`{key}` is held by {_holders(answer)}.", answer)
+            raise Conflict(unusual or f"`{key}` was done for {once.name} already.", response)
+        raise Conflict(f"`{key}` is held by {_holders(response)}.", response)
     if not cluster.is_json:
         until = f"for {seconds(ttl)}, or until" if ttl else "until"
-        note(f"{name} has `{key}` {until} you call `mufakat lock release {key} {answer['token']}`.")
+        note(f"{name} has `{key}` {until} you call `mufakat lock release {key} {response['token']}`.")
 
 
 @command.command("release")
@@ -123,7 +123,7 @@ def acquire_command(
 @click.argument("token", type=int, required=False)
 @click.option("--owner", metavar="NAME", help=_OWNER)
 @click.option("--done", is_flag=True, help="Mark the --period of this hold as done.")
-@asks
+@with_cluster_and_json
 def release_command(cluster: Cluster, key: str, token: int | None, owner: str | None, *, done: bool) -> None:
     """Release the lock KEY.
 
@@ -131,10 +131,10 @@ def release_command(cluster: Cluster, key: str, token: int | None, owner: str | 
     already ended, and 3 that another owner holds the lock.
     """
     owner, token = _hold(cluster, key, token, owner)
-    answer = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
-    if not answer["ok"]:
-        raise NotFound(f"{owner} does not hold `{key}`.", answer)
-    cluster.tell(answer, lambda: note(f"`{key}` is no longer held by {owner}."))
+    response = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
+    if not response["ok"]:
+        raise NotFound(f"{owner} does not hold `{key}`.", response)
+    cluster.print_response(response, lambda: note(f"`{key}` is no longer held by {owner}."))
 
 
 @command.command("renew")
@@ -142,40 +142,40 @@ def release_command(cluster: Cluster, key: str, token: int | None, owner: str | 
 @click.argument("token", type=int, required=False)
 @click.option("--ttl", type=Seconds(above=True), required=True, help="New TTL, counted from now.")
 @click.option("--owner", metavar="NAME", help=_OWNER)
-@asks
+@with_cluster_and_json
 def renew_command(cluster: Cluster, key: str, token: int | None, ttl: float, owner: str | None) -> None:
     """Make the lock KEY expire --ttl seconds from now. TOKEN, --owner and the exit codes are as for `release`."""
     owner, token = _hold(cluster, key, token, owner)
-    answer = cluster.ask("lock.renew", key=key, client_id=owner, token=token, ttl=ttl)
-    if not answer["ok"]:
-        raise NotFound(f"{owner} does not hold `{key}`.", answer)
-    cluster.tell(answer, lambda: note(f"{owner} has `{key}` for {seconds(answer['expires_in_s'])}."))
+    response = cluster.ask("lock.renew", key=key, client_id=owner, token=token, ttl=ttl)
+    if not response["ok"]:
+        raise NotFound(f"{owner} does not hold `{key}`.", response)
+    cluster.print_response(response, lambda: note(f"{owner} has `{key}` for {seconds(response['expires_in_s'])}."))
 
 
 @command.command("status")
 @click.argument("key")
-@asks
+@with_cluster_and_json
 def status_command(cluster: Cluster, key: str) -> None:
     """Show the holders and the waiters of the lock KEY."""
-    answer = cluster.read("lock.status", key=key)
+    response = cluster.read("lock.status", key=key)
 
     def show() -> None:
-        period = answer.get("done_period")
+        period = response.get("done_period")
         # A lock without a holder may be reserved for a waiter that needs several locks.
-        if not answer["held"] and not answer["waiters"]:
+        if not response["held"] and not response["waiters"]:
             click.echo(visible(f"free, and done for {period}") if period else "free")
             return
         rows = [
             ("holds", each["owner"], _mode(each), each["token"], seconds(each["expires_in_s"]), each["node"])
-            for each in answer["holders"]
+            for each in response["holders"]
         ]
         rows += [
             ("waits", each["owner"], _mode(each), NONE, seconds(each["deadline_in_s"]), each["node"])
-            for each in answer["waiters"]
+            for each in response["waiters"]
         ]
         print_table(("", "OWNER", "MODE", "TOKEN", "TIME LEFT", "NODE"), rows)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 @command.command("list")
@@ -184,16 +184,18 @@ def status_command(cluster: Cluster, key: str) -> None:
 @click.option("--sort", type=click.Choice(("waiting",)), help="Only locks with waiters, most waiters first.")
 @click.option("--after", metavar="KEY", help="Start after this key.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
-@asks
+@with_cluster_and_json
 def list_command(
     cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
 ) -> None:
     """List the locks that are held."""
-    answer = cluster.listed("lock.list", "locks", limit, prefix=prefix, contains=contains, sort=sort, after=after)
+    response = cluster.read_pages(
+        "lock.list", "locks", limit, prefix=prefix, contains=contains, sort=sort, after=after
+    )
 
     def show() -> None:
         rows = []
-        for lock in answer["locks"]:
+        for lock in response["locks"]:
             first = lock["holders"][0]
             more = f" and {lock['holder_count'] - 1} more" if lock["holder_count"] > 1 else ""
             left = seconds(first["expires_in_s"])
@@ -202,7 +204,7 @@ def list_command(
             )
         print_table(("KEY", "OWNER", "MODE", "TOKEN", "TIME LEFT", "WAITING"), rows)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 @command.command("graph")
@@ -210,45 +212,45 @@ def list_command(
 @click.option("--owner", metavar="NAME", help="Only the locks related to this owner.")
 @click.option("--after", metavar="KEY", help="Start after this key.")
 @click.option("--limit", type=click.IntRange(1, PAGE_MAX), default=100, show_default=True, help="Maximum locks.")
-@asks
+@with_cluster_and_json
 def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: str | None, limit: int) -> None:
     """Show which owners block which other owners.
 
     Shows all locks, or only those related to the lock KEY or to --owner. Requests that were recently rejected
     because they would have caused a deadlock are listed below.
     """
-    answer = cluster.read("lock.graph", key=key, client_id=owner, after=after, limit=limit)
+    response = cluster.read("lock.graph", key=key, client_id=owner, after=after, limit=limit)
 
     def show() -> None:
-        trees = Waiting(answer["edges"]).trees()
+        trees = Waiting(response["edges"]).trees()
         if trees:
             draw(*trees)
         else:
             click.echo("Nobody waits for a lock.")
-        for each in answer["deadlocks"]:
+        for each in response["deadlocks"]:
             click.echo(visible(f"Deadlock: {deadlock(each)}"))
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 @command.command("force-release")
 @click.argument("key")
 @click.option("--owner", metavar="NAME", help="End only this owner's hold. Default: all holds.")
-@asks
+@with_cluster_and_json
 def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None:
     """Take the lock KEY away from its holders. The next waiter gets it immediately.
 
     The holder may still be working. If authentication is on, this requires the role `admin`.
     """
-    answer = cluster.ask("lock.force_release", key=key, client_id=owner)
-    if not answer["ok"]:
-        raise NotFound(f"Nobody holds `{key}`." if owner is None else f"{owner} does not hold `{key}`.", answer)
+    response = cluster.ask("lock.force_release", key=key, client_id=owner)
+    if not response["ok"]:
+        raise NotFound(f"Nobody holds `{key}`." if owner is None else f"{owner} does not hold `{key}`.", response)
 
     def show() -> None:
-        rows = [(each["owner"], each["mode"], each["token"]) for each in answer["released"]]
+        rows = [(each["owner"], each["mode"], each["token"]) for each in response["released"]]
         print_table(("TAKEN FROM", "MODE", "TOKEN"), rows)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 @command.command(
@@ -277,7 +279,7 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None
     "as a date.",
 )
 @_PERIOD_START
-@reaches
+@with_cluster
 def run_command(
     cluster: Cluster,
     key: str,
@@ -339,33 +341,33 @@ def run_command(
 
 async def _take(
     client: "Client",
-    asked: Mapping[str, Any],
+    fields: Mapping[str, Any],
     wait: float,
     period: Period | None,
-    tell: Callable[[Mapping[str, Any]], None],
+    print_response: Callable[[Mapping[str, Any]], None],
 ) -> dict[str, Any]:
     """Acquires a lock that stays held after this process exits. Returns the response, in which `ok` may be false.
 
-    A lock must not stay held if its token was not printed, so it is released on Ctrl-C or if `tell` fails. After
+    A lock must not stay held if its token was not printed, so it is released on Ctrl-C or if printing fails. After
     the token is printed, Ctrl-C is ignored, because the command has succeeded and is about to exit.
 
     Args:
-        asked: the fields of `lock.acquire`, except `wait` and `period`.
-        tell: prints the response if the lock was granted.
+        fields: the fields of `lock.acquire`, except `wait` and `period`.
+        print_response: prints the response if the lock was granted.
 
     Raises:
         MufakatError: see `mufakat.errors`.
-        OSError: `tell` could not print.
+        OSError: `print_response` could not print.
     """
     from mufakat import MufakatError
 
     # This request also fails within seconds if no node can be reached, even with a long `wait`.
-    status = await client.ask("lock.status", {"key": asked["key"]}, changes=False)
-    had_it = any(each["owner"] == asked["client_id"] for each in status["holders"])
+    status = await client.ask("lock.status", {"key": fields["key"]}, changes=False)
+    had_it = any(each["owner"] == fields["client_id"] for each in status["holders"])
     try:
-        answer = await _acquire(client, asked, wait, period, had_it=had_it)
-        if answer["ok"]:
-            tell(answer)
+        response = await _acquire(client, fields, wait, period, had_it=had_it)
+        if response["ok"]:
+            print_response(response)
             signal.signal(signal.SIGINT, signal.SIG_IGN)
             # Deliver a pending Ctrl-C while the lock can still be released.
             await asyncio.sleep(0)
@@ -373,42 +375,42 @@ async def _take(
         raise
     except BaseException:
         if not had_it:
-            await _give_back(client, asked["key"], asked["client_id"])
+            await _release(client, fields["key"], fields["client_id"])
         raise
-    return answer
+    return response
 
 
 async def _acquire(
-    client: "Client", asked: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
+    client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
     """Returns the response to `lock.acquire`. Retries if the call turns out to belong to another period."""
     from mufakat import MufakatError
 
     until_s = time.monotonic() + wait
     if period is not None:
-        await period.choose(client, asked["key"])
+        await period.choose(client, fields["key"])
     while True:
-        body = {**asked, "wait": wait} | ({} if period is None else {"period": period.name})
-        answer = await client.ask("lock.acquire", body, wait=wait)
+        body = {**fields, "wait": wait} | ({} if period is None else {"period": period.name})
+        response = await client.ask("lock.acquire", body, wait=wait)
         try:
-            if not answer["ok"] or had_it or period is None or await period.confirm(client, asked["key"]):
-                return answer
-            await client.ask("lock.release", {"key": asked["key"], "client_id": asked["client_id"]})
+            if not response["ok"] or had_it or period is None or await period.confirm(client, fields["key"]):
+                return response
+            await client.ask("lock.release", {"key": fields["key"], "client_id": fields["client_id"]})
         except MufakatError:
-            await _give_back(client, asked["key"], asked["client_id"])
+            await _release(client, fields["key"], fields["client_id"])
             raise
         wait = max(until_s - time.monotonic(), 0.0)
 
 
-async def _give_back(client: "Client", key: str, owner: str) -> None:
+async def _release(client: "Client", key: str, owner: str) -> None:
     from mufakat import MufakatError
 
     try:
         async with asyncio.timeout(RELEASE_SECONDS):
             await client.ask("lock.release", {"key": key, "client_id": owner})
     except (MufakatError, TimeoutError):
-        told = f"`{key}` may still be held. To release it: mufakat lock release {key} --owner {owner}"
-        click.echo(visible(told), err=True)
+        message = f"`{key}` may still be held. To release it: mufakat lock release {key} --owner {owner}"
+        click.echo(visible(message), err=True)
 
 
 def _me() -> str:
@@ -435,10 +437,10 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
         raise click.UsageError(
             f"Give the token that `lock acquire` printed. `mufakat lock status {key}` shows it, too."
         )
-    answer = cluster.read("lock.validate", key=key, token=token)
-    if not answer["ok"]:
-        raise NotFound(f"The hold of `{key}` with the token {token} has ended.", answer)
-    return answer["owner"], token
+    response = cluster.read("lock.validate", key=key, token=token)
+    if not response["ok"]:
+        raise NotFound(f"The hold of `{key}` with the token {token} has ended.", response)
+    return response["owner"], token
 
 
 def _mode(each: Mapping[str, Any]) -> str:
@@ -446,12 +448,12 @@ def _mode(each: Mapping[str, Any]) -> str:
     return f"{each['take']} of {each['slots']} slots" if "slots" in each else str(each["mode"])
 
 
-def _holders(answer: Mapping[str, Any]) -> str:
+def _holders(response: Mapping[str, Any]) -> str:
     """Describes the holders of a lock for an error message."""
-    holders = answer.get("holders", ())
+    holders = response.get("holders", ())
     if not holders:
         return "another owner, which has just released it"
     first = holders[0]
     left = "" if first["expires_in_s"] is None else f" for {seconds(first['expires_in_s'])} more"
-    others = answer["holder_count"] - 1
+    others = response["holder_count"] - 1
     return f"{first['owner']}{left}" + (f", and {others} more" if others else "")

@@ -2,7 +2,7 @@
 
 import click
 
-from mufakat_cli.asking import Cluster, asks
+from mufakat_cli.asking import Cluster, with_cluster_and_json
 from mufakat_cli.errors import Conflict, NotFound
 from mufakat_cli.showing import NONE, print_table
 
@@ -11,34 +11,34 @@ from mufakat_cli.showing import NONE, print_table
 @click.argument("queue")
 @click.argument("to", required=False)
 @click.option("--per-second", type=click.IntRange(1), help="Maximum number of messages per second.")
-@asks
+@with_cluster_and_json
 def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: int | None) -> None:
     """Move the messages that are now ready in QUEUE to the queue TO.
 
     Without TO, each message returns to the queue in which it became a dead letter. Prints the id of the move, which
     continues in the background. If authentication is on, this requires the role `admin`.
     """
-    answer = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second)
-    if not answer["ok"]:
-        raise Conflict(f"The move {answer['move_id']} takes from `{queue}`: `mufakat queue moves {queue}`.", answer)
-    cluster.tell(answer, lambda: click.echo(answer["move_id"]))
+    response = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second)
+    if not response["ok"]:
+        raise Conflict(f"The move {response['move_id']} is still running: `mufakat queue moves {queue}`.", response)
+    cluster.print_response(response, lambda: click.echo(response["move_id"]))
 
 
 @click.command("moves")
 @click.argument("queue")
-@asks
+@with_cluster_and_json
 def moves_command(cluster: Cluster, queue: str) -> None:
     """List the recent moves from QUEUE and their progress."""
-    answer = cluster.read("queue.moves", queue=queue)
+    response = cluster.read("queue.moves", queue=queue)
 
     def show() -> None:
         rows = [
             (each["move_id"], each["to"] or NONE, each["began"], each["moved"], each["count"], _state(each))
-            for each in answer["moves"]
+            for each in response["moves"]
         ]
         print_table(("ID", "TO", "BEGAN", "MOVED", "OF", "STATE"), rows)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 def _state(move: dict[str, str]) -> str:
@@ -47,13 +47,13 @@ def _state(move: dict[str, str]) -> str:
 
 @click.command("cancel-move")
 @click.argument("id", metavar="ID")
-@asks
+@with_cluster_and_json
 def cancel_move_command(cluster: Cluster, id: str) -> None:
     """Cancel the move ID. Messages that were already moved are not moved back."""
-    answer = cluster.ask("queue.cancel_move", move_id=id)
-    if not answer["ok"]:
-        raise NotFound(f"The move {id} does not run.", answer)
-    cluster.tell(answer, lambda: None)
+    response = cluster.ask("queue.cancel_move", move_id=id)
+    if not response["ok"]:
+        raise NotFound(f"The move {id} does not run.", response)
+    cluster.print_response(response, lambda: None)
 
 
 MOVES: tuple[click.Command, ...] = (move_command, moves_command, cancel_move_command)

@@ -13,8 +13,8 @@ from typing import Any
 
 import click
 
-from mufakat_cli.asking import Cluster, asks, reaches
-from mufakat_cli.commands import Verbs
+from mufakat_cli.asking import Cluster, with_cluster, with_cluster_and_json
+from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.errors import CommandFailed, Conflict, NotFound, paused
 from mufakat_cli.moves import MOVES
 from mufakat_cli.schedules import COMMANDS
@@ -60,7 +60,7 @@ def _moment(text: str) -> datetime:
     return at if at > now else at + timedelta(days=1)
 
 
-@click.group("queue", cls=Verbs)
+@click.group("queue", cls=ServiceCommands)
 def command() -> None:
     """Send and receive messages, and manage queues."""
 
@@ -81,7 +81,7 @@ for _each in (*COMMANDS, *MOVES):
 @click.option("--once", "dedup_id", metavar="NAME", help="Skip if the queue has a message with this name.")
 @click.option("--header", "headers", metavar="NAME=TEXT", multiple=True, help="A message header. Can be repeated.")
 @click.option("--key", metavar="NAME", help="Idempotency key: a repeat within ten minutes enqueues nothing.")
-@asks
+@with_cluster_and_json
 def send_command(
     cluster: Cluster,
     queue: str,
@@ -101,12 +101,12 @@ def send_command(
         raise click.UsageError("--at and --delay cannot be combined: both set the delivery time.")
     message: dict[str, Any] = {"payload": value_of(value, is_text=is_text), "delay": delay, "priority": priority}
     message |= {"group": group, "dedup_id": dedup_id, "headers": dict(map(_header, headers)) or None}
-    answer = cluster.ask("queue.push", idempotency_key=key, queue=queue, ttl=ttl, not_before=at, **message)
-    if "warning" in answer:
-        click.echo(visible(f"Warning: {answer['warning']}"), err=True)
-    if answer.get("duplicate"):
+    response = cluster.ask("queue.push", idempotency_key=key, queue=queue, ttl=ttl, not_before=at, **message)
+    if "warning" in response:
+        click.echo(visible(f"Warning: {response['warning']}"), err=True)
+    if response.get("duplicate"):
         note(f"`{dedup_id}` is there already.")
-    cluster.tell(answer, lambda: click.echo(answer["msg_id"]))
+    cluster.print_response(response, lambda: click.echo(response["msg_id"]))
 
 
 def _header(text: str) -> tuple[str, str]:
@@ -126,7 +126,7 @@ def _header(text: str) -> tuple[str, str]:
     help="Time until the message is redelivered. Default: 30.",
 )
 @click.option("--ack", "is_done", is_flag=True, help="Print only the values, then acknowledge them.")
-@asks
+@with_cluster_and_json
 def receive_command(
     cluster: Cluster, queue: str, wait: float, count: int, visibility: float | None, *, is_done: bool
 ) -> None:
@@ -137,15 +137,15 @@ def receive_command(
     """
     if is_done and sys.stdout is None:
         raise click.UsageError("Standard output is closed, and --ack would lose what it cannot print.")
-    answer = cluster.ask("queue.deq", wait=wait, queue=queue, max=count, visibility=visibility)
-    if not answer["ok"]:
-        stats = _stats_of(cluster, queue, answer)
+    response = cluster.ask("queue.deq", wait=wait, queue=queue, max=count, visibility=visibility)
+    if not response["ok"]:
+        stats = _stats_of(cluster, queue, response)
         if stats["settings"]["paused"] and stats["ready"]:
-            raise paused(queue, answer)
+            raise paused(queue, response)
         if stats.get("held_up"):
-            raise NotFound(f"`{queue}` has messages, and each waits until another one of its group is done.", answer)
-        raise NotFound(f"`{queue}` has no message that is ready.", answer)
-    messages = answer["messages"] if count > 1 else [answer]
+            raise NotFound(f"`{queue}` has messages, but each waits for an earlier one of its group.", response)
+        raise NotFound(f"`{queue}` has no message that is ready.", response)
+    messages = response["messages"] if count > 1 else [response]
     names = [f"{each['msg_id']}:{each['receipt']}" for each in messages]
 
     def show() -> None:
@@ -158,7 +158,7 @@ def receive_command(
         if not is_done:
             note(f"When it is done: `mufakat queue ack {' '.join(names)}`. Else it comes back.")
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
     if is_done:
         # Acknowledge only after printing, so that a message that could not be printed is redelivered.
         done = [{"msg_id": each["msg_id"], "receipt": each["receipt"]} for each in messages]
@@ -170,7 +170,7 @@ def receive_command(
 @click.argument("words", metavar="-- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
 @click.option("--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands.")
 @click.option("--idle", type=Seconds(), help="Exit after this time without work. Default: never.")
-@reaches
+@with_cluster
 def run_command(
     cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None
 ) -> None:
@@ -191,16 +191,16 @@ def run_command(
 
 @command.command("ack")
 @click.argument("messages", metavar="MESSAGE...", nargs=-1, required=True)
-@asks
+@with_cluster_and_json
 def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
     """Acknowledge messages.
 
     MESSAGE is the ID:RECEIPT that `receive` printed. Exit code 5 means that a message was already acknowledged or
     requeued.
     """
-    answer = cluster.ask("queue.ack", messages=[_delivery(each) for each in messages])
-    _check_delivered(messages, answer)
-    cluster.tell(answer, lambda: None)
+    response = cluster.ask("queue.ack", messages=[_delivery(each) for each in messages])
+    _check_delivered(messages, response)
+    cluster.print_response(response, lambda: None)
 
 
 @command.command("nack")
@@ -208,7 +208,7 @@ def ack_command(cluster: Cluster, messages: tuple[str, ...]) -> None:
 @click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before redelivery.")
 @click.option("--reason", metavar="TEXT", help="Reason for the failure, stored with the message.")
 @click.option("--dead", "is_dead", is_flag=True, help="Make it a dead letter instead of redelivering it.")
-@asks
+@with_cluster_and_json
 def nack_command(cluster: Cluster, message: str, delay: float | None, reason: str | None, *, is_dead: bool) -> None:
     """Return a message to its queue, by default for immediate redelivery.
 
@@ -217,26 +217,26 @@ def nack_command(cluster: Cluster, message: str, delay: float | None, reason: st
     if is_dead and delay is not None:
         raise click.UsageError("--dead and --delay cannot be combined: a dead letter is not redelivered.")
     operation = "queue.reject" if is_dead else "queue.nack"
-    answer = cluster.ask(operation, delay=delay, reason=reason, **_delivery(message))
-    _check_delivered((message,), answer)
-    cluster.tell(answer, lambda: None)
+    response = cluster.ask(operation, delay=delay, reason=reason, **_delivery(message))
+    _check_delivered((message,), response)
+    cluster.print_response(response, lambda: None)
 
 
 @command.command("cancel")
 @click.argument("ids", metavar="ID...", nargs=-1, required=True)
-@asks
+@with_cluster_and_json
 def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
     """Cancel messages, so that they are not delivered.
 
     ID is the id that `send` printed. Exit code 3 means that a consumer is working on a message, and 5 that a
     message is already done.
     """
-    answer = cluster.ask("queue.cancel", msg_ids=ids)
-    states = [each["state"] for each in answer["results"]]
+    response = cluster.ask("queue.cancel", msg_ids=ids)
+    states = [each["state"] for each in response["results"]]
     left = [f"{id}: {NOT_CANCELLED[state]}" for id, state in zip(ids, states, strict=True) if state in NOT_CANCELLED]
     if left:
-        raise (Conflict if "in_flight" in states else NotFound)(f"{'; '.join(left)}.", answer)
-    cluster.tell(answer, lambda: None)
+        raise (Conflict if "in_flight" in states else NotFound)(f"{'; '.join(left)}.", response)
+    cluster.print_response(response, lambda: None)
 
 
 @command.command("peek")
@@ -246,37 +246,37 @@ def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
 @click.option("--id", "message", metavar="ID", help="Only this message, in any state.")
 @click.option("--after", metavar="CURSOR", help="Continue a previous listing.")
 @click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Maximum number of rows.")
-@asks
+@with_cluster_and_json
 def peek_command(
     cluster: Cluster, queue: str, state: str, contains: str | None, message: str | None, after: str | None, limit: int
 ) -> None:
     """Show messages of QUEUE without receiving them."""
-    asked = {"queue": queue, "state": state, "contains": contains, "msg_id": message, "after": after}
-    answer = cluster.listed("queue.peek", "messages", limit, page_max=PEEK_MAX, **asked)
-    if message and not answer["messages"]:
+    fields = {"queue": queue, "state": state, "contains": contains, "msg_id": message, "after": after}
+    response = cluster.read_pages("queue.peek", "messages", limit, page_max=PEEK_MAX, **fields)
+    if message and not response["messages"]:
         raise NotFound(f"There is no message {message}.")
 
     def show() -> None:
         headings = ["ID", "AGE", "DELIVERIES", "PRIORITY", "VALUE"]
         rows = [
             [each["msg_id"], seconds(each["age_s"]), each["deliveries"], each["priority"], as_text(each["payload"])]
-            for each in answer["messages"]
+            for each in response["messages"]
         ]
-        if answer["state"] == "in_flight":
+        if response["state"] == "in_flight":
             headings.insert(-1, "WITH")
-            for row, each in zip(rows, answer["messages"], strict=True):
+            for row, each in zip(rows, response["messages"], strict=True):
                 row.insert(-1, _consumer(each))
-        elif answer["state"] == "delayed":
+        elif response["state"] == "delayed":
             headings.insert(-1, "COMES IN")
-            for row, each in zip(rows, answer["messages"], strict=True):
+            for row, each in zip(rows, response["messages"], strict=True):
                 row.insert(-1, seconds(each["due_in_s"]))
-        elif answer["state"] == "dead":
+        elif response["state"] == "dead":
             headings.insert(-1, "WHY")
-            for row, each in zip(rows, answer["messages"], strict=True):
+            for row, each in zip(rows, response["messages"], strict=True):
                 row.insert(-1, each.get("failed", {}).get("reason") or NONE)
         print_table(headings, rows)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 @command.command("list")
@@ -285,12 +285,14 @@ def peek_command(
 @click.option("--sort", type=click.Choice((*STATES, "oldest")), help="Sort by this value, highest first.")
 @click.option("--after", metavar="QUEUE", help="Start after this queue.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
-@asks
+@with_cluster_and_json
 def list_command(
     cluster: Cluster, prefix: str, contains: str | None, sort: str | None, after: str | None, limit: int
 ) -> None:
     """List the queues, and how many messages each has."""
-    answer = cluster.listed("queue.list", "queues", limit, prefix=prefix, contains=contains, sort=sort, after=after)
+    response = cluster.read_pages(
+        "queue.list", "queues", limit, prefix=prefix, contains=contains, sort=sort, after=after
+    )
 
     def show() -> None:
         rows = [
@@ -300,37 +302,37 @@ def list_command(
                 in_bytes(each["bytes"]),
                 "paused" if each["settings"]["paused"] else "",
             )
-            for each in answer["queues"]
+            for each in response["queues"]
         ]
         print_table(("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "SIZE", ""), rows)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 @command.command("stats")
 @click.argument("queue")
-@asks
+@with_cluster_and_json
 def stats_command(cluster: Cluster, queue: str) -> None:
     """Show the message counts, the counters and the settings of QUEUE."""
-    answer = cluster.read("queue.stats", queue=queue)
+    response = cluster.read("queue.stats", queue=queue)
 
     def show() -> None:
-        if not answer["exists"]:
+        if not response["exists"]:
             click.echo(visible(_absent(queue)), err=True)
-        told = {name: value for name, value in answer.items() if name not in ("ok", "queue", "exists", "settings")}
-        rows = [(name.replace("_", " "), NONE if value is None else value) for name, value in told.items()]
+        text = {name: value for name, value in response.items() if name not in ("ok", "queue", "exists", "settings")}
+        rows = [(name.replace("_", " "), NONE if value is None else value) for name, value in text.items()]
         print_table(("MESSAGES", ""), rows)
         click.echo()
-        settings = [(name, NONE if value is None else as_text(value)) for name, value in answer["settings"].items()]
+        settings = [(name, NONE if value is None else as_text(value)) for name, value in response["settings"].items()]
         print_table(("SETTING", ""), settings)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 @command.command("set")
 @click.argument("queue")
 @click.argument("settings", metavar="SETTING=VALUE...", nargs=-1, required=True)
-@asks
+@with_cluster_and_json
 def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None:
     """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows the current settings."""
     changes: dict[str, Any] = {}
@@ -340,13 +342,13 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None
             raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
         changes[name] = value_of(value, is_text=False)
     _note_new(cluster, queue)
-    cluster.tell(cluster.ask("queue.config", queue=queue, **changes), lambda: None)
+    cluster.print_response(cluster.ask("queue.config", queue=queue, **changes), lambda: None)
 
 
 @command.command("redrive")
 @click.argument("queue")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
-@asks
+@with_cluster_and_json
 def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
     """Requeue the dead letters of QUEUE as new messages.
 
@@ -354,15 +356,15 @@ def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
     role `admin`.
     """
     _stats_of(cluster, queue)
-    answer = cluster.ask("queue.redrive", queue=queue, msg_ids=ids or None)
-    cluster.tell(answer, lambda: click.echo(answer["moved"]))
+    response = cluster.ask("queue.redrive", queue=queue, msg_ids=ids or None)
+    cluster.print_response(response, lambda: click.echo(response["moved"]))
 
 
 @command.command("purge")
 @click.argument("queue")
 @click.option("--state", type=click.Choice(STATES), help="Only this state. Default: all except in_flight.")
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
-@asks
+@with_cluster_and_json
 def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed: bool) -> None:
     """Delete the messages of QUEUE permanently.
 
@@ -370,16 +372,16 @@ def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed:
     """
     stats = _stats_of(cluster, queue)
     if not is_agreed:
-        _ask_to_lose(sum(stats[each] for each in ([state] if state else STATES) if each != "in_flight" or state))
-    answer = cluster.ask("queue.purge", queue=queue, state=state)
-    cluster.tell(answer, lambda: click.echo(answer["purged"]))
+        _confirm_loss(sum(stats[each] for each in ([state] if state else STATES) if each != "in_flight" or state))
+    response = cluster.ask("queue.purge", queue=queue, state=state)
+    cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
 @command.command("delete")
 @click.argument("queue")
 @click.option("--force", "is_forced", is_flag=True, help="Delete even if messages are in flight.")
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
-@asks
+@with_cluster_and_json
 def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: bool) -> None:
     """Delete QUEUE with its messages, settings and counters.
 
@@ -387,17 +389,17 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
     """
     stats = _stats_of(cluster, queue)
     if not is_agreed and (is_forced or not stats["in_flight"]):
-        _ask_to_lose(sum(stats[each] for each in STATES))
-    answer = cluster.ask("queue.delete", queue=queue, force=is_forced)
-    if not answer["ok"]:
-        taken = answer["in_flight"]
-        raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", answer)
-    cluster.tell(answer, lambda: click.echo(answer["purged"]))
+        _confirm_loss(sum(stats[each] for each in STATES))
+    response = cluster.ask("queue.delete", queue=queue, force=is_forced)
+    if not response["ok"]:
+        taken = response["in_flight"]
+        raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", response)
+    cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
 @command.command("pause")
 @click.argument("queue")
-@asks
+@with_cluster_and_json
 def pause_command(cluster: Cluster, queue: str) -> None:
     """Stop deliveries from QUEUE. Messages can still be sent to it."""
     _set_paused(cluster, queue, True, f"`{queue}` is paused.")
@@ -405,15 +407,15 @@ def pause_command(cluster: Cluster, queue: str) -> None:
 
 @command.command("resume")
 @click.argument("queue")
-@asks
+@with_cluster_and_json
 def resume_command(cluster: Cluster, queue: str) -> None:
     """Resume deliveries from QUEUE."""
     _set_paused(cluster, queue, False, f"`{queue}` is resumed.")
 
 
-def _set_paused(cluster: Cluster, queue: str, is_paused: bool, told: str) -> None:
+def _set_paused(cluster: Cluster, queue: str, is_paused: bool, text: str) -> None:
     _note_new(cluster, queue)
-    cluster.tell(cluster.ask("queue.config", queue=queue, paused=is_paused), lambda: note(told))
+    cluster.print_response(cluster.ask("queue.config", queue=queue, paused=is_paused), lambda: note(text))
 
 
 def _note_new(cluster: Cluster, queue: str) -> None:
@@ -422,11 +424,11 @@ def _note_new(cluster: Cluster, queue: str) -> None:
         click.echo(visible(f"`{queue}` is new: `mufakat queue list` shows all queues."), err=True)
 
 
-def _stats_of(cluster: Cluster, queue: str, answer: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    """Returns the statistics of a queue. Raises `NotFound`, with `answer` attached, if the queue does not exist."""
+def _stats_of(cluster: Cluster, queue: str, response: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Returns the statistics of a queue. Raises `NotFound`, with `response` attached, if the queue does not exist."""
     stats = cluster.read("queue.stats", queue=queue)
     if not stats["exists"]:
-        raise NotFound(_absent(queue), answer)
+        raise NotFound(_absent(queue), response)
     return stats
 
 
@@ -434,10 +436,10 @@ def _absent(queue: str) -> str:
     return f"There is no queue `{queue}`: `mufakat queue list` shows all."
 
 
-def _ask_to_lose(count: int) -> None:
+def _confirm_loss(count: int) -> None:
     """Prompts for confirmation that `count` messages will be lost. Raises an error unless the user agrees."""
     if not sys.stdin.isatty():
-        raise click.UsageError(f"Messages that would be lost: {count}. There is no terminal to ask; confirm with --yes.")
+        raise click.UsageError(f"Messages that would be lost: {count}. Without a terminal, confirm with --yes.")
     if not _is_agreed(f"Messages that will be lost: {count}. Go on?"):
         raise CommandFailed("Nothing was changed.")
 
@@ -464,12 +466,12 @@ def _delivery(text: str) -> dict[str, Any]:
     return {"msg_id": message, **({"receipt": receipt} if receipt else {})}
 
 
-def _check_delivered(messages: Sequence[str], answer: dict[str, Any]) -> None:
+def _check_delivered(messages: Sequence[str], response: dict[str, Any]) -> None:
     """Raises `NotFound` if a message is not in flight, and `Conflict` if it was delivered again."""
-    if answer["ok"]:
+    if response["ok"]:
         return
-    results = answer.get("results") or [{"ok": False, "reason": answer["reason"]}]
+    results = response.get("results") or [{"ok": False, "reason": response["reason"]}]
     wrong = [text for text, result in zip(messages, results, strict=True) if not result["ok"]]
-    if answer["reason"] == "stale_receipt":
-        raise Conflict(f"{', '.join(wrong)}: it came back, and was delivered again.", answer)
-    raise NotFound(f"{', '.join(wrong)}: it is done already, or came back.", answer)
+    if response["reason"] == "stale_receipt":
+        raise Conflict(f"{', '.join(wrong)}: it came back, and was delivered again.", response)
+    raise NotFound(f"{', '.join(wrong)}: it is done already, or came back.", response)

@@ -39,9 +39,9 @@ from mufakat import (
     Unavailable,
 )
 from mufakat.messages import END_SECONDS, RETRY
-from mufakat_cli.asking import ended_by
+from mufakat_cli.asking import to_command_error
 from mufakat_cli.errors import BadUsage, CommandFailed, paused
-from mufakat_cli.guard import HANDED_ON
+from mufakat_cli.guard import FORWARDED_SIGNALS
 from mufakat_cli.guarded import Guarded
 from mufakat_cli.periods import Period
 from mufakat_cli.showing import as_text, note, seconds, visible
@@ -49,11 +49,11 @@ from mufakat_cli.showing import as_text, note, seconds, visible
 #: Time between SIGTERM and SIGKILL.
 KILL_SECONDS = 5.0
 #: A notice is printed after waiting this long for a lock.
-TELL_SECONDS = 1.0
+NOTICE_SECONDS = 1.0
 #: Maximum time that one request waits for a message.
 TAKE_SECONDS = 20.0
 #: Minimum time that one request waits for a message while a command is running.
-LOOK_SECONDS = 1.0
+TAKE_SECONDS_MIN = 1.0
 
 #: Exit codes of `lock run` itself. Commands usually leave these numbers to wrappers such as timeout(1), env(1) and
 #: shells. `guard` defines two more.
@@ -78,7 +78,7 @@ async def end(process: asyncio.subprocess.Process) -> None:
         await process.wait()
 
 
-def heed(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
+def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
     """Installs `on_signal` as the handler of each signal that is not ignored."""
     for number in numbers:
         # nohup(1), and a shell that runs a job with `&`, ignore signals on purpose. The command must inherit that.
@@ -116,16 +116,16 @@ class Locked:
         """Waits for the lock, runs the command, and returns the exit code."""
         task = asyncio.current_task()
         assert task is not None, "a coroutine always runs in a task"
-        withdrawn_by: list[int] = []
+        cancelled_by: list[int] = []
 
         def on_signal(number: signal.Signals) -> None:
             if self._guarded is not None:
-                self._hand_on(self._guarded, number)
+                self._forward_signal(self._guarded, number)
             else:
-                withdrawn_by.append(number)
+                cancelled_by.append(number)
                 task.cancel()
 
-        heed(HANDED_ON, on_signal)
+        add_signal_handlers(FORWARDED_SIGNALS, on_signal)
         lock = self._lock_with(self._wait)
         try:
             async with client:
@@ -137,18 +137,18 @@ class Locked:
                 try:
                     return await self._run_locked(client, lock)
                 except AlreadyDone as done:
-                    await self._tell_skipped(client, lock.key, done)
+                    await self._report_skip(client, lock.key, done)
                     return 0
         except asyncio.CancelledError:
-            return 128 + withdrawn_by[0]
+            return 128 + cancelled_by[0]
         except MufakatError as error:
-            return _tell(error, lock.key)
+            return _report_error(error, lock.key)
 
     async def _run_locked(self, client: Client, lock: Lock) -> int:
         until_s = time.monotonic() + (self._wait or 0.0)
-        told = f"Waiting for `{lock.key}`: `mufakat lock status {lock.keys[0]}` shows who has it."
+        notice = f"Waiting for `{lock.key}`: `mufakat lock status {lock.keys[0]}` shows who has it."
         while True:
-            waiting = asyncio.get_running_loop().call_later(TELL_SECONDS, note, told)
+            waiting = asyncio.get_running_loop().call_later(NOTICE_SECONDS, note, notice)
             async with lock as held:
                 waiting.cancel()
                 if self._period is None or await self._period.confirm(client, lock.key):
@@ -160,7 +160,7 @@ class Locked:
                 await held.release()
             lock = self._lock_with(None if self._wait is None else max(until_s - time.monotonic(), 0.0))
 
-    async def _tell_skipped(self, client: Client, key: str, done: AlreadyDone) -> None:
+    async def _report_skip(self, client: Client, key: str, done: AlreadyDone) -> None:
         unusual = None
         # The job is done, even if the cluster cannot give the details now.
         with suppress(MufakatError):
@@ -175,7 +175,7 @@ class Locked:
         self._guarded = Guarded(self._command, leads_a_group=self._leads_a_group, grace_s=KILL_SECONDS)
         return await self._guarded.run(held)
 
-    def _hand_on(self, guarded: Guarded, number: int) -> None:
+    def _forward_signal(self, guarded: Guarded, number: int) -> None:
         is_from_terminal = number != signal.SIGTERM and not self._leads_a_group and _is_in_foreground()
         # The terminal has sent it to the command, too, if the command existed.
         if not is_from_terminal or not guarded.has_started:
@@ -186,12 +186,12 @@ class Locked:
         self._was_signalled = True
 
 
-def _tell(error: MufakatError, key: str) -> int:
+def _report_error(error: MufakatError, key: str) -> int:
     """Prints why the command did not run or did not finish, and returns the exit code."""
     if isinstance(error, LockLost):
         CommandFailed(f"The lock `{key}` ended before the command did; somebody else may have it.").show()
         return LOST
-    ended = ended_by(error)
+    ended = to_command_error(error)
     ended.show()
     if isinstance(error, LockTimeout):
         return NOT_FREE
@@ -229,7 +229,7 @@ class Worker:
         #: Time at which the last command exited.
         self._idle_since_s = time.monotonic()
         #: True if the last request for a message failed because the cluster was unavailable.
-        self._is_away = False
+        self._is_unavailable = False
         self._ended_by: signal.Signals | None = None
 
     async def run(self, client: Client, queue: str) -> int:
@@ -269,7 +269,7 @@ class Worker:
             self._ended_by = self._ended_by or number
             task.cancel()
 
-        heed((signal.SIGTERM, signal.SIGINT), on_signal)
+        add_signal_handlers((signal.SIGTERM, signal.SIGINT), on_signal)
 
     async def _next(self, queue: Queue) -> Message[Any] | None:
         """Returns the next message, or None when the idle time has passed."""
@@ -280,7 +280,7 @@ class Worker:
             left_s = self._idle_left_s()
             if self._working:
                 # The last command may exit during this wait, and the idle time starts only then.
-                left_s = max(left_s, LOOK_SECONDS)
+                left_s = max(left_s, TAKE_SECONDS_MIN)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:
                 return message
@@ -305,11 +305,11 @@ class Worker:
         except (Unavailable, Overloaded) as error:
             if self._idle_s is not None and not self._working:
                 raise
-            if not self._is_away:
-                self._is_away = True
+            if not self._is_unavailable:
+                self._is_unavailable = True
                 click.echo(visible(f"{error} Retrying until a node delivers messages."), err=True)
             return None
-        self._is_away = False
+        self._is_unavailable = False
         return message
 
     async def _work(self, message: Message[Any], client: Client) -> None:
@@ -322,13 +322,13 @@ class Worker:
                 # A nack that reaches no node must not end the other commands.
                 await client.see_through(message.nack(delay_s), END_SECONDS)
                 ended = f"exit code {code}" if code > 0 else f"signal {-code}"
-                told = f"Message {message.id} failed with {ended}. It comes again in {seconds(delay_s)}."
-                click.echo(visible(told), err=True)
+                notice = f"Message {message.id} failed with {ended}. It comes again in {seconds(delay_s)}."
+                click.echo(visible(notice), err=True)
             else:
                 self._failed.discard(message.id)
         if message.lost:
-            told = f"Message {message.id} came back to the queue while its command ran, which was ended for that."
-            click.echo(visible(told), err=True)
+            notice = f"Message {message.id} came back to the queue while its command ran, which was ended for that."
+            click.echo(visible(notice), err=True)
 
     def _on_worked(self, working: asyncio.Task[None]) -> None:
         self._working.discard(working)

@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from mufakat_cli.asking import Cluster, asks
+from mufakat_cli.asking import Cluster, with_cluster_and_json
 from mufakat_cli.errors import NotFound
 from mufakat_cli.showing import NONE, print_table, seconds
 from mufakat_cli.values import HELP, Seconds, value_of
@@ -34,33 +34,36 @@ PAGE_MAX = 100
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
 @click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
 @click.option("--ttl", type=Seconds(above=True), help="Time until each message expires.")
-@asks
-def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, **said: Any) -> None:
-    if (said["cron"] is None) == (said["every"] is None):
+@with_cluster_and_json
+def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, **options: Any) -> None:
+    if (options["cron"] is None) == (options["every"] is None):
         raise click.UsageError("Give --cron or --every, and only one of them.")
-    answer = cluster.ask("queue.schedule", name=name, queue=queue, payload=value_of(value, is_text=is_text), **said)
-    cluster.tell(answer, lambda: click.echo(answer["next_due"]))
+    payload = value_of(value, is_text=is_text)
+    response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
+    cluster.print_response(response, lambda: click.echo(response["next_due"]))
 
 
 @click.command("unschedule")
 @click.argument("name")
-@asks
+@with_cluster_and_json
 def unschedule_command(cluster: Cluster, name: str) -> None:
     """Delete the schedule NAME. Messages that it has already sent are kept."""
-    answer = cluster.ask("queue.unschedule", name=name)
-    if not answer["deleted"]:
-        raise NotFound(f"There is no schedule `{name}`: `mufakat queue schedules` shows all.", answer)
-    cluster.tell(answer, lambda: None)
+    response = cluster.ask("queue.unschedule", name=name)
+    if not response["deleted"]:
+        raise NotFound(f"There is no schedule `{name}`: `mufakat queue schedules` shows all.", response)
+    cluster.print_response(response, lambda: None)
 
 
 @click.command("schedules")
 @click.option("--prefix", default="", help="Only names with this prefix.")
 @click.option("--after", metavar="NAME", help="Start after this name.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
-@asks
+@with_cluster_and_json
 def schedules_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
     """List the schedules, with their next due time and the outcome of their last run."""
-    answer = cluster.listed("queue.schedules", "schedules", limit, page_max=PAGE_MAX, prefix=prefix, after=after)
+    response = cluster.read_pages(
+        "queue.schedules", "schedules", limit, page_max=PAGE_MAX, prefix=prefix, after=after
+    )
 
     def show() -> None:
         rows = [
@@ -72,11 +75,11 @@ def schedules_command(cluster: Cluster, prefix: str, after: str | None, limit: i
                 each["last_due"] or NONE,
                 each["last_outcome"] or NONE,
             )
-            for each in answer["schedules"]
+            for each in response["schedules"]
         ]
         print_table(("NAME", "QUEUE", "WHEN", "NEXT", "LAST", "OUTCOME"), rows)
 
-    cluster.tell(answer, show)
+    cluster.print_response(response, show)
 
 
 COMMANDS: tuple[click.Command, ...] = (schedule_command, schedules_command, unschedule_command)

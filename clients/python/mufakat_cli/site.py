@@ -22,9 +22,9 @@ from mufakat_cli.asking import Here
 from mufakat_cli.errors import TOKEN_WANTED, CommandFailed, NoCluster
 
 #: A node that takes longer to respond is shown as `away`.
-ANSWER_SECONDS = 2.0
+RESPONSE_SECONDS = 2.0
 #: Maximum number of nodes that are tried in turn as the gateway.
-DOORS_MAX = 2
+GATEWAYS_MAX = 2
 
 _HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name (MUFAKAT_ALLOWED_HOSTS)."}
 
@@ -41,17 +41,17 @@ class Away:
 
 
 #: The response of each node, by node id.
-Told = Mapping[str, dict[str, Any] | Away]
+NodeResponses = Mapping[str, dict[str, Any] | Away]
 
 
 class Site:
     """Streams to all nodes of a site. Use it with `async with`."""
 
-    def __init__(self, where: Here) -> None:
-        self._addresses = [*where.addresses]
-        self._headers = {} if where.token is None else {"Authorization": f"Bearer {where.token}"}
-        self._trust = trusting(where.ca)
-        self._door: WebSocketLink | None = None
+    def __init__(self, connection_info: Here) -> None:
+        self._addresses = [*connection_info.addresses]
+        self._headers = {} if connection_info.token is None else {"Authorization": f"Bearer {connection_info.token}"}
+        self._trust = trusting(connection_info.ca)
+        self._gateway: WebSocketLink | None = None
         self._streams: dict[str, WebSocketLink] = {}
 
     async def __aenter__(self) -> "Site":
@@ -61,16 +61,16 @@ class Site:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        streams = (*self._streams.values(), *([] if self._door is None else [self._door]))
+        streams = (*self._streams.values(), *([] if self._gateway is None else [self._gateway]))
         await asyncio.gather(*(each.close() for each in streams))
         await self._session.close()
 
     @property
     def groups(self) -> tuple[str, ...]:
         """All groups that the current gateway knows, even if their nodes do not respond."""
-        return () if self._door is None else tuple(sorted({*self._door.site, *self._door.groups}))
+        return () if self._gateway is None else tuple(sorted({*self._gateway.site, *self._gateway.groups}))
 
-    async def ask_all(self, *operations: str, **body: Any) -> list[Told]:
+    async def ask_all(self, *operations: str, **body: Any) -> list[NodeResponses]:
         """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
 
         Raises:
@@ -78,46 +78,45 @@ class Site:
             CommandFailed: the token is invalid or does not allow an operation.
         """
         answers: dict[str, list[dict[str, Any] | Away]] = {}
-        for _ in range(DOORS_MAX):
-            door = await self._open_door()
-            nodes = sorted(door.nodes)
-            found = await asyncio.gather(*(self._ask(door, node, operations, body) for node in nodes))
+        for _ in range(GATEWAYS_MAX):
+            gateway = await self._open_gateway()
+            nodes = sorted(gateway.nodes)
+            found = await asyncio.gather(*(self._ask(gateway, node, operations, body) for node in nodes))
             answers = dict(zip(nodes, found, strict=True))
-            if not isinstance(answers.get(door.node, [None])[0], Away):
+            if not isinstance(answers.get(gateway.node, [None])[0], Away):
                 break
             # The gateway itself does not respond, so it cannot relay. Try another node.
-            await asyncio.gather(door.close(), *(each.close() for each in self._streams.values()))
+            await asyncio.gather(gateway.close(), *(each.close() for each in self._streams.values()))
         return [{node: found[index] for node, found in answers.items()} for index in range(len(operations))]
 
     async def _ask(
-        self, door: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any]
+        self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any]
     ) -> list[dict[str, Any] | Away]:
         """Returns the responses of one node, in the order of the operations."""
-        stream = door if node == door.node else self._streams.get(node)
+        stream = gateway if node == gateway.node else self._streams.get(node)
         try:
             if stream is None or not stream.is_open:
-                stream = self._streams[node] = await open_websocket(self._session, door.address, self._headers, node)
+                stream = await open_websocket(self._session, gateway.address, self._headers, node)
+                self._streams[node] = stream
             if stream.node != node:
                 return [Away(f"is not at its address: {stream.node} answers there")] * len(operations)
-            asked = (stream.ask(operation, body, None, ANSWER_SECONDS) for operation in operations)
+            asked = (stream.ask(operation, body, None, RESPONSE_SECONDS) for operation in operations)
             answers = await asyncio.gather(*asked)
         except (NodeLost, Unreachable, NoWebSocket):
             return [Away("does not answer")] * len(operations)
-        for answer in answers:
-            if answer.status in (401, 403):
-                raise CommandFailed(str(answer.body["detail"]), answer.body)
-        return [
-            answer.body if answer.status == 200 else Away(f"answers: {answer.body['detail']}") for answer in answers
-        ]
+        for response in answers:
+            if response.status in (401, 403):
+                raise CommandFailed(str(response.body["detail"]), response.body)
+        return [each.body if each.status == 200 else Away(f"answers: {each.body['detail']}") for each in answers]
 
-    async def _open_door(self) -> WebSocketLink:
+    async def _open_gateway(self) -> WebSocketLink:
         """Returns the stream to the gateway, and connects to a new gateway if necessary."""
-        if self._door is None or not self._door.is_open:
-            self._door = await self._first_of(self._addresses)
-            scheme = self._door.address.partition("://")[0]
-            others = {f"{scheme}://{each}" for addresses in self._door.site.values() for each in addresses}
+        if self._gateway is None or not self._gateway.is_open:
+            self._gateway = await self._first_of(self._addresses)
+            scheme = self._gateway.address.partition("://")[0]
+            others = {f"{scheme}://{each}" for addresses in self._gateway.site.values() for each in addresses}
             self._addresses += sorted(others - {*self._addresses})
-        return self._door
+        return self._gateway
 
     async def _first_of(self, addresses: Iterable[str]) -> WebSocketLink:
         """Connects to all addresses concurrently and returns the first stream that opens."""
@@ -150,60 +149,60 @@ class Site:
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
+class Member:
     """One node in one Raft group.
 
     Attributes:
         state: `running` (ready for requests), `unready` (see `why`), `removed` (running, but no longer a member) or
             `away` (not responding).
-        member: `voter`, `learner` or `none`.
+        membership: `voter`, `learner` or `none`.
         known: the node's `/status` of the group; None if the node did not report it.
     """
 
     node: str
     group: str
     state: str
-    member: str
+    membership: str
     why: str
     known: Mapping[str, Any] | None
 
 
-def seats_of(told: Told) -> list[Seat]:
+def seats_of(responses: NodeResponses) -> list[Member]:
     """Returns an entry for each node in each of its groups, ordered by group and then by node."""
-    views = _views(told)
-    answers = [answer for answer in told.values() if isinstance(answer, dict)]
+    views = _views(responses)
+    answers = [response for response in responses.values() if isinstance(response, dict)]
     # A group with damaged data is listed under `refused`, not under `groups`.
-    groups = dict.fromkeys(group for answer in answers for group in (*answer["groups"], *answer["refused"]))
-    seats = []
+    groups = dict.fromkeys(group for response in answers for group in (*response["groups"], *response["refused"]))
+    members = []
     for group in groups:
         view = views.get(group, {"voters": (), "learners": ()})
-        for node, answer in told.items():
-            member = "voter" if node in view["voters"] else "learner" if node in view["learners"] else "none"
-            if isinstance(answer, Away):
-                if member != "none":
-                    seats.append(Seat(node, group, "away", member, answer.why, None))
-            elif group in answer["groups"] or group in answer["refused"]:
-                why = answer["not_ready"].get(group, "")
-                state = "removed" if member == "none" and view["voters"] else "unready" if why else "running"
-                seats.append(Seat(node, group, state, member, why, answer["groups"].get(group)))
-    return seats
+        for node, response in responses.items():
+            membership = "voter" if node in view["voters"] else "learner" if node in view["learners"] else "none"
+            if isinstance(response, Away):
+                if membership != "none":
+                    members.append(Member(node, group, "away", membership, response.why, None))
+            elif group in response["groups"] or group in response["refused"]:
+                why = response["not_ready"].get(group, "")
+                state = "removed" if membership == "none" and view["voters"] else "unready" if why else "running"
+                members.append(Member(node, group, state, membership, why, response["groups"].get(group)))
+    return members
 
 
-def leader_of(seats: Sequence[Seat], group: str) -> str | None:
+def leader_of(members: Sequence[Member], group: str) -> str | None:
     """Returns the leader of the group's latest term, or None if there is no leader or it does not respond."""
-    known = [seat.known for seat in seats if seat.group == group and seat.known is not None]
+    known = [member.known for member in members if member.group == group and member.known is not None]
     latest = max((each["term"] for each in known), default=0)
     leaders = {each["leader"] for each in known if each["term"] == latest and each["leader"]}
-    running = {seat.node for seat in seats if seat.group == group and seat.state != "away"}
+    running = {member.node for member in members if member.group == group and member.state != "away"}
     return next(iter(sorted(leaders & running)), None)
 
 
-def _views(told: Told) -> dict[str, Mapping[str, Any]]:
+def _views(responses: NodeResponses) -> dict[str, Mapping[str, Any]]:
     """Returns the best status of each group. Prefers a leader, then the highest term, then the highest commit
     index."""
     best: dict[str, Mapping[str, Any]] = {}
-    for answer in told.values():
-        for group, known in answer["groups"].items() if isinstance(answer, dict) else ():
+    for response in responses.values():
+        for group, known in response["groups"].items() if isinstance(response, dict) else ():
             if known["voters"] and (group not in best or _rank(known) > _rank(best[group])):
                 best[group] = known
     return best

@@ -7,37 +7,37 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from mufakat_cli.asking import PAGE_MAX, Cluster, asks
+from mufakat_cli.asking import PAGE_MAX, Cluster, with_cluster_and_json
 from mufakat_cli.live import show
 from mufakat_cli.showing import NONE, table
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from mufakat_cli.site import Site, Told
+    from mufakat_cli.site import NodeResponses, Site
 
 #: Polling interval. The nodes sample their metrics every five seconds.
-LOOK_SECONDS = 2.0
+POLL_SECONDS = 2.0
 #: Maximum number of rows in each list.
 ROWS_MAX = 10
 
 
 @click.command("top")
-@asks
+@with_cluster_and_json
 def command(cluster: Cluster) -> None:
     """Show how busy the cluster is, live, until you press Ctrl-C.
 
     Request rates cover the last five seconds. Only the first 1,000 queues are considered. With --json, prints a
     document every two seconds.
     """
-    show(cluster, partial(Load, cluster), LOOK_SECONDS)
+    show(cluster, partial(TopView, cluster), POLL_SECONDS)
 
 
 #: The time of a poll, and the total numbers of enqueued and of delivered messages.
 Count = tuple[float, int, int]
 
 
-class Seen(NamedTuple):
+class Sample(NamedTuple):
     """The result of one poll.
 
     Attributes:
@@ -51,7 +51,7 @@ class Seen(NamedTuple):
     locks: list[tuple[str, int]]
 
 
-class Load:
+class TopView:
     """The view of `mufakat top`."""
 
     def __init__(self, cluster: Cluster, site: "Site") -> None:
@@ -60,42 +60,42 @@ class Load:
         #: The counters of each queue at the previous poll.
         self._counts: dict[str, Count] = {}
 
-    async def look(self) -> Seen:
+    async def poll(self) -> Sample:
         (history,) = await self._site.ask_all("node.history", samples=1)
-        return Seen(figures_of(history), await self._queues(), await self._locks())
+        return Sample(figures_of(history), await self._queues(), await self._locks())
 
-    def document(self, seen: Seen) -> Mapping[str, Any]:
+    def document(self, sample: Sample) -> Mapping[str, Any]:
         names = ("queue", "in_per_s", "out_per_s", "ready", "in_flight")
         return {
-            "groups": seen.groups,
-            "queues": [dict(zip(names, row, strict=True)) for row in seen.queues],
-            "locks": [{"key": key, "waiting": count} for key, count in seen.locks],
+            "groups": sample.groups,
+            "queues": [dict(zip(names, row, strict=True)) for row in sample.queues],
+            "locks": [{"key": key, "waiting": count} for key, count in sample.locks],
         }
 
-    def picture(self, seen: Seen, height: int) -> "RenderableType":
+    def render(self, sample: Sample, height: int) -> "RenderableType":
         from rich.console import Group
 
         names = ("requests_per_s", "refused_per_s", "write_p99_ms", "read_p99_ms")
         rows = [
-            (group, *(rounded(figures[name]) for name in names), in_words(group, figures))
-            for group, figures in seen.groups.items()
+            (group, *(rounded(figures[name]) for name in names), describe(group, figures))
+            for group, figures in sample.groups.items()
         ]
         headings = ("GROUP", "REQUESTS/S", "REFUSED/S", "WRITE P99 MS", "READ P99 MS", "")
         new = "The nodes have just started, and sample their metrics every five seconds."
         parts: list[RenderableType] = [table(headings, rows) if rows else new]
-        if seen.queues:
-            queues = [(name, *map(rounded, figures)) for name, *figures in seen.queues]
+        if sample.queues:
+            queues = [(name, *map(rounded, figures)) for name, *figures in sample.queues]
             parts += ["", table(("QUEUE", "IN/S", "OUT/S", "READY", "IN FLIGHT"), queues)]
-        if seen.locks:
-            parts += ["", table(("LOCK", "WAITING"), seen.locks)]
+        if sample.locks:
+            parts += ["", table(("LOCK", "WAITING"), sample.locks)]
         return Group(*parts)
 
     async def _queues(self) -> list[tuple[str, float | None, float | None, int, int]]:
-        answer = await self._ask("queue.list", limit=PAGE_MAX)
+        response = await self._ask("queue.list", limit=PAGE_MAX)
         now_s, before = time.monotonic(), self._counts
         self._counts = {}
         rows = []
-        for queue in answer.get("queues", ()):
+        for queue in response.get("queues", ()):
             name = queue["queue"]
             count = self._counts[name] = (now_s, queue["enqueued_total"], queue["delivered_total"])
             rows.append((name, *_rates(before.get(name), count), queue["ready"], queue["in_flight"]))
@@ -103,8 +103,8 @@ class Load:
         return rows[:ROWS_MAX]
 
     async def _locks(self) -> list[tuple[str, int]]:
-        answer = await self._ask("lock.graph", limit=PAGE_MAX)
-        locks = [(each["name"], each["queue_length"]) for each in answer.get("nodes", ()) if each["kind"] == "lock"]
+        response = await self._ask("lock.graph", limit=PAGE_MAX)
+        locks = [(each["name"], each["queue_length"]) for each in response.get("nodes", ()) if each["kind"] == "lock"]
         return sorted(locks, key=lambda row: row[1], reverse=True)[:ROWS_MAX]
 
     async def _ask(self, operation: str, **body: Any) -> Mapping[str, Any]:
@@ -125,15 +125,15 @@ def _rates(before: Count | None, now: Count) -> tuple[float | None, float | None
     return (now[1] - before[1]) / passed_s, (now[2] - before[2]) / passed_s
 
 
-def figures_of(history: "Told") -> dict[str, dict[str, float | None]]:
+def figures_of(history: "NodeResponses") -> dict[str, dict[str, float | None]]:
     """Aggregates the latest metrics of the nodes by group.
 
     Rates are summed. Other metrics use the maximum, because all nodes report the same counts, and the slowest node
     determines the latency.
     """
     found: dict[str, dict[str, float | None]] = {}
-    for answer in history.values():
-        for column, values in answer["columns"].items() if isinstance(answer, dict) else ():
+    for response in history.values():
+        for column, values in response["columns"].items() if isinstance(response, dict) else ():
             group, is_of_group, name = column.partition(".")
             if is_of_group:
                 figures = found.setdefault(group, {})
@@ -146,7 +146,7 @@ def _joined(values: Iterable[float | None], *, is_sum: bool) -> float | None:
     return None if not known else sum(known) if is_sum else max(known)
 
 
-def in_words(group: str, figures: Mapping[str, float | None]) -> str:
+def describe(group: str, figures: Mapping[str, float | None]) -> str:
     """Summarizes the metrics that are specific to the lock, queue or cache group."""
     if group == "lock":
         return f"{rounded(figures['held'])} held, {rounded(figures['waiting'])} waiting"

@@ -109,36 +109,36 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
     try:
         msgspec.json.decode(text)
     except msgspec.DecodeError as error:
-        is_named_so = given.startswith("@") and given.lower().endswith(".json")
-        wrong = _slip_in(text, str(error), is_named_so=is_named_so)
+        is_json_file = given.startswith("@") and given.lower().endswith(".json")
+        wrong = _json_mistake(text, str(error), is_json_file=is_json_file)
         if not wrong:
             return text
         name = "Standard input" if given == "-" else given[1:] if given.startswith("@") else "The value"
         if isinstance(error, msgspec.ValidationError):
-            told = f"{name} has a number that is out of range. Put the number in double quotes, or use --text."
-            raise click.BadParameter(told) from None
-        told = f"{name} looks like JSON but is invalid ({wrong}); if it is text, use --text."
-        raise click.BadParameter(told) from None
+            message = f"{name} has a number that is out of range. Put the number in double quotes, or use --text."
+            raise click.BadParameter(message) from None
+        message = f"{name} looks like JSON but is invalid ({wrong}); if it is text, use --text."
+        raise click.BadParameter(message) from None
     except RecursionError:
         raise click.BadParameter("The value is JSON that is nested too deeply.") from None
     return msgspec.Raw(text.encode())
 
 
-def _slip_in(text: str, error: str, *, is_named_so: bool) -> str:
+def _json_mistake(text: str, error: str, *, is_json_file: bool) -> str:
     """Describes the decoder's `error` if the text was meant as JSON. Returns an empty string for plain text.
 
-    A `.json` file (`is_named_so`) that does not start with a bracket is reported, too. It may be a failed download.
+    A `.json` file (`is_json_file`) that does not start with a bracket is reported, too. It may be a failed download.
     """
     data, wrong = text.encode(), "it ends too early"
     if match := _MALFORMED.fullmatch(error):
-        what, place = match[1], int(match[2])
-        if what == "trailing characters" and not _LEFT_OVER.match(data, place - 1):
+        what, position = match[1], int(match[2])
+        if what == "trailing characters" and not _LEFT_OVER.match(data, position - 1):
             return ""
         if what == "object keys must be strings" and '"' not in text:
             what = "names need double quotes, which the shell may have removed"
-        line = data.count(b"\n", 0, place) + 1
+        line = data.count(b"\n", 0, position) + 1
         wrong = f"line {line}: {what}"
-    is_other = is_named_so and not text.lstrip().startswith(("{", "["))
+    is_other = is_json_file and not text.lstrip().startswith(("{", "["))
     is_meant = is_other or _BEGUN_AS_JSON.match(text) or re.fullmatch(_MEANT_AS_JSON, text)
     return wrong if is_meant else ""
 

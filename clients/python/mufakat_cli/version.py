@@ -52,7 +52,7 @@ def running_version(distribution: str, clone: Path = CLONE) -> str:
 
 def built_version(project: Path = Path()) -> str:
     """Returns the version for a package that is built from the folder `project`."""
-    return os.environ.get(VARIABLE) or _packed(project) or _checked_out(CLONE) or _named(_ARCHIVED) or RELEASE
+    return os.environ.get(VARIABLE) or _packed(project) or _checked_out(CLONE) or _version_of(_ARCHIVED) or RELEASE
 
 
 def differing(versions: Mapping[str, str]) -> str:
@@ -79,10 +79,10 @@ def _checked_out(clone: Path) -> str:
         told = subprocess.run(command, env=environ, capture_output=True, timeout=GIT_SECONDS_MAX, check=False).stdout
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return _named(told.decode("ascii", "replace"))
+    return _version_of(told.decode("ascii", "replace"))
 
 
-def _named(text: str) -> str:
+def _version_of(text: str) -> str:
     """Converts "TIME HASH" of a commit to a version. Returns an empty string for any other text."""
     seconds, _, commit = text.strip().partition(" ")
     if not seconds.isdigit():

@@ -27,49 +27,50 @@ class Waiting:
 
     def __init__(self, edges: Iterable[Mapping[str, Any]]) -> None:
         self._held: defaultdict[str, list[str]] = defaultdict(list)
-        self._lines: defaultdict[str, list[tuple[int, str]]] = defaultdict(list)
+        self._waiters: defaultdict[str, list[tuple[int, str]]] = defaultdict(list)
         for edge in edges:
             if edge["relation"] == "holds":
                 self._held[edge["owner"]].append(edge["key"])
             else:
-                self._lines[edge["key"]].append((edge["place"], edge["owner"]))
-        for line in self._lines.values():
-            line.sort()
+                self._waiters[edge["key"]].append((edge["place"], edge["owner"]))
+        for waiters in self._waiters.values():
+            waiters.sort()
         self._shown: set[str] = set()
 
     def trees(self) -> "list[Tree]":
         """Returns trees for the owners that block others. A lock whose holder is not on this page gets its own
         tree."""
-        waiting = {owner for line in self._lines.values() for _, owner in line}
+        waiting = {owner for waiters in self._waiters.values() for _, owner in waiters}
         found = []
         for owner in (*(each for each in self._held if each not in waiting), *self._held):
-            if owner not in self._shown and any(key in self._lines for key in self._held[owner]):
+            if owner not in self._shown and any(key in self._waiters for key in self._held[owner]):
                 found += self._below(owner)
         held = {key for keys in self._held.values() for key in keys}
-        return [*found, *(self._line(f"somebody holds {key}", key) for key in self._lines if key not in held)]
+        return [*found, *(self._lock_tree(f"somebody holds {key}", key) for key in self._waiters if key not in held)]
 
     def _below(self, owner: str) -> "list[Tree]":
         """Returns a tree for each lock of `owner` that has waiters."""
         self._shown.add(owner)
-        return [self._line(f"{owner} holds {key}", key) for key in self._held[owner] if key in self._lines]
+        return [self._lock_tree(f"{owner} holds {key}", key) for key in self._held[owner] if key in self._waiters]
 
-    def _line(self, title: str, key: str) -> "Tree":
+    def _lock_tree(self, title: str, key: str) -> "Tree":
         from rich.text import Text
         from rich.tree import Tree
 
         tree = Tree(Text(visible(title)))
-        for place, owner in self._lines[key]:
-            node = tree.add(Text(visible(f"{place}. {owner} waits for it")))
+        for position, owner in self._waiters[key]:
+            node = tree.add(Text(visible(f"{position}. {owner} waits for it")))
             # An owner may wait for several locks. Show its subtree only once.
             for each in self._below(owner) if owner not in self._shown else ():
                 node.children.append(each)
         return tree
 
 
-def deadlock(told: Mapping[str, Any]) -> str:
+def deadlock(rejection: Mapping[str, Any]) -> str:
     """Describes a request that was rejected because of a deadlock."""
-    cycle = told["cycle"]
+    cycle = rejection["cycle"]
     steps = [f"{each['owner']} waits for {each['waits_for_key']}, held by {each['held_by']}" for each in cycle]
-    more = told["cycle_length"] - len(steps)
+    more = rejection["cycle_length"] - len(steps)
     rest = f"; and {more} more" if more else ""
-    return f"{seconds(told['ago_s'])} ago {told['owner']} was refused {told['key']}: {'; '.join(steps)}{rest}."
+    ago = seconds(rejection["ago_s"])
+    return f"{ago} ago {rejection['owner']} was refused {rejection['key']}: {'; '.join(steps)}{rest}."

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from mufakat_cli.asking import Cluster, asks
+from mufakat_cli.asking import Cluster, with_cluster_and_json
 from mufakat_cli.live import show
 from mufakat_cli.showing import NONE, in_bytes, seconds, table, visible
 
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from mufakat_cli.elections import Election
-    from mufakat_cli.site import Site, Told
+    from mufakat_cli.site import NodeResponses, Site
 
 #: Polling interval.
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 #: Maximum number of elections in the list below the timeline.
 LISTED_MAX = 8
 #: Screen lines for the headings, the axis and the gaps between the parts.
@@ -29,35 +29,35 @@ STYLES = {"leader": "bold green", "candidate": "yellow", "unready": "yellow", "a
 
 
 @click.command("watch")
-@asks
+@with_cluster_and_json
 def command(cluster: Cluster) -> None:
     """Show the nodes and their elections, live, until you press Ctrl-C.
 
     With --json, prints one document per second.
     """
-    show(cluster, Nodes, LOOK_SECONDS)
+    show(cluster, WatchView, POLL_SECONDS)
 
 
-class Seen(NamedTuple):
+class Sample(NamedTuple):
     """The result of one poll."""
 
-    status: "Told"
+    status: "NodeResponses"
     elections: "list[Election]"
 
 
-class Nodes:
+class WatchView:
     """The view of `mufakat watch`."""
 
     def __init__(self, site: "Site") -> None:
         self._site = site
 
-    async def look(self) -> Seen:
+    async def poll(self) -> Sample:
         from mufakat_cli.elections import elections_of
 
         status, elections = await self._site.ask_all("node.status", "node.elections")
-        return Seen(status, elections_of(elections, time.time()))
+        return Sample(status, elections_of(elections, time.time()))
 
-    def document(self, seen: Seen) -> Mapping[str, Any]:
+    def document(self, sample: Sample) -> Mapping[str, Any]:
         from mufakat_cli.status import document
 
         elections = [
@@ -66,33 +66,33 @@ class Nodes:
                 "ended_s": each.ended_s,
                 "steps": [step._asdict() for step in each.steps],
             }
-            for each in seen.elections[:LISTED_MAX]
+            for each in sample.elections[:LISTED_MAX]
         ]
-        return {**document(seen.status), "elections": elections}
+        return {**document(sample.status), "elections": elections}
 
-    def picture(self, seen: Seen, height: int) -> "RenderableType":
+    def render(self, sample: Sample, height: int) -> "RenderableType":
         from rich.console import Group
         from rich.text import Text
 
         from mufakat_cli.elections import drawn
         from mufakat_cli.site import seats_of
 
-        seats = seats_of(seen.status)
+        members = seats_of(sample.status)
         rows = []
-        for seat in seats:
-            known = seat.known or {}
-            role = str(known.get("role_name", NONE)) if seat.state in ("running", "unready") else seat.state
-            style = STYLES.get(seat.state, STYLES.get(role, ""))
+        for member in members:
+            known = member.known or {}
+            role = str(known.get("role_name", NONE)) if member.state in ("running", "unready") else member.state
+            style = STYLES.get(member.state, STYLES.get(role, ""))
             log = in_bytes(known["log_bytes"]) if known else NONE
             figures = (known.get("term", NONE), known.get("applied_index", NONE), known.get("lag", NONE), log)
-            rows.append((seat.group, seat.node, Text(role, style), *figures, visible(seat.why)))
+            rows.append((member.group, member.node, Text(role, style), *figures, visible(member.why)))
         parts: list[RenderableType] = [table(("GROUP", "NODE", "ROLE", "TERM", "APPLIED", "LAG", "LOG", ""), rows)]
-        if seen.elections:
-            last = seen.elections[0]
-            nodes = [seat.node for seat in seats if seat.group == last.group]
+        if sample.elections:
+            last = sample.elections[0]
+            nodes = [member.node for member in members if member.group == last.group]
             # The steps and the list each get half of the remaining lines.
             left = max(0, height - len(rows) - len(nodes) - OTHER_LINES)
-            listed = seen.elections[: min(LISTED_MAX, left // 2)]
+            listed = sample.elections[: min(LISTED_MAX, left // 2)]
             parts += ["", Text(_title(last), "bold"), drawn(last, nodes, left - len(listed))]
             parts += ["", _list(listed)] if listed else []
         return Group(*parts)
