@@ -13,7 +13,7 @@ from msgspec import UNSET, Struct, UnsetType
 from mufakat_server.services.api.errors import REFUSALS, refused
 
 #: The `detail` of a replayed negative response.
-REPLAYED_REFUSAL = "This Idempotency-Key was refused before, and so it stays; use a new key to ask anew."
+REPLAYED_REFUSAL = "This is the stored rejection for this Idempotency-Key. Use a new key to try again."
 
 
 class Answer(Struct, kw_only=True):
@@ -57,7 +57,7 @@ def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
     """Converts the result of a command that has no negative outcome. Raises `ApiError` if the result is an error."""
     if not result["ok"]:
         check(result)
-        raise AssertionError(f"an outcome that nobody foresaw: {result}")
+        raise AssertionError(f"unexpected outcome: {result}")
     if "answer" in result:
         return msgspec.convert(result, NotKept)
     return msgspec.convert(result, done)

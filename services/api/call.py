@@ -43,7 +43,7 @@ class Call(ABC):
         self.context = context
         #: The Raft group of the operation. Empty for an operation that every node serves.
         self.group = group
-        #: Called if the response cannot be delivered. None if there is nothing to undo.
+        #: An optional callback that runs if the response cannot be delivered.
         self.undo: Callable[[], None] | None = None
         #: Receives the result of a command without an idempotency key if it arrives after this call was cancelled.
         self.on_undelivered: Callable[[dict[str, Any]], None] | None = None
@@ -92,7 +92,7 @@ class Call(ABC):
         Raises:
             ApiError: the protocol has no lasting connection.
         """
-        raise bad_request("Only a stream can ask this.")
+        raise bad_request("This operation is available only on the WebSocket stream.")
 
     def check_own_hand(self) -> None:
         """Raises `ApiError` (403) if a browser sent this GET on behalf of another site. Every GET that has side
@@ -101,8 +101,7 @@ class Call(ABC):
 
     @property
     def idempotency_key(self) -> str | None:
-        """The validated idempotency key, or None if the request has none. Raises `ApiError` (400) if it is invalid.
-        """
+        """The validated idempotency key, if the request has one. Raises `ApiError` (400) if it is invalid."""
         key = self.given_key
         if key is not None and not _KEY.fullmatch(key):
             raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")

@@ -69,7 +69,7 @@ class Elsewhere(Struct):
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class ErrorSpec:
     """Describes one kind of error response."""
 
     status: int
@@ -77,124 +77,123 @@ class Refusal:
     detail: str
     #: The text for the API docs: when the error occurs, and what to do.
     when: str
-    #: The value of the `Retry-After` header. None if waiting alone does not help.
+    #: The value of the `Retry-After` header. Set only if waiting can be enough to fix the error.
     retry_after_s: int | None = None
     #: A struct with the additional fields that the response may have.
     facts: type[Struct] | None = None
 
 
-REFUSALS: dict[str, Refusal] = {
-    "bad_request": Refusal(
-        400, "The request cannot be understood; correct it and send it again.",
-        "Not JSON, or a wrong, missing or unknown field, which `detail` names.",
+REFUSALS: dict[str, ErrorSpec] = {
+    "bad_request": ErrorSpec(
+        400, "The request is invalid. Correct it and send it again.",
+        "The body is not JSON, or a field is invalid, missing or unknown. `detail` names the field.",
     ),
-    "unauthenticated": Refusal(
+    "unauthenticated": ErrorSpec(
         401, "Send the header `Authorization: Bearer <token>` with a token of this cluster.",
-        "No token, or an unknown one.",
+        "The access token is missing or unknown.",
     ),
-    "forbidden": Refusal(
-        403, "This is not allowed with the token or from the place that it came from.",
-        "The token's role may not do this, or the host name or the web page is not allowed.",
+    "forbidden": ErrorSpec(
+        403, "The request is not allowed with this token or from this origin.",
+        "The token's role does not allow the operation, or the host name or origin is not allowed.",
     ),
-    "no_such_route": Refusal(
-        404, "There is no such route; check the path.",
-        "`detail` names the nearest route. `addresses`: nodes that have the group.",
+    "no_such_route": ErrorSpec(
+        404, "This route does not exist. Check the path.",
+        "`detail` names the most similar route. If other nodes serve the route, `addresses` lists them.",
         facts=Elsewhere,
     ),
-    "method_not_allowed": Refusal(
-        405, "The route is asked with another method; the `Allow` header names it.", "`Allow` names the method.",
+    "method_not_allowed": ErrorSpec(
+        405, "This route does not accept this HTTP method. Use a method from the `Allow` header.",
+        "Wrong HTTP method. The `Allow` header lists the right ones.",
     ),
-    "too_slow": Refusal(
-        408, "The body came too slowly; not done, send it again over a better line.",
-        "The body came too slowly. Not done.",
+    "too_slow": ErrorSpec(
+        408, "The body arrived too slowly, so the request was not executed. Retry on a faster connection.",
+        "The body arrived too slowly. Not executed.",
     ),
-    "deadlock": Refusal(
-        409, "Waiting would close a cycle of waiting owners; release what you hold of it, then try again.",
-        "Waiting would close a cycle; `cycle` shows up to 16 of its steps.", facts=Cycle,
+    "deadlock": ErrorSpec(
+        409, "Waiting for this lock would cause a deadlock. Release your locks in `cycle`, then try again.",
+        "Waiting would cause a deadlock. `cycle` shows up to 16 of its steps.", facts=Cycle,
     ),
-    "fenced": Refusal(
-        409, "A newer holder has a higher token; acquire the lock again before going on.",
-        "A newer holder has the token `highest_token`.", facts=Fenced,
+    "fenced": ErrorSpec(
+        409, "The lock has a newer holder with a higher token. Acquire the lock again before you continue.",
+        "The lock has a newer holder, with the token `highest_token`.", facts=Fenced,
     ),
-    "version_mismatch": Refusal(
-        409, "The value has another version by now; read it again and decide anew.",
-        "The value has another version by now: `version`.", facts=OtherVersion,
+    "version_mismatch": ErrorSpec(
+        409, "The value does not have the expected version. Read it again before you retry.",
+        "The value does not have the expected version. `version` is the current one.", facts=OtherVersion,
     ),
-    "lease_lost": Refusal(
-        409,
-        "The lease has ended: its time ran out, or the key or a tag of it was written, removed or invalidated "
-        "meanwhile. What you have may be out of date; read the key again.",
-        "The lease to fill the key has ended; `version` is the present one, 0 if absent.",
-        facts=OtherVersion,
+    "lease_lost": ErrorSpec(
+        409, "The fill lease has ended: it expired, or the key was written, deleted or invalidated, directly or "
+        "by a tag. Your value may be stale. Read the key again.",
+        "The fill lease has ended. `version` is the key's current version, or 0 if it is absent.", facts=OtherVersion,
     ),
-    "not_an_integer": Refusal(
-        409, "The value is no whole number of 64 bits; put one before you count with it.",
-        "The value is no whole number.", facts=OtherVersion,
+    "not_an_integer": ErrorSpec(
+        409, "The value is not a 64-bit integer. Store an integer before you increment it.",
+        "The value is not a 64-bit integer.", facts=OtherVersion,
     ),
-    "out_of_range": Refusal(
-        409, "The sum would leave the range of 64-bit numbers; count by less or put another value.",
-        "The sum would have over 64 bits.", facts=OtherValue,
+    "out_of_range": ErrorSpec(
+        409, "The result would overflow a 64-bit integer. Use a smaller increment, or store another value.",
+        "The result would overflow a 64-bit integer.", facts=OtherValue,
     ),
-    "membership_refused": Refusal(
-        409, "The members cannot be changed so; `GET /admin/members` shows who they are.",
-        "The members cannot be changed so; `detail` says why.", facts=Membership,
+    "membership_refused": ErrorSpec(
+        409, "This membership change is not possible. `GET /admin/members` lists the current members.",
+        "The membership change is not possible. `detail` gives the reason.", facts=Membership,
     ),
-    "session_expired": Refusal(
-        409, "The session has ended and its locks are released; open a new one.", "The session has ended.",
+    "session_expired": ErrorSpec(
+        409, "The session has expired and its locks were released. Open a new session.", "The session has expired.",
     ),
-    "too_large": Refusal(413, "The request is too large; send less at a time.", "Send less."),
-    "unsupported_media_type": Refusal(
-        415, "The body must be JSON; send `Content-Type: application/json`.",
+    "too_large": ErrorSpec(413, "The request is too large. Send less data per request.", "The request is too large."),
+    "unsupported_media_type": ErrorSpec(
+        415, "The body must be JSON. Send the header `Content-Type: application/json`.",
         "Send `Content-Type: application/json`.",
     ),
-    "idempotency_key_reused": Refusal(
-        422, "This Idempotency-Key came with another request before; use a new key for a new request.",
-        "The key came with another request before.",
+    "idempotency_key_reused": ErrorSpec(
+        422, "This Idempotency-Key was already used for a different request. Use a new key for each new request.",
+        "The `Idempotency-Key` was already used for a different request.",
     ),
-    "overloaded": Refusal(
-        429, "Too many requests are waiting; not done, send it again a little later.",
-        "Too much is waiting. Not done: send it again after `Retry-After`.", 1, Limited,
+    "overloaded": ErrorSpec(
+        429, "Too many requests are waiting, so this request was not executed. Retry after a short pause.",
+        "Too many requests are waiting. Not executed: retry after `Retry-After`.", 1, Limited,
     ),
-    "quota": Refusal(
-        429, "A limit of this queue or store is reached; take something out of it first.",
-        "A limit is reached. Not done.", 1, Limited,
+    "quota": ErrorSpec(
+        429, "A limit was reached, so the request was not executed. Remove some data, or raise the limit.",
+        "A limit was reached. Not executed.", 1, Limited,
     ),
-    "cancelled": Refusal(
-        499, "This request was withdrawn with `$cancel`: a wait is taken back; a change that was under way goes on.",
-        "Over the stream: the client withdrew the request. A change may be done all the same.",
+    "cancelled": ErrorSpec(
+        499, "The request was cancelled with `$cancel`. A wait ends, but a write in progress may still take effect.",
+        "The client cancelled a request on the stream. A write may still take effect.",
     ),
-    "internal": Refusal(
-        500, "This node met an error of its own; its log has the details.",
-        "A fault in the node; its log has the details.",
+    "internal": ErrorSpec(
+        500, "This node had an internal error. See its log for details.",
+        "An internal error. The node's log has the details.",
     ),
-    "no_leader": Refusal(
-        503, "No leader is elected at the moment; not done, send it again.",
-        "Nobody leads at the moment. Not done: send it again.", 1,
+    "no_leader": ErrorSpec(
+        503, "No leader is elected at the moment, so the request was not executed. Retry it.",
+        "The group has no leader at the moment. Not executed: retry.", 1,
     ),
-    "no_quorum": Refusal(
-        503, "The leader cannot reach a majority of the nodes; not done, send it again.",
-        "A majority cannot be reached. Not done: send it again.", 1,
+    "no_quorum": ErrorSpec(
+        503, "The leader cannot reach a majority of the nodes, so the request was not executed. Retry it.",
+        "A majority of the nodes is unreachable. Not executed: retry.", 1,
     ),
-    "storage_failed": Refusal(
-        503, "The disk of this node failed or is full; not done, send it again or to another node.",
-        "This node's disk failed or is full. Not done: ask another node.", 1,
+    "storage_failed": ErrorSpec(
+        503, "This node's disk has failed or is full, so the request was not executed. Retry on another node.",
+        "This node's disk has failed or is full. Not executed: use another node.", 1,
     ),
-    "stopping": Refusal(
-        503, "This node is shutting down; not done, send it again or to another node.",
-        "This node is shutting down. Not done: ask another node.", 1,
+    "stopping": ErrorSpec(
+        503, "This node is shutting down, so the request was not executed. Retry on another node.",
+        "This node is shutting down. Not executed: use another node.", 1,
     ),
-    "unreachable": Refusal(
-        503, "The other node cannot be reached from here; not done, ask another one.",
-        "`/stream?node=`: this node cannot reach that one. Not done.", 1,
+    "unreachable": ErrorSpec(
+        503, "This node cannot reach the requested node, so the request was not executed. Use another node.",
+        "This node cannot reach the node named in `/stream?node=`. Not executed.", 1,
     ),
-    "not_ready": Refusal(
-        503, "This node cannot serve all its groups yet; use another node or wait.",
-        "`/readyz`: this node cannot serve all its groups yet. A change: some nodes are too old for it; upgrade them "
-        "first. Not done.", 1, NotReady,
+    "not_ready": ErrorSpec(
+        503, "This node cannot serve all its groups yet. Use another node, or retry later.",
+        "From `/readyz`: this node cannot serve all its groups yet. From a write: some nodes are too old for this "
+        "feature, so upgrade them first. Not executed.", 1, NotReady,
     ),
-    "outcome_unknown": Refusal(
-        504, "It may or may not have been done: send it again with the same Idempotency-Key to find out.",
-        "It may or may not have been done. Send it again with the same `Idempotency-Key`.",
+    "outcome_unknown": ErrorSpec(
+        504, "The request may or may not have been executed. Retry with the same Idempotency-Key to find out.",
+        "The request may or may not have been executed. Retry with the same `Idempotency-Key`.",
     ),
 }  # fmt: skip
 
@@ -210,10 +209,10 @@ WRITE = (*READ, "idempotency_key_reused", "quota")
 #: Additional errors of a command that needs a newer log version (`SINCE`, `FIELDS_SINCE`).
 LATER = ("not_ready",)
 
-_REPLAYED = Annotated[bool, Meta(description="True: the same `Idempotency-Key` was refused before.")] | UnsetType
+_REPLAYED = Annotated[bool, Meta(description="True if this repeats a stored rejection.")] | UnsetType
 
 #: The messages of these errors are more specific than the default messages, so clients receive them instead.
-_TELLING = (errors.NotKnownToAll, errors.StillLoading)
+_WITH_OWN_MESSAGE = (errors.NotKnownToAll, errors.StillLoading)
 _REASON_BY_RAFT_ERROR: dict[type[errors.RaftError], str] = {
     errors.NoLeader: "no_leader",
     errors.NoQuorum: "no_quorum",
@@ -234,7 +233,7 @@ def refusal_as(reason: str) -> type[Struct]:
     fields = (
         ("ok", bool, False),
         ("reason", Literal.__getitem__(reason)),
-        ("detail", Annotated[str, Meta(description="What to do, in one sentence.")]),
+        ("detail", Annotated[str, Meta(description="What went wrong, and what to do.")]),
         ("replayed", _REPLAYED, UNSET),
     )
     return defstruct(
@@ -259,7 +258,7 @@ def from_raft(error: Exception) -> ApiError | None:
     for kind in type(error).__mro__:
         reason = _REASON_BY_RAFT_ERROR.get(kind)
         if reason is not None:
-            return refused(reason, sentence_of(error) if isinstance(error, _TELLING) else None)
+            return refused(reason, sentence_of(error) if isinstance(error, _WITH_OWN_MESSAGE) else None)
     # An unlisted Raft error gives no guarantee, so report an unknown outcome.
     return refused("outcome_unknown") if isinstance(error, errors.RaftError) else None
 

@@ -128,7 +128,7 @@ class Operation:
 
 
 Answering = TypeVar("Answering", bound=Callable[..., Awaitable[Any]])
-Going = TypeVar("Going", bound=Callable[..., AsyncIterator[Any]])
+Streaming = TypeVar("Streaming", bound=Callable[..., AsyncIterator[Any]])
 
 
 class Operations:
@@ -156,7 +156,7 @@ class Operations:
     def events(
         self, name: str, at: Path, *, of: Mapping[str, type[Struct]], example: Mapping[str, Any],
         refuses: Iterable[str] = (),
-    ) -> Callable[[Going], Going]:  # fmt: skip
+    ) -> Callable[[Streaming], Streaming]:  # fmt: skip
         """Registers an async generator as a streaming operation. If the operation has an HTTP path, its body needs
         the field `since`: the cursor after which a reconnecting client resumes."""
         return self._row(name, at, Kind.EVENTS, example, refuses, events=of)
@@ -164,7 +164,7 @@ class Operations:
     def file(
         self, name: str, at: Path, *, media_type: str, example: Mapping[str, Any], refuses: Iterable[str] = (),
         right: Right | None = None,
-    ) -> Callable[[Going], Going]:  # fmt: skip
+    ) -> Callable[[Streaming], Streaming]:  # fmt: skip
         """Registers an async generator as an operation that sends a file."""
         return self._row(name, at, Kind.FILE, example, refuses, right, media_types=(media_type,))
 
@@ -174,7 +174,7 @@ class Operations:
         events: Mapping[str, type[Struct]] = MappingProxyType({}),
     ) -> Callable[[Any], Any]:  # fmt: skip
         def add(carry_out: Any) -> Any:
-            assert name not in self._rows, f"the operation {name} is described twice"
+            assert name not in self._rows, f"the operation {name} is registered twice"
             hints = get_type_hints(carry_out)
             is_resumed = kind is not Kind.EVENTS or not at.path or "since" in hints["body"].__struct_fields__
             assert is_resumed, f"{name} cannot be resumed"

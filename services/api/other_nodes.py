@@ -45,13 +45,13 @@ def nodes_of(context: NodeContext) -> Mapping[str, str]:
 
 def elsewhere(context: NodeContext, operation: Operation, beginning: str) -> ApiError:
     """Returns the 404 error for an operation of a group that this node does not host, with addresses if known."""
-    carried = ", ".join(f"`{group}`" for group in context.settings.groups)
+    hosted = ", ".join(f"`{group}`" for group in context.settings.groups)
     addresses = context.settings.site.get(operation.group, ())
-    where = f"ask {', '.join(addresses)}" if addresses else f"ask a node of `{operation.group}`"
+    where = f"use {', '.join(addresses)}" if addresses else f"use a node of `{operation.group}`"
     facts = {"addresses": list(addresses)} if addresses else {}
     return refused(
         "no_such_route",
-        f"{beginning} of the group `{operation.group}`, and this node carries {carried}; {where}.",
+        f"{beginning} of the group `{operation.group}`, and this node hosts {hosted}; {where}.",
         operation=operation.name,
         group=operation.group,
         groups=list(context.settings.groups),

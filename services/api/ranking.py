@@ -17,30 +17,30 @@ Place = tuple[int, str]
 #: Sorts before all items.
 BEGINNING: Place = (-(1 << 63), "")
 
-_WRITTEN = re.compile(r"([0-9]{1,18})\.(.+)", re.DOTALL)
+_CURSOR = re.compile(r"([0-9]{1,18})\.(.+)", re.DOTALL)
 
 
 async def first_behind(after: Place, slices: Iterable[list[Place]], count: int) -> list[Place]:
     """Returns the `count` smallest sort keys above `after`. Producing one batch should take less than 1 ms."""
     first: list[Place] = []
-    async for places in in_slices(slices):
-        first += [place for place in places if place > after]
+    async for cursors in in_slices(slices):
+        first += [cursor for cursor in cursors if cursor > after]
         first.sort()
         del first[count:]
     return first
 
 
-def written(place: Place) -> str:
+def written(cursor: Place) -> str:
     """Encodes a cursor as text. For example, `(-3, "jobs")` becomes "3.jobs"."""
-    return f"{abs(place[0])}.{place[1]}"
+    return f"{abs(cursor[0])}.{cursor[1]}"
 
 
 def place_of(text: str, *, is_most_first: bool = True) -> Place:
     """Decodes the parameter `after`; "" selects the first page. Raises `ApiError` (400) for an invalid cursor."""
     if not text:
         return BEGINNING
-    found = _WRITTEN.fullmatch(text)
+    found = _CURSOR.fullmatch(text)
     if found is None:
-        raise bad_request("The parameter `after` must be the `next` of a page with the same `sort`.")
+        raise bad_request("The parameter `after` must be the `next` value of a page with the same `sort`.")
     number = int(found[1])
     return (-number if is_most_first else number), found[2]

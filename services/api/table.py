@@ -21,8 +21,8 @@ class Table:
         self.by_path: Mapping[tuple[str, str], Operation] = {
             (each.at.method, path): each for each in self._rows for path in each.paths
         }
-        assert len(self.by_name) == len(self._rows), "two operations have one name"
-        assert len(self.by_path) == sum(len(each.paths) for each in self._rows), "two operations have one path"
+        assert len(self.by_name) == len(self._rows), "two operations have the same name"
+        assert len(self.by_path) == sum(len(each.paths) for each in self._rows), "two operations have the same path"
         assert all(reason in REFUSALS for each in self._rows for reason in each.refuses), "an unknown reason"
         self.nearest = lru_cache(HINTS_MAX)(self._find_nearest)
 

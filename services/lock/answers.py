@@ -15,7 +15,7 @@ class Holder(Struct):
     #: The node that received the owner's request.
     node: str
     token: int
-    #: None if the lock is held until it is released.
+    #: The remaining time. A lock without a ttl has None.
     expires_in_s: float | None
     #: Only for a lock with slots: the total number of slots, and the number that this holder has.
     slots: int | UnsetType = UNSET
@@ -222,12 +222,12 @@ _SECONDS_NAMES = {"expires_ms": "expires_in_s", "deadline_ms": "deadline_in_s"}
 
 def in_seconds(answer: dict[str, Any], now_ms: int) -> dict[str, Any]:
     """Returns a copy of a state machine result in which each cluster time is converted to seconds from now."""
-    worded = {}
+    converted = {}
     for name, value in answer.items():
         if name in _SECONDS_NAMES:
-            worded[_SECONDS_NAMES[name]] = None if value is None else max(0, value - now_ms) / 1000
+            converted[_SECONDS_NAMES[name]] = None if value is None else max(0, value - now_ms) / 1000
         elif type(value) is list:
-            worded[name] = [in_seconds(item, now_ms) for item in value]
+            converted[name] = [in_seconds(item, now_ms) for item in value]
         else:
-            worded[name] = value
-    return worded
+            converted[name] = value
+    return converted

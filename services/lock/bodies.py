@@ -46,13 +46,13 @@ class AcquireBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
     key: NewName | None = None
     name: NewName | None = None
     mode: Annotated[Mode, Meta(description="`X` or `exclusive`, the default; `S` or `shared`")] = "X"
-    ttl: Annotated[Ttl | None, Meta(description="none: until released")] = None
-    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"0: at once; up to {WAIT_S_MAX}")] = 0
+    ttl: Annotated[Ttl | None, Meta(description="seconds; default: until released")] = None
+    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"seconds, up to {WAIT_S_MAX}")] = 0
     period: Annotated[
-        NewName | None, Meta(description="a date, say: not if somebody has released it for that with `done`")
+        NewName | None, Meta(description="a label such as a date; fails if that period is already `done`")
     ] = None
-    slots: Annotated[Slots | None, Meta(description="so many may have it at one time; without `mode`")] = None
-    take: Annotated[Slots, Meta(description="so many of the `slots`")] = 1
+    slots: Annotated[Slots | None, Meta(description="capacity as a semaphore; not with `mode`")] = None
+    take: Annotated[Slots, Meta(description="number of `slots` to acquire")] = 1
 
 
 class WantedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
@@ -66,23 +66,23 @@ class WantedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
 class AcquireManyBody(Struct, forbid_unknown_fields=True, kw_only=True):
     locks: Annotated[
         list[WantedBody],
-        Meta(min_length=1, max_length=LOCKS_MAX, description="each with its `key`, and `mode` if that is `S`"),
+        Meta(min_length=1, max_length=LOCKS_MAX, description="objects with `key` and an optional `mode`"),
     ]
     client_id: Name | None = None
     owner: Name | None = None
-    ttl: Annotated[Ttl | None, Meta(description="none: until released")] = None
-    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"0: at once; up to {WAIT_S_MAX}")] = 0
+    ttl: Annotated[Ttl | None, Meta(description="seconds; default: until released")] = None
+    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"seconds, up to {WAIT_S_MAX}")] = 0
 
 
 class HoldBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
     """Identifies an owner's hold of a lock. `mode` is accepted and ignored: an owner has only one hold per key."""
 
-    token: Annotated[Token | None, Meta(description="only this very hold")] = None
+    token: Annotated[Token | None, Meta(description="only if the hold has this token")] = None
     mode: Raw = field(default_factory=Raw)
 
 
 class ReleaseBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
-    done: Annotated[bool, Meta(description="true: nobody else gets it for the `period` of this hold")] = False
+    done: Annotated[bool, Meta(description="true: do not grant the lock again for this hold's `period`")] = False
 
 
 class RenewBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
@@ -90,7 +90,7 @@ class RenewBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
 
 
 class ForceReleaseBody(LockBody, forbid_unknown_fields=True, kw_only=True):
-    client_id: Annotated[Name | None, Meta(description="none: everybody's hold", extra={"optional": True})] = None
+    client_id: Annotated[Name | None, Meta(description="default: all holders", extra={"optional": True})] = None
     owner: Name | None = None
 
 
@@ -100,14 +100,14 @@ class ValidateBody(LockBody, forbid_unknown_fields=True, kw_only=True):
 
 class ListQuery(Struct, forbid_unknown_fields=True):
     prefix: str = ""
-    after: Annotated[str, Meta(description="`next` of the page before")] = ""
+    after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
-    contains: Annotated[str, Meta(description="only with this in the key; case matters")] = ""
+    contains: Annotated[str, Meta(description="only keys that contain this text; case-sensitive")] = ""
     sort: Annotated[
         Literal["name", "waiting"],
-        Meta(description="by key, or only those that somebody waits for, the longest line first"),
+        Meta(description="`name`: by key; `waiting`: only locks with waiters, most waiters first"),
     ] = "name"
-    totals: Annotated[bool, Meta(description="also how many there are in all, whatever is asked for")] = False
+    totals: Annotated[bool, Meta(description="true: also return counts for all locks, ignoring filters")] = False
 
 
 class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
@@ -115,9 +115,9 @@ class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
 
     NOT_BOTH: ClassVar = (("key", "client_id"), ("after", "key"), ("after", "client_id"))
 
-    key: Annotated[Name | None, Meta(description="only what is around it", extra={"optional": True})] = None
+    key: Annotated[Name | None, Meta(description="centre on this lock", extra={"optional": True})] = None
     name: Name | None = None
-    client_id: Annotated[Name | None, Meta(description="only what is around it", extra={"optional": True})] = None
+    client_id: Annotated[Name | None, Meta(description="centre on this owner", extra={"optional": True})] = None
     owner: Name | None = None
     after: str = ""
     limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="100 edges; up to 1000")] = 100
@@ -163,9 +163,9 @@ def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | Ac
 def slots_of(body: AcquireBody) -> int:
     """Validates `slots` and `take`. Returns the number of slots, or 0 for a lock without slots."""
     if body.take > (body.slots or 1):
-        raise bad_request(f"The field `take` is {body.take}, and `slots` says that there are {body.slots or 1}.")
+        raise bad_request(f"The field `take` is {body.take}, but it must not exceed `slots` ({body.slots or 1}).")
     if body.slots and not is_exclusive(body.mode):
-        raise bad_request("The field `slots` says how many may have the lock at one time; leave out `mode`.")
+        raise bad_request("The field `slots` cannot be combined with the shared mode; leave out `mode`.")
     return body.slots or 0
 
 
@@ -193,9 +193,9 @@ def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
     if body.client_id is not None or body.owner is not None:
         owner = owner_of(body, context)
     if key and owner:
-        raise bad_request("The parameters `key` and `client_id` exclude each other; ask around one of them.")
+        raise bad_request("The parameters `key` and `client_id` cannot be combined; use only one of them.")
     if body.after and (key or owner):
-        raise bad_request("The parameter `after` goes through all locks; give it without `key` and `client_id`.")
+        raise bad_request("The parameter `after` cannot be combined with `key` or `client_id`.")
     return key, owner
 
 

@@ -23,12 +23,12 @@ LOOKED_AT_MAX = 100_000
 
 async def page_of(call: Call, asked: ListQuery) -> Listed:
     """Returns the requested page. Raises `ApiError` (400) if `after` is not a valid cursor."""
-    behind = None if asked.sort == "name" else place_of(asked.after)
+    cursor = None if asked.sort == "name" else place_of(asked.after)
     machine: LockMachine = await call.linearizable()
-    if behind is None:
+    if cursor is None:
         keys, after = await _by_key(machine, asked)
     else:
-        first = await first_behind(behind, _places(machine, asked), asked.limit + 1)
+        first = await first_behind(cursor, _sort_keys(machine, asked), asked.limit + 1)
         keys = [key for _, key in first[: asked.limit]]
         after = written(first[asked.limit - 1]) if len(first) > asked.limit else None
     now_ms = call.node().cluster_time_ms()
@@ -64,9 +64,9 @@ def _keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[str]]:
         after = keys[-1]
 
 
-def _places(machine: LockMachine, asked: ListQuery) -> Iterator[list[Place]]:
+def _sort_keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[Place]]:
     """Yields the sort key of each matching lock that has waiters, in batches."""
     after = ""
-    while lines := machine.lines(asked.prefix, after, TOGETHER):
-        yield [(-length, key) for key, length in lines if asked.contains in key]
-        after = lines[-1][0]
+    while lengths := machine.wait_list_lengths(asked.prefix, after, TOGETHER):
+        yield [(-length, key) for key, length in lengths if asked.contains in key]
+        after = lengths[-1][0]

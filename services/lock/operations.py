@@ -40,14 +40,14 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.machine import machine_of
 
 _LIMIT_DETAILS = {
-    "holds_max": "No more locks can be held at one time; release some first.",
-    "holders_per_key_max": "This lock has as many shared holders as it may have; wait until one releases it.",
-    "waiters_per_key_max": "The line for this lock is full; try again later.",
-    "waiters_max": "The lines of all locks together are full; try again later.",
-    "listeners_max": "This owner waits for this lock in as many requests as it may; wait until one is answered.",
-    "wait_graph_max": "Too many owners wait for each other to see whether this one may wait, too; try again later.",
-    "bytes_max": "Locks and lines together take as many bytes as they may; release some locks first.",
-    "period_bytes_max": "No more locks can be taken with a `period`: too many names are remembered; use fewer.",
+    "holds_max": "The maximum number of locks is held. Release some locks first.",
+    "holders_per_key_max": "This lock has the maximum number of shared holders. Retry after a holder releases it.",
+    "waiters_per_key_max": "The wait list of this lock is full. Try again later.",
+    "waiters_max": "The maximum total number of waiters is reached. Try again later.",
+    "listeners_max": "This owner has too many waiting requests for this lock. Retry after one of them ends.",
+    "wait_graph_max": "The wait-for graph is too large to check this request for a deadlock. Try again later.",
+    "bytes_max": "Locks and wait lists have reached their memory limit. Release some locks first.",
+    "period_bytes_max": "Too many keys have a done `period`. Use periods with fewer distinct keys.",
 }
 
 _EXAMPLE = {"key": "A", "client_id": "client1"}
@@ -65,11 +65,11 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     context.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
     context.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
 
-    def standing(seconds: float) -> tuple[int, int]:
+    def held_and_waiting(seconds: float) -> tuple[int, int]:
         found = waits.machine.statistics()
         return found.locks_held, found.waiters
 
-    context.history.watch(("lock.held", "lock.waiting"), standing)
+    context.history.watch(("lock.held", "lock.waiting"), held_and_waiting)
 
 
 # Writes
@@ -137,7 +137,7 @@ def _failed(context: NodeContext, result: dict[str, Any]) -> dict[str, Any]:
 async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | NotKept:
     """Release a lock."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
-    result = await _of_hold(call, Release(key, owner, body.token, body.done))
+    result = await _change_hold(call, Release(key, owner, body.token, body.done))
     if result["ok"]:
         call.context.metrics.served.locks_released += 1
     return to_answer(result, Released, NotHeld)
@@ -147,11 +147,11 @@ async def release(call: Call, body: bodies.ReleaseBody) -> Released | NotHeld | 
 async def renew(call: Call, body: bodies.RenewBody) -> Granted | NotHeld | NotKept:
     """Renew a lock so that it expires `ttl` seconds from now."""
     key, owner = bodies.key_of(body, call.context), bodies.owner_of(body, call.context)
-    result = await _of_hold(call, Renew(key, owner, bodies.milliseconds(body.ttl), body.token))
+    result = await _change_hold(call, Renew(key, owner, bodies.milliseconds(body.ttl), body.token))
     return to_answer(in_seconds(result, _now_ms(call)), Granted, NotHeld)
 
 
-async def _of_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
+async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     """Replicates a release or a renewal, and returns its result.
 
     In log version 0, these commands have no token, so this node checks the token before it proposes the command.
@@ -205,7 +205,7 @@ async def validate(call: Call, body: bodies.ValidateBody) -> Valid | NotValid:
     machine = await call.linearizable()
     result: dict[str, Any] = machine.validate(key, body.token)
     answer = to_answer(in_seconds(result, _now_ms(call)), Valid, NotValid)
-    assert not isinstance(answer, NotKept), "a question is under no key"
+    assert not isinstance(answer, NotKept), "a read has no stored response"
     return answer
 
 
@@ -237,12 +237,12 @@ async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
     key, owner = bodies.centre_of(body, call.context)
     machine = await call.linearizable()
     if key or owner:
-        drawn = machine.around(key, owner, body.limit)
+        result = machine.around(key, owner, body.limit)
     else:
-        drawn = machine.waited_for(body.after, body.limit)
+        result = machine.waited_for(body.after, body.limit)
     now_ms = _now_ms(call)
     deadlocks = call.context.parts[Deadlocks].to_answer(now_ms)
-    return msgspec.convert({**in_seconds(drawn, now_ms), "deadlocks": deadlocks}, Graph)
+    return msgspec.convert({**in_seconds(result, now_ms), "deadlocks": deadlocks}, Graph)
 
 
 def _now_ms(call: Call) -> int:

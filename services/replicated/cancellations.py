@@ -66,7 +66,7 @@ class Cancellations(Generic[Item]):
         if len(self._items) > WITHDRAWALS_MAX:
             del self._items[next(iter(self._items))]
         if self._running is None:
-            self._running = self._background.start("withdraw", self._run())
+            self._running = self._background.start("cancel", self._run())
 
     def forget(self, name: Hashable) -> None:
         """Drops a pending cancellation that is no longer needed."""
@@ -109,7 +109,7 @@ class Cancellations(Generic[Item]):
                 await propose(self._node, command, parting=True)
             except RaftError as error:
                 if error is self._node.closed:
-                    logger.info("not withdrawn before this node left", command=command.OP, count=len(self._items))
+                    logger.info("node left with pending cancellations", command=command.OP, count=len(self._items))
                     return
                 await asyncio.sleep(RETRY_S)
                 continue

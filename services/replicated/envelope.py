@@ -7,9 +7,9 @@ Trailing fields that a later log version added (`FIELDS_SINCE`) are omitted whil
 
     ["shared", [bytes, ...], nil, nil]
 
-`propose` rejects a command that is newer than the log version on this node. This node has applied the entry that raised
-the version, so that entry is committed. It precedes the new command in the log of every future leader, and every member
-confirmed its support for the version before that entry was proposed.
+`propose` rejects a command that is newer than the log version on this node. This check is enough: the entry that
+raised the version is committed, so it precedes the command in the log of every future leader, and all members had
+confirmed their support before that entry was proposed.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
 
 #: Command fields that can differ between retries of one request, for example because a retry uses another node.
-PER_TRY_FIELDS = frozenset({"waiter", "node", "boot", "consumer", "wall_ms", "began_ms", "since_ms", "next_ms"})
+PER_ATTEMPT_FIELDS = frozenset({"waiter", "node", "boot", "consumer", "wall_ms", "began_ms", "since_ms", "next_ms"})
 
 #: The `op` of an entry that batches several commands, and the log version that introduced it.
 SHARED = "shared"
@@ -34,7 +34,7 @@ SHARED_SINCE = 7
 
 
 class Command(Protocol):
-    """A frozen `msgspec.Struct` whose fields msgpack can encode. `OP` identifies the command type on disk."""
+    """A frozen `msgspec.Struct` that msgpack can encode. `OP` identifies the command type on disk."""
 
     OP: ClassVar[str]
 
@@ -69,12 +69,12 @@ def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:
     """Encodes a command as a log entry. Omits new trailing fields with default values, so older nodes can read it."""
-    said: Any = command
-    values = astuple(said)
-    later_fields = getattr(said, "FIELDS_SINCE", None)
+    struct: Any = command
+    values = astuple(struct)
+    later_fields = getattr(struct, "FIELDS_SINCE", None)
     if later_fields is not None:
-        for name in reversed(said.__struct_fields__):
-            if name not in later_fields or values[-1] != said.ADDED[name]:
+        for name in reversed(struct.__struct_fields__):
+            if name not in later_fields or values[-1] != struct.ADDED[name]:
                 break
             values = values[:-1]
     return pack_known((command.OP, values, idempotency_key, fingerprint))
@@ -99,6 +99,6 @@ def fingerprint(command: Any) -> bytes:
     asked = {
         name: value
         for name, value in asdict(command).items()
-        if name not in PER_TRY_FIELDS and not (name in added and value == added[name])
+        if name not in PER_ATTEMPT_FIELDS and not (name in added and value == added[name])
     }
     return blake2b(pack([command.OP, asked]), digest_size=16).digest()

@@ -22,11 +22,11 @@ ROW_OVERHEAD_BYTES = 400
 LIMITS = (
     Limit(
         "idempotency_keys_max", 100_000, 1, 10_000_000,
-        "Kept answers; beyond it the oldest go.",
+        "Number of stored responses. Above this limit, the oldest are evicted.",
     ),
     Limit(
         "idempotency_bytes_max", 64 << 20, 6 << 20, 1 << 40,
-        "Bytes of kept answers with their keys, and 400 for each; beyond it the oldest go.",
+        "Bytes of stored responses and their keys, plus 400 for each. Above this limit, the oldest are evicted.",
     ),
 )  # fmt: skip
 #: A larger response is replaced by `_TOO_LONG`. The largest real response, a popped item, fits.
@@ -53,7 +53,7 @@ class Row(NamedTuple):
     answer: bytes
     #: The cluster time of the key's first use.
     since_ms: int
-    #: The id of the waiter that the response is linked to. None if the request cannot be cancelled.
+    #: The id of the waiter that the response is linked to. Set only for requests that can be cancelled.
     waiter: str | None = None
 
 
@@ -64,7 +64,7 @@ class IdempotencyTable:
         """`limits` are the limits of the group, which include `LIMITS`. None selects the defaults."""
         self._limit = (Limits(LIMITS) if limits is None else limits).in_force
         self._rows: OrderedDict[str, Row] = OrderedDict()
-        #: The keys whose responses are linked to each waiter.
+        #: Maps a waiter id to the keys that are linked to it.
         self._waiters: dict[str, dict[str, None]] = {}
         #: The total size of all rows, including overhead.
         self.bytes = 0
@@ -102,7 +102,6 @@ class IdempotencyTable:
             self.forgotten_early += 1
 
     def used(self) -> dict[str, int]:
-        """Returns the current usage of each limit."""
         return {"idempotency_keys_max": len(self._rows), "idempotency_bytes_max": self.bytes}
 
     def settle(self, waiter: str, answer: dict[str, Any]) -> None:
@@ -145,7 +144,6 @@ class IdempotencyTable:
         return len(rows), ([key, *row] for key, row in zip(keys, rows, strict=True))
 
     def restore(self, rows: Iterable[list[Any]]) -> None:
-        """Fills an empty table from a snapshot."""
         for key, *fields in rows:
             self._put(key, Row(*fields))
 
@@ -178,6 +176,5 @@ def _size(key: str, row: Row) -> int:
 
 
 def answer_of(row: Row) -> dict[str, Any]:
-    """Decodes the stored response."""
-    kept: dict[str, Any] = unpack(row.answer)
-    return kept
+    stored: dict[str, Any] = unpack(row.answer)
+    return stored

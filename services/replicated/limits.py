@@ -112,7 +112,7 @@ class Limits:
         try:
             self.set((name, number) for name, number in row)
         except KeyError as error:
-            raise ValueError(f"the snapshot holds a limit that this version does not know: {error}") from error
+            raise ValueError(f"the snapshot contains a limit that this release does not know: {error}") from error
 
 
 def text_bytes(text: str) -> int:

@@ -49,7 +49,7 @@ class ServiceMachine(Protocol):
         """Returns the part of a result that must be stored so that `repeat` can rebuild it."""
 
     def repeat(
-        self, context: ApplyContext, command: Any, kept: dict[str, Any]
+        self, context: ApplyContext, command: Any, stored: dict[str, Any]
     ) -> dict[str, Any] | None:
         """Handles a retry with the same `Idempotency-Key`, without applying the command again.
 
@@ -58,13 +58,12 @@ class ServiceMachine(Protocol):
         """
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Advances to the cluster time of the entry. If a `command` follows, do little work: its client is waiting.
-        """
+        """Advances to the entry's cluster time. If a `command` follows, do little work: its client is waiting."""
 
     def next_due_ms(self) -> int | None: ...
 
     def used(self) -> dict[str, int]:
-        """Returns the current usage by limit name, for the limits whose usage is a single number."""
+        """Returns the current usage by limit name. Omits limits that apply per item, such as per key."""
 
     def snapshot(self) -> Iterator[list[Any]]: ...
 
@@ -119,11 +118,11 @@ class ReplicatedMachine:
         #: them.
         self.inner: ServiceMachine
         self.idempotency: IdempotencyTable
-        self.idempotency, self.inner = self._made(begins)
+        self.idempotency, self.inner = self._empty_state(begins)
         commands: tuple[type[Command], ...] = (*self.inner.COMMANDS, *_COMMANDS)
         self._commands = {cls.OP: cls for cls in commands}
         assert len(self._commands) == len(commands), "two commands share an OP"
-        assert known >= max(newest[each] for each in commands), "a command is newer than the version that is known"
+        assert known >= max(newest[each] for each in commands), "a command is newer than the supported version"
 
     @property
     def limits(self) -> Limits:
@@ -131,7 +130,6 @@ class ReplicatedMachine:
         return self.inner.limits
 
     def used(self) -> dict[str, int]:
-        """Returns the current usage of each limit. See `ServiceMachine.used`."""
         return {**self.inner.used(), **self.idempotency.used()}
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
@@ -184,8 +182,8 @@ class ReplicatedMachine:
         self.idempotency.hits += 1
         if row.fingerprint != fingerprint:
             return {"ok": False, "reason": "idempotency_key_reused"}
-        kept = answer_of(row)
-        answer = kept if type(command) in _COMMANDS else self.inner.repeat(context, command, kept)
+        stored = answer_of(row)
+        answer = stored if type(command) in _COMMANDS else self.inner.repeat(context, command, stored)
         self._settle(context)
         if answer is None:
             self.idempotency.forget(key)
@@ -200,8 +198,8 @@ class ReplicatedMachine:
         if answer.get("reason") in NOT_DONE or (answer.get("waiting") and waiter is None):
             # Nothing was done and a retry may succeed, so leave the key unused.
             return
-        kept = self.inner.kept(answer)
-        self.idempotency.keep(key, fingerprint, kept, waiter=waiter, time_ms=context.time_ms)
+        stored = self.inner.kept(answer)
+        self.idempotency.keep(key, fingerprint, stored, waiter=waiter, time_ms=context.time_ms)
 
     def advance(self, context: ApplyContext) -> None:
         context.version = self.version
@@ -226,7 +224,7 @@ class ReplicatedMachine:
         count, version = next(records), self.begins
         if isinstance(count, dict):
             count, version = next(records), self._checked(count["version"], "the snapshot has")
-        idempotency, inner = self._made(version)
+        idempotency, inner = self._empty_state(version)
         if not isinstance(count, int):
             inner.limits.restore(count)
             count = next(records)
@@ -237,20 +235,20 @@ class ReplicatedMachine:
     def begin_version0(self) -> None:
         """Switches to log version 0. Call this before the first entry if the group's log began with that version."""
         self.begins = self.version = VERSION_0
-        self.idempotency, self.inner = self._made(VERSION_0)
+        self.idempotency, self.inner = self._empty_state(VERSION_0)
 
     def leave_version0(self, context: ApplyContext | None = None) -> None:
         """Moves all state from version 0 to the current rules. `context` is the entry that causes this, if any."""
         if self.version != VERSION_0:
             return
         before, answers = self.inner, self.idempotency
-        self.idempotency, self.inner = self._made(FIRST_VERSION)
+        self.idempotency, self.inner = self._empty_state(FIRST_VERSION)
         self.version = FIRST_VERSION
         cast(Version0Machine, before).hand_over(context or ApplyContext(0, 0), self.inner)
         self.idempotency.take_over(answers)
         self.limits.make_room(self.idempotency.used())
 
-    def _made(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:
+    def _empty_state(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:
         """Returns an empty idempotency table and an empty state machine for a log version."""
         make_inner = self._make_inner
         make_table: Callable[[Limits], IdempotencyTable] = IdempotencyTable

@@ -57,7 +57,7 @@ class UnknownVersion(UnknownCommand):
 
     def __init__(self, where: str, version: int, known: int) -> None:
         super().__init__(
-            f"{where} version {version} of the group's log, and this release knows version {known}: it takes a newer "
+            f"{where} version {version} of the group's log, and this release knows version {known}: start a newer "
             "release"
         )
 

@@ -25,8 +25,6 @@ REUSED = {"ok": False, "reason": "idempotency_key_reused"}
 
 
 class Version0Table(IdempotencyTable):
-    """The stored responses by idempotency key, oldest first."""
-
     def find(self, key: str, time_ms: int) -> Row | None:
         while self._rows:
             oldest, row = next(iter(self._rows.items()))
@@ -79,9 +77,9 @@ def apply_once(
             table.keep(key, fingerprint, inner.kept(answer), waiter=waiter, time_ms=context.time_ms)
         return answer
     table.hits += 1
-    kept = answer_of(row) if row.waiter is None else {**answer_of(row), "waiter": row.waiter}
+    stored = answer_of(row) if row.waiter is None else {**answer_of(row), "waiter": row.waiter}
     inner.advance(context)
-    again = inner.repeat(context, command, kept)
+    again = inner.repeat(context, command, stored)
     settle(context)
-    assert again is not None, "by these rules an answer stands for as long as it is kept"
+    assert again is not None, "version 0 always replays a stored response"
     return {**again, "replayed": True} if row.fingerprint == fingerprint else dict(REUSED)

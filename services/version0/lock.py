@@ -15,12 +15,12 @@ from typing import Any
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters
 from mufakat_server.services.lock.replicated.graph import Search
-from mufakat_server.services.lock.replicated.machine import LockMachine, cancelled, whole
+from mufakat_server.services.lock.replicated.machine import LockMachine, cancelled, with_later_fields
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted
-from mufakat_server.services.lock.replicated.waiters import new_place, refuse_deadlock
+from mufakat_server.services.lock.replicated.waiters import new_waiter, refuse_deadlock
 
 #: The format version of the snapshot records, and the number of fields of a hold and of a waiter in them.
 SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
@@ -33,21 +33,21 @@ class Version0Tables(LockTables):
 
     __slots__ = ()
 
-    def name_of(self, place: Waiter) -> str:
-        return place.id
+    def name_of(self, waiter: Waiter) -> str:
+        return waiter.id
 
     def place_of(self, key: str, owner: str) -> Waiter | None:
         """Returns the owner's first waiter for the key, or None."""
-        return next((place for place in self.waits.get(owner, {}).values() if place.key == key), None)
+        return next((waiter for waiter in self.waits.get(owner, {}).values() if waiter.key == key), None)
 
     def snapshot(self) -> Iterator[list[Any]]:
-        return map(_as_then, super().snapshot())
+        return map(_in_version0_format, super().snapshot())
 
     def restore_waiter(self, waiter: Waiter) -> None:
         self.add_waiter(waiter)
 
 
-def _as_then(record: list[Any]) -> list[Any]:
+def _in_version0_format(record: list[Any]) -> list[Any]:
     table, *fields = record
     if table == "lock":
         return [table, SNAPSHOT_VERSION, fields[1]]
@@ -55,8 +55,6 @@ def _as_then(record: list[Any]) -> list[Any]:
 
 
 class Version0LockMachine(LockMachine):
-    """The lock state machine of log version 0."""
-
     def __init__(self) -> None:
         super().__init__()
         self._tables = Version0Tables()
@@ -69,36 +67,36 @@ class Version0LockMachine(LockMachine):
     def _sweep(self, context: ApplyContext, swept_max: int) -> None:
         tables = self._tables
         moved: dict[str, Lock] = {}
-        late: list[Waiter] = []
-        # Remove waiters first. This entry must not grant a waiter whose deadline has passed.
+        timeouts: list[Waiter] = []
+        # Remove waiters first. This entry must not grant a waiter after its deadline.
         while (waiter := tables.first_late()) is not None:
-            late.append(waiter)
+            timeouts.append(waiter)
             moved[waiter.key] = tables.remove_waiter(waiter)
         while (hold := tables.first_expired()) is not None:
             moved[hold.key] = tables.remove_hold(hold)
             context.spend(1)
         for key, lock in moved.items():
             self._serve(context, key, lock)
-        for waiter in late:
-            self._tell_late(context, waiter, waiter.listeners)
+        for waiter in timeouts:
+            self._notify_timeout(context, waiter, waiter.listeners)
 
     def kept(self, answer: Answer) -> Answer:
         """Returns the result in the form that `fc3f489` stores."""
         return {name: value for name, value in answer.items() if name not in LATER}
 
-    def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
+    def repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer:
         """Returns the stored result. If the original request still waits, the retry gets its outcome, too."""
-        waiter = kept.pop("waiter", None)
+        waiter = stored.pop("waiter", None)
         if waiter in self._tables.waiters:
             self._again.setdefault(waiter, []).append(command.waiter)
         elif waiter is not None:
             context.events.append((TOLD_TOPIC, Told(command.waiter, command.key, command.owner, cancelled())))
-        return whole(kept)
+        return with_later_fields(stored)
 
     # Commands
 
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
-        return granted(self._heard_of(context, hold, command.ttl_ms))
+        return granted(self._refresh(context, hold, command.ttl_ms))
 
     def _wait(self, context: ApplyContext, command: Acquire, lock: Lock) -> Answer:
         tables = self._tables
@@ -108,18 +106,18 @@ class Version0LockMachine(LockMachine):
             return self._full("quota", "waiters_per_key_max")
         if len(tables.waiters) >= self._limit["waiters_max"]:
             return self._full("overloaded", "waiters_max")
-        place = new_place(context, command)
-        if tables.is_engaged(place.owner) and not self._stands_before(place):
+        waiter = new_waiter(context, command)
+        if tables.holds_or_waits(waiter.owner) and not self._already_waits(waiter):
             search = Search(tables.locks, tables.waits, context.time_ms)
             # `fc3f489` has no step limit.
             search.steps_max = maxsize
-            cycle = search.find_cycle(place)
+            cycle = search.find_cycle(waiter)
             if cycle is not None:
                 return refuse_deadlock(context, cycle, len(cycle))
-        tables.add_waiter(place)
+        tables.add_waiter(waiter)
         return {"waiting": True}
 
-    def _stands_before(self, waiter: Waiter) -> bool:
+    def _already_waits(self, waiter: Waiter) -> bool:
         """Returns True if the owner already waits for this key in the same or a stronger mode. The new waiter then
         adds no edge to the wait-for graph."""
         earlier = self._tables.waits.get(waiter.owner, {}).values()
@@ -129,7 +127,7 @@ class Version0LockMachine(LockMachine):
         waiter = self._tables.waiters.get(command.waiter)
         if waiter is not None:
             self._serve(context, waiter.key, self._tables.remove_waiter(waiter))
-            self._tell(context, waiter, waiter.listeners, cancelled())
+            self._notify(context, waiter, waiter.listeners, cancelled())
             return {"ok": True, "cancelled": "waiting"}
         hold = self._hold_of(context, command.key, command.owner)
         if hold is None or hold.waiter != command.waiter:
@@ -148,7 +146,7 @@ class Version0LockMachine(LockMachine):
         for key, lock in moved.items():
             self._serve(context, key, lock)
         for waiter in dropped:
-            self._tell(context, waiter, waiter.listeners, cancelled())
+            self._notify(context, waiter, waiter.listeners, cancelled())
         return {"ok": True, "dropped": len(dropped), "more": False}
 
     # Steps that several commands use
@@ -159,15 +157,15 @@ class Version0LockMachine(LockMachine):
         for again in list(self._tables.waits.get(waiter.owner, {}).values()):
             if again.key == waiter.key and (hold.exclusive or not again.exclusive):
                 self._tables.remove_waiter(again)
-                hold = self._heard_of(context, hold, again.ttl_ms)
-                self._tell(context, again, again.listeners, granted(hold))
+                hold = self._refresh(context, hold, again.ttl_ms)
+                self._notify(context, again, again.listeners, granted(hold))
         return hold
 
-    def _tell(self, context: ApplyContext, place: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
+    def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
         """Emits the result for the waiter's only request and for its retries."""
-        for id in (place.id, *self._again.pop(place.id, ())):
-            context.events.append((TOLD_TOPIC, Told(id, place.key, place.owner, answer)))
-        context.decided.append((place.id, answer))
+        for id in (waiter.id, *self._again.pop(waiter.id, ())):
+            context.events.append((TOLD_TOPIC, Told(id, waiter.key, waiter.owner, answer)))
+        context.decided.append((waiter.id, answer))
 
     def is_waiting(self, key: str, owner: str, waiter: str) -> bool:
         return waiter in self._tables.waiters

@@ -19,7 +19,7 @@ from mufakat_server.common.start_mark import mark_from_ps, start_mark
 PID_NAME = "pid.json"
 
 
-class _Noted(msgspec.Struct):
+class _PidFile(msgspec.Struct):
     """The contents of pid.json."""
 
     pid: int
@@ -27,27 +27,27 @@ class _Noted(msgspec.Struct):
 
 
 def recorded_process(data_dir: Path) -> tuple[int, str, bool] | None:
-    """Returns the pid in pid.json, the start time of that process, and whether it still runs. None without the file."""
-    if (noted := _noted(data_dir)) is None:
+    """Returns `(pid, start time, is running)` for the process in pid.json, or None without that file."""
+    if (recorded := _read_pid_file(data_dir)) is None:
         return None
-    is_alive = _mark_as_noted(noted.pid) == noted.started
-    started = start_mark(noted.pid) if is_alive else None
-    return noted.pid, started or noted.started, is_alive
+    is_alive = _version0_start_mark(recorded.pid) == recorded.started
+    started = start_mark(recorded.pid) if is_alive else None
+    return recorded.pid, started or recorded.started, is_alive
 
 
 def forget(data_dir: Path) -> None:
     """Deletes pid.json after the process has exited or was stopped. Raises `OSError`."""
-    if _noted(data_dir) is not None:
+    if _read_pid_file(data_dir) is not None:
         (data_dir.parent / PID_NAME).unlink(missing_ok=True)
 
 
-def _noted(data_dir: Path) -> _Noted | None:
+def _read_pid_file(data_dir: Path) -> _PidFile | None:
     with contextlib.suppress(OSError, msgspec.DecodeError):
-        return msgspec.json.decode((data_dir.parent / PID_NAME).read_bytes(), type=_Noted)
+        return msgspec.json.decode((data_dir.parent / PID_NAME).read_bytes(), type=_PidFile)
     return None
 
 
-def _mark_as_noted(pid: int) -> str | None:
+def _version0_start_mark(pid: int) -> str | None:
     """Returns the start time of a process in the format of `fc3f489`. Without /proc (macOS), that format depends on
     the caller's time zone and locale."""
     return start_mark(pid) if os.path.isdir("/proc/self") else mark_from_ps(pid, os.environ)

@@ -19,7 +19,7 @@ class Deadlocks:
         self._last: deque[Deadlock] = deque(maxlen=REMEMBERED_MAX)
         node.subscribe(DEADLOCK_TOPIC, self._last.appendleft)
 
-    def told(self, now_ms: int) -> list[dict[str, Any]]:
+    def to_answer(self, now_ms: int) -> list[dict[str, Any]]:
         """Returns the deadlocks, newest first. `now_ms` is cluster time."""
         return [
             {

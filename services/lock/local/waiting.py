@@ -34,7 +34,7 @@ from mufakat_server.services.replicated.envelope import propose
 from mufakat_server.services.replicated.idempotency import CANCELLED
 from mufakat_server.services.replicated.machine import machine_of
 
-#: Pause before the node retries a request whose outcome is unknown.
+#: Pause before the node retries a request after an unknown outcome.
 RETRY_S = 0.1
 #: The state machine times out a wait. If it has not done so this long after the deadline, the outcome is unknown.
 WAIT_GRACE_S = 2.0
@@ -42,7 +42,7 @@ WAIT_GRACE_S = 2.0
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
 
-class Withdrawn(NamedTuple):
+class CancelledRequest(NamedTuple):
     """A request to cancel. All its keys go into one entry, so a retry never finds only some of its holds."""
 
     keys: tuple[str, ...]
@@ -50,12 +50,12 @@ class Withdrawn(NamedTuple):
     waiter: str
 
 
-def _cancel_all(requests: tuple[Withdrawn, ...]) -> CancelWaits:
+def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
     """Lists every key: one hold may have ended already, and before log version 8 only the listed holds end."""
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
 
 
-def _cancel_one(request: Withdrawn) -> CancelWait:
+def _cancel_one(request: CancelledRequest) -> CancelWait:
     """Builds the command for log version 0, in which each request has one key."""
     return CancelWait(request.keys[0], request.owner, request.waiter)
 
@@ -73,7 +73,7 @@ class Wait:
         self.command = command
         self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
-    def tell(self, answer: dict[str, Any]) -> None:
+    def resolve(self, answer: dict[str, Any]) -> None:
         if not self.outcome.done():
             self.outcome.set_result(answer)
 
@@ -92,7 +92,7 @@ class Wait:
             self.outcome.result()
 
     @property
-    def told(self) -> dict[str, Any]:
+    def grant_or_cancelled(self) -> dict[str, Any]:
         """Returns the grant if its event arrived although the proposal failed. Otherwise returns
         `CANCELLED_ANSWER`."""
         outcome = self.outcome
@@ -114,7 +114,7 @@ class LockWaits:
         self._prefix = prefix
         self._background = background
         self._waits: dict[str, Wait] = {}
-        self._withdrawals: Cancellations[Withdrawn] = Cancellations(
+        self._cancellations: Cancellations[CancelledRequest] = Cancellations(
             node, _cancel_all, _cancel_one, background, size_of=lambda request: len(request.keys)
         )
         node.subscribe(TOLD_TOPIC, self._on_told)
@@ -130,13 +130,13 @@ class LockWaits:
 
     @property
     def waiting(self) -> int:
-        """The number of requests whose clients wait for a response."""
+        """The number of requests that wait for a response."""
         return len(self._waits)
 
     @property
     def withdrawing(self) -> int:
         """The number of cancellations that are not confirmed yet."""
-        return len(self._withdrawals)
+        return len(self._cancellations)
 
     async def acquire(self, call: Call, command: Acquire | AcquireMany) -> dict[str, Any]:
         """Proposes a request that may wait, and returns its final result.
@@ -147,20 +147,19 @@ class LockWaits:
         try:
             answer = await self._acquire(call, command)
         except (asyncio.CancelledError, OutcomeUnknown):
-            self._withdraw(command)
+            self._cancel(command)
             raise
-        call.undo = partial(self._withdraw, command)
+        call.undo = partial(self._cancel, command)
         return answer
 
     async def _acquire(self, call: Call, asked: Acquire | AcquireMany) -> dict[str, Any]:
-        """Proposes the request until it is decided or the client's wait time is over."""
         wait = self._waits[asked.waiter] = Wait(asked)
         try:
-            return await self._ask_until_decided(call, wait, asked)
+            return await self._retry_until_decided(call, wait, asked)
         finally:
             del self._waits[asked.waiter]
 
-    async def _ask_until_decided(
+    async def _retry_until_decided(
         self, call: Call, wait: Wait, asked: Acquire | AcquireMany
     ) -> dict[str, Any]:
         loop = asyncio.get_running_loop()
@@ -168,18 +167,18 @@ class LockWaits:
         unknown: OutcomeUnknown | None = None
         while True:
             try:
-                answer = await self._ask(call, wait, asked)
+                answer = await self._attempt(call, wait, asked)
             except OutcomeUnknown as error:
-                unknown, answer = error, wait.told
+                unknown, answer = error, wait.grant_or_cancelled
             except NotDone:
                 if unknown is None:
                     raise
                 # This attempt was not applied, but an earlier one may have been, or may be during the pause.
-                if not wait.told["ok"]:
+                if not wait.grant_or_cancelled["ok"]:
                     if self._node.closed is not None:
                         raise unknown from None
                     await asyncio.sleep(RETRY_S)
-                answer = wait.told
+                answer = wait.grant_or_cancelled
             else:
                 unknown = None
             if answer.get("reason") != CANCELLED:
@@ -193,10 +192,10 @@ class LockWaits:
                 return self.machine.refusal("timeout", asked.key)
             wait.begin(replace(asked, wait_ms=left_ms))
 
-    async def _ask(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> dict[str, Any]:
+    async def _attempt(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> dict[str, Any]:
         """Makes one attempt. `asked` is the client's original command; `wait.command` has the remaining wait time."""
         answer: dict[str, Any] = await call.replicate_at(self._node, wait.command, asked)
-        if answer.get("replayed") and self._was_withdrawn(wait.command, answer):
+        if answer.get("replayed") and self._was_cancelled(wait.command, answer):
             answer = await propose(self._node, wait.command)
         if answer.get("waiting"):
             return await self._decision(wait)
@@ -206,7 +205,7 @@ class LockWaits:
         answer.pop("waiter", None)
         return answer
 
-    def _was_withdrawn(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
+    def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
         """Returns True if a replayed result reports a grant that has ended. Log version 0 replays a grant even
         after an earlier attempt was cancelled and released the lock."""
         if machine_of(self._node).version > VERSION_0 or "token" not in answer:
@@ -218,20 +217,20 @@ class LockWaits:
             async with asyncio.timeout(wait.command.wait_ms / 1000 + WAIT_GRACE_S):
                 return await wait.outcome
         except TimeoutError:
-            raise OutcomeUnknown("the wait was not decided in time; ask again with the same key") from None
+            raise OutcomeUnknown("the wait was not decided in time; retry with the same idempotency key") from None
 
-    def _withdraw(self, command: Acquire | AcquireMany) -> None:
-        self._withdrawals.add(command.waiter, Withdrawn(command.keys, command.owner, command.waiter))
+    def _cancel(self, command: Acquire | AcquireMany) -> None:
+        self._cancellations.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
 
-    def _on_told(self, told: Told) -> None:
-        wait = self._waits.get(told.waiter)
+    def _on_told(self, event: Told) -> None:
+        wait = self._waits.get(event.waiter)
         if wait is not None:
-            wait.tell(told.answer)
-        elif told.answer["ok"] and told.waiter.startswith(self._prefix):
+            wait.resolve(event.answer)
+        elif event.answer["ok"] and event.waiter.startswith(self._prefix):
             # The client disconnected before its request joined the wait list or was granted at once. Undo the
             # grant.
-            keys = tuple(each["key"] for each in told.answer.get("locks", ())) or (told.key,)
-            self._withdrawals.add(told.waiter, Withdrawn(keys, told.owner, told.waiter))
+            keys = tuple(each["key"] for each in event.answer.get("locks", ())) or (event.key,)
+            self._cancellations.add(event.waiter, CancelledRequest(keys, event.owner, event.waiter))
 
     def _on_restored(self, _: Any) -> None:
         """Fails the requests that a snapshot removed from the wait lists. The snapshot replaces the entries that
@@ -244,17 +243,17 @@ class LockWaits:
 
     def _refuse_all(self, error: RaftError) -> None:
         """Fails and cancels all waiting requests, because this node no longer takes part in the group. A request
-        whose grant has already arrived keeps its lock."""
+        that was already granted keeps its lock."""
         for wait in self._waits.values():
             self._refuse(wait, error)
 
     def _refuse(self, wait: Wait, error: RaftError) -> None:
         if wait.fail(error):
-            self._withdraw(wait.command)
+            self._cancel(wait.command)
 
     def _on_leaderless(self, error: RaftError) -> None:
         """Fails and cancels all waiting requests, a few at a time, so that the work does not delay an election."""
-        self._background.start("refuse waits", self._refuse_in_turns(error))
+        self._background.start("reject waits", self._refuse_in_turns(error))
 
     async def _refuse_in_turns(self, error: RaftError) -> None:
         async for wait in in_turns(tuple(self._waits.values())):

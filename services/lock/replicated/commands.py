@@ -10,8 +10,7 @@ from msgspec import Struct
 
 
 class Acquire(Struct, frozen=True):
-    """Acquires `key` for `owner`. If the lock is in use and `wait_ms` is positive, the request joins the wait list.
-    """
+    """Acquires `key` for `owner`. If the lock is in use and `wait_ms` is positive, the request waits."""
 
     OP: ClassVar[str] = "acquire"
     ADDED: ClassVar[dict[str, Any]] = {"period": "", "slots": 0, "take": 1}
@@ -109,8 +108,8 @@ class ForceRelease(Struct, frozen=True):
 
 
 class CancelWait(Struct, frozen=True):
-    """Cancels a waiting request whose client has disconnected. If the request was granted in the meantime and no
-    other request knows of the hold, the hold ends. For an `AcquireMany`, `key` is any of its keys."""
+    """Cancels a waiting request after its client has disconnected. If the request was granted in the meantime and
+    no other request knows of the hold, the hold ends. For an `AcquireMany`, `key` is any of its keys."""
 
     OP: ClassVar[str] = "cancel_wait"
 
@@ -129,7 +128,7 @@ class CancelWaits(Struct, frozen=True):
 
 
 class DropWaiters(Struct, frozen=True):
-    """Removes the waiting requests that came through earlier boots of `node`, whose connections are lost. One entry
+    """Removes the waiting requests from earlier boots of `node`, because their connections are lost. One entry
     removes at most `DROPPED_PER_ENTRY_MAX` requests; `more` in the result is true if others remain."""
 
     OP: ClassVar[str] = "drop_waiters"

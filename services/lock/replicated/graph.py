@@ -20,8 +20,7 @@ from mufakat_server.common.large_dict import TextDict
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders and waiters that one search visits. This is twice the default maximum for one lock
-#: (10,000 shared holders and 10,000 waiters).
+#: Maximum number of holders and waiters that one search visits: twice the default capacity of one lock.
 STEPS_MAX = 40_000
 #: Maximum number of holds and waiters that `may_be_waited_for` visits.
 LOOKED_BACK_MAX = 1_000
@@ -67,7 +66,7 @@ class Search:
         self._looked: Looked = {}
         #: True if the search has met a waiter for slots, which any one of several holders can unblock.
         self._has_choice = False
-        #: The number of holders and waiters visited so far.
+        #: The number of visited holders and waiters.
         self.steps = 0
         self.steps_max = STEPS_MAX
 
@@ -80,17 +79,17 @@ class Search:
 
         Raises: GraphTooLarge.
         """
-        cycle = self._way_back(request)
-        return None if self._has_choice and cycle and not self._is_for_ever(request) else cycle
+        cycle = self._search_cycle(request)
+        return None if self._has_choice and cycle and not self._waits_forever(request) else cycle
 
-    def _way_back(self, request: Waiter) -> list[Waiter] | None:
+    def _search_cycle(self, request: Waiter) -> list[Waiter] | None:
         #: Maps each visited owner to the waiter through which the search reached it.
         reached: dict[str, Waiter] = {}
-        pending = [place for place in request.places() if place.key in self._locks]
+        pending = [other for other in request.per_key() if other.key in self._locks]
         waits, now_ms = self._waits, self._now_ms
         while pending:
             waiter = pending.pop()
-            key, alone = waiter.key, _is_alone(waiter)
+            key, blocks_all = waiter.key, _conflicts_with_all(waiter)
             for blocker in self._blockers(self._locks[key], waiter):
                 owner = blocker.owner
                 if owner == request.owner:
@@ -98,30 +97,30 @@ class Search:
                 if owner in reached or owner == waiter.owner:
                     continue
                 reached[owner] = waiter
-                for place in waits.get(owner, {}).values():
-                    if alone and place.key == key and place.arrived_index < waiter.arrived_index:
+                for other in waits.get(owner, {}).values():
+                    if blocks_all and other.key == key and other.arrived_index < waiter.arrived_index:
                         # The current scan already covers this waiter's blockers. This is common in long lists.
                         continue
-                    left = place if place.deadline_ms > now_ms else place.at(now_ms)
-                    if left is not None:
-                        pending.append(left)
+                    live = other if other.deadline_ms > now_ms else other.at(now_ms)
+                    if live is not None:
+                        pending.append(live)
         return None
 
     def _blockers(self, lock: Lock, waiter: Waiter) -> Iterator[Hold | Waiter]:
         """Yields the holders and waiters that block `waiter`, unless an earlier scan of this list has yielded them.
         Hot path: `spend` is inlined, because a search can have thousands of steps."""
-        alone, arrived_index = _is_alone(waiter), waiter.arrived_index
+        blocks_all, arrived_index = _conflicts_with_all(waiter), waiter.arrived_index
         looked, now_ms, steps_max = self._looked, self._now_ms, self.steps_max
-        seen = max(looked.get((waiter.key, True), 0), looked.get((waiter.key, alone), 0))
+        seen = max(looked.get((waiter.key, True), 0), looked.get((waiter.key, blocks_all), 0))
         if arrived_index <= seen:
             return
-        looked[(waiter.key, alone)] = arrived_index
+        looked[(waiter.key, blocks_all)] = arrived_index
         self._has_choice = self._has_choice or waiter.slots > 0
         for hold in lock.holds():
             self.steps += 1
             if self.steps > steps_max:
                 raise GraphTooLarge
-            if (alone or hold.exclusive or hold.slots) and (hold.expires_ms is None or hold.expires_ms > now_ms):
+            if (blocks_all or hold.exclusive or hold.slots) and (hold.expires_ms is None or hold.expires_ms > now_ms):
                 yield hold
         for ahead in (lock.queue or {}).values():
             if ahead.arrived_index >= arrived_index:
@@ -129,58 +128,58 @@ class Search:
             self.steps += 1
             if self.steps > steps_max:
                 raise GraphTooLarge
-            place = ahead if ahead.deadline_ms > now_ms else ahead.at(now_ms)
-            if place is None or place.arrived_index < seen:
+            live = ahead if ahead.deadline_ms > now_ms else ahead.at(now_ms)
+            if live is None or live.arrived_index < seen:
                 continue
             # A waiter for several locks blocks all waiters behind it, regardless of their mode.
-            if alone or place.exclusive or place.slots or place.also:
-                yield place
+            if blocks_all or live.exclusive or live.slots or live.also:
+                yield live
 
-    def _is_for_ever(self, request: Waiter) -> bool:
+    def _waits_forever(self, request: Waiter) -> bool:
         """Returns True if the requester would never get its lock, even if each owner released as soon as it could.
         Each round removes the owners that no remaining owner blocks, until nothing changes."""
-        lines = self._lines(request)
-        left = {place.owner for line in lines.values() for place in line}
+        wait_lists = self._wait_lists(request)
+        remaining = {waiter.owner for wait_list in wait_lists.values() for waiter in wait_list}
         while True:
-            held_up = {owner for key, line in lines.items() for owner in self._held_up(key, line, left)}
-            if held_up == left:
-                return request.owner in left
-            left = held_up
+            blocked = {owner for key in wait_lists for owner in self._blocked_owners(key, wait_lists[key], remaining)}
+            if blocked == remaining:
+                return request.owner in remaining
+            remaining = blocked
 
-    def _lines(self, request: Waiter) -> dict[str, list[Waiter]]:
+    def _wait_lists(self, request: Waiter) -> dict[str, list[Waiter]]:
         """Returns the wait lists that the request depends on, by key. The request is appended to its own lists."""
-        lines: dict[str, list[Waiter]] = {}
+        wait_lists: dict[str, list[Waiter]] = {}
         pending = [*request.keys]
         while pending:
             key = pending.pop()
-            if key in lines:
+            if key in wait_lists:
                 continue
             lock = self._locks.get(key) or Lock()
-            places = (place.at(self._now_ms) for place in (lock.queue or {}).values())
-            lines[key] = [place for place in places if place is not None]
-            engaged: list[Hold | Waiter] = [*lock.holds(), *lines[key]]
+            waiters = (waiter.at(self._now_ms) for waiter in (lock.queue or {}).values())
+            wait_lists[key] = [waiter for waiter in waiters if waiter is not None]
+            engaged: list[Hold | Waiter] = [*lock.holds(), *wait_lists[key]]
             for each in engaged:
                 self.spend(1)
-                pending.extend(place.key for place in self._waits.get(each.owner, {}).values())
-        for place in request.places():
-            lines[place.key].append(place)
-        return lines
+                pending.extend(waiter.key for waiter in self._waits.get(each.owner, {}).values())
+        for waiter in request.per_key():
+            wait_lists[waiter.key].append(waiter)
+        return wait_lists
 
-    def _held_up(self, key: str, line: list[Waiter], left: set[str]) -> Iterator[str]:
-        """Yields the owners in a wait list that stay blocked as long as the owners in `left` release nothing."""
-        kept, lock = Lock(), self._locks.get(key)
+    def _blocked_owners(self, key: str, wait_list: list[Waiter], remaining: set[str]) -> Iterator[str]:
+        """Yields the owners in a wait list that stay blocked as long as the owners in `remaining` release nothing."""
+        blocking, lock = Lock(), self._locks.get(key)
         for hold in [] if lock is None else lock.holds():
             self.spend(1)
-            if hold.owner in left and not hold.has_ended(self._now_ms):
-                kept.add(hold)
-        is_behind = is_behind_one_alone = False
-        for place in line:
+            if hold.owner in remaining and not hold.has_ended(self._now_ms):
+                blocking.add(hold)
+        has_unswept = all_blocked = False
+        for waiter in wait_list:
             self.spend(1)
-            alone = _is_alone(place)
-            if is_behind_one_alone or (alone and is_behind) or not kept.admits(place):
-                yield place.owner
-            if place.owner in left:
-                is_behind, is_behind_one_alone = True, is_behind_one_alone or alone or bool(place.also)
+            conflicts = _conflicts_with_all(waiter)
+            if all_blocked or (conflicts and has_unswept) or not blocking.admits(waiter):
+                yield waiter.owner
+            if waiter.owner in remaining:
+                has_unswept, all_blocked = True, all_blocked or conflicts or bool(waiter.also)
 
     def spend(self, steps: int) -> None:
         """Counts steps against the limit. Raises `GraphTooLarge` if the limit is exceeded."""
@@ -189,7 +188,7 @@ class Search:
             raise GraphTooLarge
 
 
-def _is_alone(waiter: Waiter) -> bool:
+def _conflicts_with_all(waiter: Waiter) -> bool:
     """Returns True if the waiter is exclusive or wants slots. The search assumes that it conflicts with everyone."""
     return waiter.exclusive or waiter.slots > 0
 
@@ -203,19 +202,19 @@ def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
     keys, reached, pending, steps = set(request.keys), {request.owner}, [request.owner], 0
     while pending:
         owner = pending.pop()
-        held, places = tables.held_by(owner), tables.waits.get(owner, {})
-        if len(held) + len(places) > LOOKED_BACK_MAX - steps:
+        held, waiters = tables.held_by(owner), tables.waits.get(owner, {})
+        if len(held) + len(waiters) > LOOKED_BACK_MAX - steps:
             return True
         held_keys = [tables.holds[token].key for token in held]
-        if not keys.isdisjoint(held_keys) or not keys.isdisjoint(place.key for place in places.values()):
+        if not keys.isdisjoint(held_keys) or not keys.isdisjoint(own.key for own in waiters.values()):
             return True
-        steps += len(held) + len(places)
-        lines: list[tuple[Iterable[Waiter], str]] = [
+        steps += len(held) + len(waiters)
+        wait_lists: list[tuple[Iterable[Waiter], str]] = [
             ((tables.locks[key].queue or {}).values(), "") for key in held_keys
         ]
-        lines += [(reversed((tables.locks[place.key].queue or {}).values()), place.id) for place in places.values()]
-        for line, end in lines:
-            for waiter in line:
+        wait_lists += [(reversed((tables.locks[own.key].queue or {}).values()), own.id) for own in waiters.values()]
+        for wait_list, end in wait_lists:
+            for waiter in wait_list:
                 if waiter.id == end:
                     break
                 steps += 1
@@ -227,7 +226,7 @@ def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
     return False
 
 
-def shown(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[dict[str, str]]:
+def describe_cycle(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[dict[str, str]]:
     """Returns `{"owner", "waits_for_key", "held_by"}` for each of the first steps of a cycle. `held_by` is the next
     owner in the cycle, which holds the key or is ahead in its wait list."""
     following = [*cycle[1 : steps_max + 1], cycle[0]]

@@ -25,32 +25,32 @@ PASSED_MAX = 20_000
 def page(tables: LockTables, after: str, edges_max: int) -> Answer:
     """Returns the locks that have waiters, in key order, starting after the key `after`. The page ends with the
     lock that brings it to `edges_max` edges. `next` in the result is the cursor of the next page."""
-    drawing = Drawing(tables, edges_max)
+    builder = GraphBuilder(tables, edges_max)
     last = after
-    for key in tables.lined.after(after):
-        if drawing.is_full:
-            return drawing.answer(following=last)
-        drawing.add(key)
+    for key in tables.contended.after(after):
+        if builder.is_full:
+            return builder.answer(following=last)
+        builder.add(key)
         last = key
-    return drawing.answer()
+    return builder.answer()
 
 
 def around(tables: LockTables, key: str, owner: str, edges_max: int) -> Answer:
     """Returns the part of the graph that is connected to a lock or an owner, nearest first, up to about `edges_max`
     edges. It includes all locks that `owner` holds, but other owners' locks only if they have waiters."""
-    drawing = Drawing(tables, edges_max)
-    pending = deque([owner] if owner else drawing.add(key))
+    builder = GraphBuilder(tables, edges_max)
+    pending = deque([owner] if owner else builder.add(key))
     while pending:
         reached = pending.popleft()
-        for near in drawing.locks_of(reached, all_held=reached == owner):
-            if drawing.is_full:
-                drawing.left_out = True
-                return drawing.answer()
-            pending.extend(drawing.add(near, reached))
-    return drawing.answer()
+        for near in builder.locks_of(reached, all_held=reached == owner):
+            if builder.is_full:
+                builder.left_out = True
+                return builder.answer()
+            pending.extend(builder.add(near, reached))
+    return builder.answer()
 
 
-class Drawing:
+class GraphBuilder:
     """Collects the nodes and edges of a result, one lock at a time."""
 
     def __init__(self, tables: LockTables, edges_max: int) -> None:
@@ -60,13 +60,13 @@ class Drawing:
         #: In order of discovery.
         self._owners: dict[str, Answer] = {}
         self._edges: list[Answer] = []
-        self._passed = 0
+        self._visited = 0
         #: True if the result omits something that is connected to an added lock or owner.
         self.left_out = False
 
     @property
     def is_full(self) -> bool:
-        return len(self._edges) >= self._edges_max or self._passed >= PASSED_MAX
+        return len(self._edges) >= self._edges_max or self._visited >= PASSED_MAX
 
     def answer(self, following: str | None = None) -> Answer:
         nodes = [*self._locks.values(), *self._owners.values()]
@@ -78,21 +78,21 @@ class Drawing:
         tables = self._tables
         held = tables.held_by(owner)
         keys: Iterable[str] = (tables.holds[token].key for token in held)
-        if not all_held and len(held) > len(tables.lined):
-            keys = tables.lined
+        if not all_held and len(held) > len(tables.contended):
+            keys = tables.contended
         for key in chain(tables.waits.get(owner, ()), keys):
-            if self._passed >= PASSED_MAX:
+            if self._visited >= PASSED_MAX:
                 self.left_out = True
                 return
-            self._passed += 1
-            if key not in self._locks and self._is_at(owner, key, all_held=all_held):
+            self._visited += 1
+            if key not in self._locks and self._has_edge(owner, key, all_held=all_held):
                 yield key
 
-    def _is_at(self, owner: str, key: str, *, all_held: bool) -> bool:
+    def _has_edge(self, owner: str, key: str, *, all_held: bool) -> bool:
         """Returns True if the owner waits for the key, or has a hold on it that the graph should show."""
         tables = self._tables
-        place = tables.place_of(key, owner)
-        if place is not None and place.at(tables.time_ms) is not None:
+        waiter = tables.place_of(key, owner)
+        if waiter is not None and waiter.at(tables.time_ms) is not None:
             return True
         lock = tables.locks[key]
         hold = lock.hold_of(owner) if all_held or lock.queue else None
@@ -102,13 +102,13 @@ class Drawing:
         """Adds a lock and its edges, if the lock is in use. Returns the owners that are new to the graph."""
         tables = self._tables
         lock = tables.locks.get(key)
-        if lock is not None and tables.is_behind:
-            self._passed += lock.holder_count + lock.queue_length
+        if lock is not None and tables.has_unswept:
+            self._visited += lock.holder_count + lock.queue_length
             lock = tables.seen(lock)
         if lock is None:
             return []
-        edges = [_held(hold) for hold in _holds(lock, reached_by)]
-        edges += [_waited_for(place, waiter) for place, waiter in self._places(lock, key, reached_by)]
+        edges = [_hold_edge(hold) for hold in _holds(lock, reached_by)]
+        edges += [_wait_edge(position, waiter) for position, waiter in self._positions(lock, key, reached_by)]
         self.left_out = self.left_out or len(edges) < lock.holder_count + lock.queue_length
         self._edges += edges
         self._locks[key] = {
@@ -118,16 +118,16 @@ class Drawing:
         self._owners |= {owner: {"kind": "owner", "name": owner} for owner in found}
         return list(found)
 
-    def _places(self, lock: Lock, key: str, reached_by: str) -> Iterator[tuple[int, Waiter]]:
+    def _positions(self, lock: Lock, key: str, reached_by: str) -> Iterator[tuple[int, Waiter]]:
         """Yields `(position, waiter)` for the first waiters, and for the owner `reached_by` at any position."""
-        line: Mapping[str, Waiter] = lock.queue or {}
-        yield from islice(enumerate(line.values(), 1), SHOWN_PER_LOCK_MAX)
+        wait_list: Mapping[str, Waiter] = lock.queue or {}
+        yield from islice(enumerate(wait_list.values(), 1), SHOWN_PER_LOCK_MAX)
         own = self._tables.place_of(key, reached_by)
-        if own is not None and own.id in line:
-            place = next(place for place, id in enumerate(line, 1) if id == own.id)
-            self._passed += place
-            if place > SHOWN_PER_LOCK_MAX:
-                yield place, line[own.id]
+        if own is not None and own.id in wait_list:
+            position = next(position for position, id in enumerate(wait_list, 1) if id == own.id)
+            self._visited += position
+            if position > SHOWN_PER_LOCK_MAX:
+                yield position, wait_list[own.id]
 
 
 def _holds(lock: Lock, reached_by: str) -> list[Hold]:
@@ -139,16 +139,16 @@ def _holds(lock: Lock, reached_by: str) -> list[Hold]:
     return shown if own is None or own.token <= shown[-1].token else [*shown, own]
 
 
-def _held(hold: Hold) -> Answer:
+def _hold_edge(hold: Hold) -> Answer:
     return {
         "owner": hold.owner, "key": hold.key, "relation": "holds", "mode": MODES[hold.exclusive],
         "token": hold.token, "expires_ms": hold.expires_ms, **queries.slots_of(hold),
     }  # fmt: skip
 
 
-def _waited_for(place: int, waiter: Waiter) -> Answer:
+def _wait_edge(position: int, waiter: Waiter) -> Answer:
     return {
         "owner": waiter.owner, "key": waiter.key, "relation": "waits", "mode": MODES[waiter.exclusive],
-        "place": place, "deadline_ms": max(listener.deadline_ms for listener in waiter.listeners),
+        "place": position, "deadline_ms": max(listener.deadline_ms for listener in waiter.listeners),
         **queries.slots_of(waiter),
     }  # fmt: skip

@@ -16,28 +16,28 @@ LISTENER_OVERHEAD_BYTES = 240
 LIMITS = (
     Limit(
         "holds_max", 1_000_000, 1, 100_000_000,
-        "Holds; shared ones count each.",
+        "Holds of all locks. Each shared holder counts separately.",
     ),
     Limit(
         "holders_per_key_max", 10_000, 1, 1_000_000,
-        "Shared holders of one key that are admitted without waiting.",
+        "Shared holders of one key. Applies only to requests that are granted without waiting.",
     ),
     Limit(
         "waiters_per_key_max", 10_000, 0, 1_000_000,
-        "Owners in line for one key.",
+        "Waiters for one key.",
     ),
     Limit(
         "waiters_max", 100_000, 0, 10_000_000,
-        "Owners in all lines together.",
+        "Waiters for all keys together.",
     ),
     Limit(
         "listeners_max", 16, 1, 1_000,
-        "Requests of one owner that wait in one place.",
+        "Waiting requests of one owner for one key.",
     ),
     Limit(
         "bytes_max", 512 << 20, 1 << 20, 1 << 40,
-        "Bytes of holds and requests in line: names, 512 for a hold, 640 for a place, 240 for a request, "
-        "320 for a period that is done.",
+        "Bytes of all lock state: the names, plus 512 per hold, 640 per waiter, 240 per request and 320 per "
+        "done period.",
     ),
 )  # fmt: skip
 #: Maximum number of locks in one `AcquireMany`.

@@ -51,14 +51,14 @@ from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, TOLD_TOPIC, Told, done, granted
-from mufakat_server.services.lock.replicated.waiters import full, new_place, refuse_deadlock
+from mufakat_server.services.lock.replicated.waiters import full, new_waiter, refuse_deadlock
 from mufakat_server.services.replicated.idempotency import CANCELLED
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: Maximum number of requests that one `DropWaiters` removes.
 DROPPED_PER_ENTRY_MAX = 1_000
 #: From this log version on, cancelling a request by one of its keys ends its holds on all keys.
-WITHDRAWN_TOGETHER_SINCE = 8
+CANCELLED_TOGETHER_SINCE = 8
 #: Maximum wait list length for which a command may be batched. Even eight times this many waiters take only a small
 #: part of a turn of the Raft driver.
 SHORT_LINE = 100
@@ -118,24 +118,24 @@ class LockMachine(SeveralLocks):
         """Returns the result without the field `waiter`."""
         return {name: value for name, value in answer.items() if name != "waiter"}
 
-    def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer | None:
+    def repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer | None:
         """Returns the current result for a retried request. See `services.replicated.machine.ServiceMachine`."""
         if isinstance(command, AcquireMany):
-            return self._repeat_many(context, command, kept)
-        if kept.get("waiting"):
-            place = self._place(context, command.key, command.owner)
+            return self._repeat_many(context, command, stored)
+        if stored.get("waiting"):
+            waiter = self._place(context, command.key, command.owner)
             # The waiter may be shared now because its exclusive requests have left. Do not make it exclusive again
             # here: the waiters behind it would get new edges without a check for cycles.
-            if place is None or (command.exclusive and not place.exclusive):
+            if waiter is None or (command.exclusive and not waiter.exclusive):
                 return None
-            return self._join(context, command, place)
-        if isinstance(command, Acquire) and kept.get("reason") in ("locked", "timeout"):
-            return self.refusal(kept["reason"], command.key)
-        if not isinstance(command, Acquire | Renew) or not kept["ok"]:
-            return whole(kept)
-        hold = self._tables.holds.get(kept.get("token", 0))
+            return self._join(context, command, waiter)
+        if isinstance(command, Acquire) and stored.get("reason") in ("locked", "timeout"):
+            return self.refusal(stored["reason"], command.key)
+        if not isinstance(command, Acquire | Renew) or not stored["ok"]:
+            return with_later_fields(stored)
+        hold = self._tables.holds.get(stored.get("token", 0))
         if hold is None or self._tables.has_expired(hold):
-            return {**_not_held(), "token": kept.get("token", 0)}
+            return {**_not_held(), "token": stored.get("token", 0)}
         if isinstance(command, Acquire) and command.exclusive and not hold.exclusive:
             # The lock was granted to the waiter's remaining shared requests, but this request is exclusive.
             return None
@@ -145,7 +145,6 @@ class LockMachine(SeveralLocks):
         return granted(hold)
 
     def next_due_ms(self) -> int | None:
-        """Returns the cluster time of the next expiry or deadline, or None if there is none."""
         return self._tables.next_due_ms()
 
     def snapshot(self) -> Iterator[list[Any]]:
@@ -169,7 +168,7 @@ class LockMachine(SeveralLocks):
         is_known = command.key in tables.locks.parts[hash(command.key) & PART_MASK]
         lock = self._lock(context, command.key) if is_known else None
         hold = None if lock is None else self._hold_in(lock, command.owner)
-        if hold is not None and (hold.exclusive or not command.exclusive) and not _is_for_other(hold, command):
+        if hold is not None and (hold.exclusive or not command.exclusive) and not _differs_from_hold(hold, command):
             return self._ask_again(context, hold, command)
         if command.period:
             is_done = tables.periods.last(command.key, context.time_ms) == command.period
@@ -197,16 +196,16 @@ class LockMachine(SeveralLocks):
         return answer
 
     def _wait(self, context: ApplyContext, command: Acquire, lock: Lock) -> Answer:
-        place = self._place(context, command.key, command.owner)
+        waiter = self._place(context, command.key, command.owner)
         hold = lock.hold_of(command.owner)
-        is_other = place is not None and (place.also or _what_for(place) != _what_for(command))
-        if is_other or (hold and _is_for_other(hold, command)):
+        is_other = waiter is not None and (waiter.also or _period_and_slots(waiter) != _period_and_slots(command))
+        if is_other or (hold and _differs_from_hold(hold, command)):
             # The owner conflicts with itself. The search would miss this for shared requests with different
             # periods.
-            return refuse_deadlock(context, [new_place(context, command)])
-        if place is not None and (place.exclusive or not command.exclusive):
-            return self._join(context, command, place)
-        return self._stand(context, new_place(context, command))
+            return refuse_deadlock(context, [new_waiter(context, command)])
+        if waiter is not None and (waiter.exclusive or not command.exclusive):
+            return self._join(context, command, waiter)
+        return self._stand(context, new_waiter(context, command))
 
     def _release(self, context: ApplyContext, command: Release) -> Answer:
         hold = self._hold_of(context, command.key, command.owner, command.token)
@@ -229,19 +228,19 @@ class LockMachine(SeveralLocks):
             tables.done[hold.key] = (*tables.done.get(hold.key, ()), hold.period)
             self._serve(context, hold.key, lock)
             return
-        needless = [place for place in (lock.queue or {}).values() if place.period == hold.period]
-        context.spend(len(needless))
-        for place in needless:
-            tables.remove_waiter(place)
+        obsolete = [waiter for waiter in (lock.queue or {}).values() if waiter.period == hold.period]
+        context.spend(len(obsolete))
+        for waiter in obsolete:
+            tables.remove_waiter(waiter)
         self._serve(context, hold.key, lock)
-        for place in needless:
-            self._tell(context, place, place.listeners, done())
+        for waiter in obsolete:
+            self._notify(context, waiter, waiter.listeners, done())
 
     def _renew(self, context: ApplyContext, command: Renew) -> Answer:
         hold = self._hold_of(context, command.key, command.owner, command.token)
         if hold is None:
             return _not_held()
-        return granted(self._heard_of(context, hold, command.ttl_ms))
+        return granted(self._refresh(context, hold, command.ttl_ms))
 
     def _force_release(self, context: ApplyContext, command: ForceRelease) -> Answer:
         lock = self._lock(context, command.key)
@@ -273,22 +272,22 @@ class LockMachine(SeveralLocks):
     def _cancel(self, context: ApplyContext, key: str, owner: str, waiter: str) -> str | None:
         """Cancels one request. Returns "waiting" if a waiter ended, "granted" if a hold ended, and otherwise None."""
         self._lock(context, key)
-        place = self._place(context, key, owner)
-        if place is not None:
-            gone = tuple(each for each in place.listeners if each.id == waiter)
-            if gone:
-                self._serve(context, key, self._leave(place, gone))
-                self._tell(context, place, gone, cancelled())
-                return "waiting" if len(place.listeners) == 1 else None
+        queued = self._place(context, key, owner)
+        if queued is not None:
+            removed = tuple(each for each in queued.listeners if each.id == waiter)
+            if removed:
+                self._serve(context, key, self._leave(queued, removed))
+                self._notify(context, queued, removed, cancelled())
+                return "waiting" if len(queued.listeners) == 1 else None
         hold = self._hold_of(context, key, owner)
         if hold is None or waiter not in hold.unheard:
             return None
-        holds = self._granted_with(hold, waiter) if context.version >= WITHDRAWN_TOGETHER_SINCE else [hold]
+        holds = self._granted_with(hold, waiter) if context.version >= CANCELLED_TOGETHER_SINCE else [hold]
         ended = [each for each in holds if self._undo(each, waiter)]
         if not ended:
             return None
         first, *others = ended
-        self._tables.left += [each.key for each in others]
+        self._tables.to_advance += [each.key for each in others]
         self._serve(context, first.key, self._tables.locks[first.key])
         context.spend(len(others))
         context.decided.append((first.waiter, cancelled()))
@@ -315,32 +314,32 @@ class LockMachine(SeveralLocks):
 
     def _drop_waiters(self, context: ApplyContext, command: DropWaiters) -> Answer:
         node, boot_kept = command.node, command.boot_kept
-        gone_boots = [boot for boot in self._tables.boots if boot[0] == node and boot[1] != boot_kept]
+        old_boots = [boot for boot in self._tables.boots if boot[0] == node and boot[1] != boot_kept]
         dropped: list[tuple[Waiter, tuple[Listener, ...]]] = []
-        count = places = 0
-        places_max = STEPS_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else maxsize
-        for waiter in self._tables.waiters.values() if gone_boots else ():
+        count = steps = 0
+        steps_max = STEPS_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else maxsize
+        for waiter in self._tables.waiters.values() if old_boots else ():
             listeners = waiter.listeners
             # This loop may visit every waiter, so skip the common case without allocating.
             if len(listeners) == 1 and listeners[0].node != node:
                 continue
-            gone = tuple(each for each in listeners if each.node == node and each.boot != boot_kept)
-            if gone:
-                dropped.append((waiter, gone))
-                count += len(gone)
-                places += len(waiter.wanted)
-                if count >= DROPPED_PER_ENTRY_MAX or places >= places_max:
+            removed = tuple(each for each in listeners if each.node == node and each.boot != boot_kept)
+            if removed:
+                dropped.append((waiter, removed))
+                count += len(removed)
+                steps += len(waiter.wanted)
+                if count >= DROPPED_PER_ENTRY_MAX or steps >= steps_max:
                     break
-        context.spend(places)
-        for waiter, gone in dropped:
-            self._leave(waiter, gone)
+        context.spend(steps)
+        for waiter, removed in dropped:
+            self._leave(waiter, removed)
         for key in dict.fromkeys(waiter.key for waiter, _ in dropped):
             # The lock no longer exists if serving an earlier key removed a waiter that needed both locks.
             if (lock := self._tables.locks.get(key)) is not None:
                 self._serve(context, key, lock)
-        for waiter, gone in dropped:
-            self._tell(context, waiter, gone, cancelled())
-        more = any(boot in self._tables.boots for boot in gone_boots)
+        for waiter, removed in dropped:
+            self._notify(context, waiter, removed, cancelled())
+        more = any(boot in self._tables.boots for boot in old_boots)
         return {"ok": True, "dropped": count, "more": more}
 
     # Read-only queries
@@ -350,7 +349,6 @@ class LockMachine(SeveralLocks):
         return LockStatistics(locks_held=len(tables.locks), holds=tables.hold_count, waiters=len(tables.waiters))
 
     def used(self) -> dict[str, int]:
-        """Returns the current usage of each limit."""
         tables = self._tables
         return {"holds_max": tables.hold_count, "waiters_max": len(tables.waiters), "bytes_max": tables.bytes}
 
@@ -359,16 +357,16 @@ class LockMachine(SeveralLocks):
         without a holder: the holds have expired but are not swept yet, or the key is reserved for a waiter."""
         return self._tables.page(prefix, after, count)
 
-    def lines(self, prefix: str, after: str, count: int) -> list[tuple[str, int]]:
+    def wait_list_lengths(self, prefix: str, after: str, count: int) -> list[tuple[str, int]]:
         """Like `page`, but returns `(key, wait list length)`, and only for keys that have waiters."""
         locks = self._tables.locks
-        keys = islice(self._tables.lined.begins_with(prefix, after), count)
+        keys = islice(self._tables.contended.begins_with(prefix, after), count)
         return [(key, locks[key].queue_length) for key in keys]
 
     def is_waiting(self, key: str, owner: str, waiter: str) -> bool:
         """Returns True if the request with the id `waiter` is in the wait list of `key`."""
-        place = self._tables.place_of(key, owner)
-        return place is not None and any(listener.id == waiter for listener in place.listeners)
+        queued = self._tables.place_of(key, owner)
+        return queued is not None and any(listener.id == waiter for listener in queued.listeners)
 
     @property
     def boots(self) -> Iterable[tuple[str, str]]:
@@ -402,25 +400,25 @@ class LockMachine(SeveralLocks):
         return queries.verdict(hold, self._seen(key), key, token)
 
 
-def whole(kept: Answer) -> Answer:
+def with_later_fields(stored: Answer) -> Answer:
     """Adds the fields that release `fc3f489` did not store to a stored result."""
-    if "cycle" in kept:
-        kept.setdefault("cycle_length", len(kept["cycle"]))
-    if "dropped" in kept:
-        kept.setdefault("more", False)
-    return kept
+    if "cycle" in stored:
+        stored.setdefault("cycle_length", len(stored["cycle"]))
+    if "dropped" in stored:
+        stored.setdefault("more", False)
+    return stored
 
 
 def _not_held() -> Answer:
     return {"ok": False, "reason": "not_held"}
 
 
-def _what_for(asked: Acquire | Waiter) -> tuple[str, int, int]:
+def _period_and_slots(asked: Acquire | Waiter) -> tuple[str, int, int]:
     """Returns the fields that must be equal in all requests of one waiter."""
     return asked.period, asked.slots, asked.take
 
 
-def _is_for_other(hold: Hold, command: Acquire) -> bool:
+def _differs_from_hold(hold: Hold, command: Acquire) -> bool:
     """Returns True if the command has a different period or slot total than the hold, or takes more slots."""
     if command.period not in ("", hold.period):
         return True
@@ -431,10 +429,10 @@ def _advice(lock: Lock, hold: Hold | None, command: Acquire) -> str:
     """Returns advice for a rejected request if waiting would not help: the owner's own hold blocks the request, or
     the holders use a different number of slots. Otherwise returns ""."""
     if hold is None:
-        return queries.on_slots(lock, command.slots)
+        return queries.slots_advice(lock, command.slots)
     if command.period not in ("", hold.period):
         return "You hold this lock for another `period` yourself, or for none; release it before you ask anew."
-    if _is_for_other(hold, command):
+    if _differs_from_hold(hold, command):
         return "You hold this lock yourself, with other `slots` or fewer; release it before you ask anew."
     return "You hold this lock in shared mode yourself; release it before you ask for the exclusive mode."
 

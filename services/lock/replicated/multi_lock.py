@@ -11,7 +11,7 @@ from mufakat_server.services.lock.replicated.commands import AcquireMany
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
 from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted_all
-from mufakat_server.services.lock.replicated.waiters import Waiters, new_place, refuse_deadlock
+from mufakat_server.services.lock.replicated.waiters import Waiters, new_waiter, refuse_deadlock
 
 OWN_LOCK = "You hold one of these locks yourself; release it before you ask for several."
 
@@ -20,19 +20,19 @@ class SeveralLocks(Waiters):
     """The part of `LockMachine` that applies `AcquireMany`."""
 
     def _acquire_many(self, context: ApplyContext, command: AcquireMany) -> Answer:
-        tables, asked = self._tables, new_place(context, command)
-        places = asked.places()
-        for each in places:
+        tables, asked = self._tables, new_waiter(context, command)
+        waiters = asked.per_key()
+        for each in waiters:
             # Clean up all keys before reading any: advancing one wait list may grant another of the locks.
             self._lock(context, each.key)
-        locks = [tables.locks.get(each.key) for each in places]
+        locks = [tables.locks.get(each.key) for each in waiters]
         held = [self._hold_in(lock, asked.owner) for lock in locks if lock is not None]
         holds = [hold for hold in held if hold is not None]
-        if len(holds) == len(places) and all(map(_covers, holds, places)):
+        if len(holds) == len(waiters) and all(map(_covers, holds, waiters)):
             return self._ask_again_all(context, holds, command)
         if holds or any(
             lock is not None and (self._is_waited_for(context, lock, each) or not lock.admits(each))
-            for lock, each in zip(locks, places, strict=True)
+            for lock, each in zip(locks, waiters, strict=True)
         ):
             if command.wait_ms <= 0:
                 refusal = self.refusal_of_all("locked", asked.wanted)
@@ -40,7 +40,7 @@ class SeveralLocks(Waiters):
             return self._wait_for_all(context, command, asked, holds)
         if any(lock is not None and lock.holder_count >= self._limit["holders_per_key_max"] for lock in locks):
             return self._full("quota", "holders_per_key_max")
-        if tables.hold_count + len(places) > self._limit["holds_max"]:
+        if tables.hold_count + len(waiters) > self._limit["holds_max"]:
             return self._full("quota", "holds_max")
         if tables.bytes >= self._limit["bytes_max"]:
             return self._full("quota", "bytes_max")
@@ -53,11 +53,11 @@ class SeveralLocks(Waiters):
     def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
         """Adds the request to all its wait lists. It is a deadlock if the owner holds one of the locks, or already
         waits for one of them with a different set of locks."""
-        for each in asked.places():
-            place = self._place(context, each.key, each.owner)
-            if place is not None and self._is_same(place, asked):
-                return self._join(context, command, self._tables.waiters[place.id])
-            if place is not None or any(hold.key == each.key for hold in holds):
+        for each in asked.per_key():
+            waiter = self._place(context, each.key, each.owner)
+            if waiter is not None and self._is_same(waiter, asked):
+                return self._join(context, command, self._tables.waiters[waiter.id])
+            if waiter is not None or any(hold.key == each.key for hold in holds):
                 return refuse_deadlock(context, [each])
         return self._stand(context, asked)
 
@@ -66,19 +66,19 @@ class SeveralLocks(Waiters):
         answer = granted_all([self._tables.holds[hold.token] for hold in holds])
         return {**answer, "waiter": answers[0]["waiter"]} if "waiter" in answers[0] else answer
 
-    def _repeat_many(self, context: ApplyContext, command: AcquireMany, kept: Answer) -> Answer | None:
+    def _repeat_many(self, context: ApplyContext, command: AcquireMany, stored: Answer) -> Answer | None:
         """Implements `LockMachine.repeat` for `AcquireMany`. The result is `not_held` if any of the holds has
         ended."""
-        asked = new_place(context, command)
-        if kept.get("waiting"):
-            place = self._place(context, command.key, command.owner)
-            if place is None or not self._is_same(place, asked):
+        asked = new_waiter(context, command)
+        if stored.get("waiting"):
+            waiter = self._place(context, command.key, command.owner)
+            if waiter is None or not self._is_same(waiter, asked):
                 return None
-            return self._join(context, command, self._tables.waiters[place.id])
-        if not kept["ok"]:
-            is_taken = kept["reason"] in ("locked", "timeout")
-            return self.refusal_of_all(kept["reason"], asked.wanted) if is_taken else kept
-        found = [self._tables.holds.get(row["token"]) for row in kept["locks"]]
+            return self._join(context, command, self._tables.waiters[waiter.id])
+        if not stored["ok"]:
+            is_taken = stored["reason"] in ("locked", "timeout")
+            return self.refusal_of_all(stored["reason"], asked.wanted) if is_taken else stored
+        found = [self._tables.holds.get(row["token"]) for row in stored["locks"]]
         holds = [hold for hold in found if hold is not None and not self._tables.has_expired(hold)]
         if len(holds) < len(found):
             return {"ok": False, "reason": "not_held"}
@@ -88,9 +88,9 @@ class SeveralLocks(Waiters):
                 holds[position] = self._tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
         return granted_all(holds)
 
-    def _is_same(self, place: Waiter, asked: Waiter) -> bool:
+    def _is_same(self, waiter: Waiter, asked: Waiter) -> bool:
         """Returns True if the existing waiter and the request want the same locks in the same modes."""
-        return set(self._tables.waiters[place.id].wanted) == set(asked.wanted)
+        return set(self._tables.waiters[waiter.id].wanted) == set(asked.wanted)
 
 
 def _covers(hold: Hold, asked: Waiter) -> bool:

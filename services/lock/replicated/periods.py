@@ -13,7 +13,7 @@ from mufakat_server.services.replicated.limits import text_bytes
 
 #: How long a done period is remembered unless a newer one replaces it. Over a year, to support yearly jobs.
 KEPT_MS = 400 * 24 * 3600 * 1000
-#: Maximum number of old records that one entry removes. This is more than an entry can add.
+#: Maximum number of expired records that one entry removes. This is more than an entry can add.
 FORGOTTEN_PER_ENTRY_MAX = 8
 #: Measured memory use of one record, without its strings.
 OVERHEAD_BYTES = 320
@@ -60,7 +60,7 @@ class DonePeriods:
         return grown + _bytes(key, done)
 
     def forget_old(self, time_ms: int) -> int:
-        """Removes a bounded number of old records. Returns the number of bytes freed."""
+        """Removes a bounded number of expired records. Returns the number of bytes freed."""
         before = self.bytes
         for _ in range(FORGOTTEN_PER_ENTRY_MAX):
             if not self.has_old(time_ms):

@@ -68,7 +68,7 @@ def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> A
     return answer
 
 
-def on_slots(lock: Lock | None, slots: int) -> str:
+def slots_advice(lock: Lock | None, slots: int) -> str:
     """Returns advice if the holders use a different number of slots than the request. Otherwise returns ""."""
     held_with = 0 if lock is None or lock.first is None else lock.first.slots
     if not held_with or not slots or held_with == slots:
@@ -106,7 +106,7 @@ def _waiter(waiter: Waiter) -> Answer:
 def summary(key: str, lock: Lock) -> Answer:
     """Returns one row of the lock list."""
     first = lock.first
-    assert first is not None, "a key that nobody holds is not listed"
+    assert first is not None, "only held keys are listed"
     return {
         "key": key,
         "mode": MODES[first.exclusive],

@@ -33,7 +33,7 @@ class Hold(Struct, frozen=True, gc=False):
     expires_ms: int | None
     #: The id of the waiter that was granted, as long as cancelling its requests can undo the grant. Otherwise "".
     waiter: str = ""
-    #: The ids of those requests, whose responses may be undelivered. Cancelling the last one ends the hold.
+    #: The ids of those requests. Their responses may be undelivered. Cancelling the last one ends the hold.
     unheard: tuple[str, ...] = ()
     #: The period of the work, such as a date. "" if the request had no period.
     period: str = ""
@@ -42,7 +42,6 @@ class Hold(Struct, frozen=True, gc=False):
     take: int = 1
 
     def has_ended(self, time_ms: int) -> bool:
-        """Returns True if the hold has expired by `time_ms`."""
         return self.expires_ms is not None and self.expires_ms <= time_ms
 
 
@@ -97,7 +96,7 @@ class Waiter(Struct, frozen=True, gc=False):
     def keys(self) -> tuple[str, ...]:
         return tuple(key for key, _ in self.wanted)
 
-    def places(self) -> "list[Waiter]":
+    def per_key(self) -> "list[Waiter]":
         """Returns one version of this waiter for each of its locks, with the `key` and mode of that lock."""
         return [self, *(replace(self, key=key, exclusive=exclusive) for key, exclusive in self.also)]
 
@@ -105,11 +104,10 @@ class Waiter(Struct, frozen=True, gc=False):
         """Returns the waiter without the requests that have timed out by `time_ms`, or None if no request is left."""
         if self.deadline_ms > time_ms:
             return self
-        left = tuple(listener for listener in self.listeners if listener.deadline_ms > time_ms)
-        return self.with_listeners(left) if left else None
+        remaining = tuple(listener for listener in self.listeners if listener.deadline_ms > time_ms)
+        return self.with_listeners(remaining) if remaining else None
 
     def with_listeners(self, listeners: tuple[Listener, ...]) -> "Waiter":
-        """Returns a copy of the waiter with the given requests."""
         return replace(
             self,
             exclusive=self.exclusive if self.also else any(listener.exclusive for listener in listeners),
@@ -126,7 +124,7 @@ class Lock(Struct, eq=False):
 
     #: The holder with the lowest token.
     first: Hold | None = None
-    #: Further shared holders by owner, in token order. None if there are none, which is the common case.
+    #: Further shared holders by owner, in token order. Most locks have no further holders and use None.
     more: dict[str, Hold] | None = None
     #: The wait list, by waiter id. Unlike a dict, an `OrderedDict` finds its first item in constant time after many
     #: deletions.
@@ -160,7 +158,7 @@ class Lock(Struct, eq=False):
         if self.first is None:
             self.first = hold
             return
-        assert not hold.exclusive and not self.first.exclusive, "an exclusive hold tolerates no other"
+        assert not hold.exclusive and not self.first.exclusive, "an exclusive hold must be the only hold"
         assert self.hold_of(hold.owner) is None, "an owner holds a key once"
         if self.more is None:
             self.more = {}

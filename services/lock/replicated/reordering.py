@@ -28,10 +28,10 @@ from mufakat_server.services.lock.replicated.tables import LockTables
 #: Costs in search steps, derived from measured instruction counts. These numbers decide which requests exceed the
 #: step limit, so they affect the results of log entries and must not change.
 STEPS_PER_HOLDER = 6
-STEPS_PER_PLACE = 4
+STEPS_PER_WAITER = 4
 
 
-class Passing:
+class Reordering:
     """Finds an order of the wait lists in which a request closes no cycle.
 
     The constructor and `new_order` raise `GraphTooLarge` if the search has no steps left.
@@ -43,13 +43,13 @@ class Passing:
         self._spend = search.spend
         #: The waiters of the requester, and of the holders that block it directly or through other holders, by
         #: owner.
-        self._places: dict[str, list[Waiter]] = {}
+        self._waiters: dict[str, list[Waiter]] = {}
         #: The holds of these owners, by key and by owner. Holders that wait for nothing cannot cause a deadlock.
-        self._kept: dict[str, Lock] = {}
+        self._blocking: dict[str, Lock] = {}
         self._holds: dict[str, list[Hold]] = {}
         #: The waiting owners that a holder blocks, by key.
         self._blocked: dict[str, list[str]] = {}
-        #: A cycle through holders only, in the format of `Search.find_cycle`. None if there is no such cycle.
+        #: A cycle through holders only, if one exists, in the format of `Search.find_cycle`.
         self.cycle: list[Waiter] | None = None
         self._follow_holders()
 
@@ -59,55 +59,55 @@ class Passing:
         ranks = self._ranks()
         if ranks is None:
             return None
-        waiters, waits = self._tables.waiters, self._tables.waits
-        ids = {place.id: None for owner in self._dependants() for place in waits.get(owner, {}).values()}
-        places = [*sorted((waiters[id] for id in ids), key=attrgetter("arrived_index")), self._request]
-        return sorted(places, key=lambda place: ranks.get(place.owner, maxsize))
+        by_id, waits = self._tables.waiters, self._tables.waits
+        ids = {waiter.id: None for owner in self._dependants() for waiter in waits.get(owner, {}).values()}
+        waiters = [*sorted((by_id[id] for id in ids), key=attrgetter("arrived_index")), self._request]
+        return sorted(waiters, key=lambda waiter: ranks.get(waiter.owner, maxsize))
 
-    def passes(self, place: Waiter) -> bool:
+    def overtakes(self, waiter: Waiter) -> bool:
         """Returns True if a waiter from `new_order` may have moved forward."""
-        return place.owner in self._places
+        return waiter.owner in self._waiters
 
     def _follow_holders(self) -> None:
         tables, requester = self._tables, self._request.owner
         reached: dict[str, Waiter] = {}
         pending = [*self._add_owner(requester)]
         while pending:
-            place = pending.pop()
-            lock = tables.locks.get(place.key)
-            if lock is None or lock.admits(place):
+            waiter = pending.pop()
+            lock = tables.locks.get(waiter.key)
+            if lock is None or lock.admits(waiter):
                 continue
-            self._blocked.setdefault(place.key, []).append(place.owner)
-            if place.key in self._kept:
+            self._blocked.setdefault(waiter.key, []).append(waiter.owner)
+            if waiter.key in self._blocking:
                 continue
-            kept = self._kept[place.key] = Lock()
+            blocking = self._blocking[waiter.key] = Lock()
             self._spend(lock.holder_count)
             for hold in lock.holds():
                 owner = hold.owner
                 if (owner != requester and owner not in tables.waits) or tables.has_expired(hold):
                     continue
-                self._spend(STEPS_PER_PLACE)
-                kept.add(hold)
+                self._spend(STEPS_PER_WAITER)
+                blocking.add(hold)
                 self._holds.setdefault(owner, []).append(hold)
                 if owner == requester:
-                    self.cycle = self.cycle or path_to(reached, place, self._request)
+                    self.cycle = self.cycle or path_to(reached, waiter, self._request)
                 elif owner not in reached:
-                    reached[owner] = place
+                    reached[owner] = waiter
                     pending += self._add_owner(owner)
 
     def _add_owner(self, owner: str) -> list[Waiter]:
         """Records and returns the owner's waiters that have not timed out."""
-        places = self._tables.waits.get(owner, {})
-        self._spend(STEPS_PER_HOLDER + STEPS_PER_PLACE * len(places))
-        live = [left for place in places.values() if (left := place.at(self._tables.time_ms)) is not None]
-        self._places[owner] = live + self._request.places() if owner == self._request.owner else live
-        return self._places[owner]
+        waiters = self._tables.waits.get(owner, {})
+        self._spend(STEPS_PER_HOLDER + STEPS_PER_WAITER * len(waiters))
+        live = [each for waiter in waiters.values() if (each := waiter.at(self._tables.time_ms)) is not None]
+        self._waiters[owner] = live + self._request.per_key() if owner == self._request.owner else live
+        return self._waiters[owner]
 
     def _ranks(self) -> dict[str, int] | None:
         """Returns the round in which each owner of the second set can continue, or None if the requester never can.
         This assumes that only holders block, and that an owner releases all its locks once it can continue."""
         ranks: dict[str, int] = {}
-        candidates, rank = list(self._places), 0
+        candidates, rank = list(self._waiters), 0
         while candidates:
             free = [owner for owner in candidates if owner not in ranks and self._is_free(owner)]
             if self._request.owner in free:
@@ -116,17 +116,17 @@ class Passing:
             for owner in free:
                 ranks[owner] = rank
                 for hold in self._holds[owner]:
-                    self._kept[hold.key].remove(hold)
+                    self._blocking[hold.key].remove(hold)
                     released[hold.key] = None
-            self._spend(STEPS_PER_PLACE + sum(len(self._blocked[key]) for key in released))
+            self._spend(STEPS_PER_WAITER + sum(len(self._blocked[key]) for key in released))
             candidates = list({owner: None for key in released for owner in self._blocked[key]})
             rank += 1
         return None
 
     def _is_free(self, owner: str) -> bool:
-        places, kept = self._places[owner], self._kept
-        self._spend(STEPS_PER_PLACE + len(places))
-        return all(place.key not in kept or kept[place.key].admits(place) for place in places)
+        waiters, blocking = self._waiters[owner], self._blocking
+        self._spend(STEPS_PER_WAITER + len(waiters))
+        return all(waiter.key not in blocking or blocking[waiter.key].admits(waiter) for waiter in waiters)
 
     def _dependants(self) -> list[str]:
         """Returns the requester and all owners that wait for it, directly or indirectly. Reads each wait list once,
@@ -137,9 +137,9 @@ class Passing:
         unread: dict[str, Iterator[Waiter]] = {}
         read_to: dict[str, int] = {}
         for owner in owners:
-            held, places = tables.held_by(owner), tables.waits.get(owner, {})
-            self._spend(STEPS_PER_PLACE * (len(held) + len(places)))
-            firsts = [*places.values()]
+            held, waiters = tables.held_by(owner), tables.waits.get(owner, {})
+            self._spend(STEPS_PER_WAITER * (len(held) + len(waiters)))
+            firsts = [*waiters.values()]
             for token in held:
                 hold = tables.holds[token]
                 if hold.key not in held_keys:
@@ -152,29 +152,29 @@ class Passing:
                 read_to[key] = first.arrived_index
                 if key not in unread:
                     unread[key] = reversed((tables.locks[key].queue or {}).values())
-                for place in unread[key]:
+                for waiter in unread[key]:
                     self._spend(1)
-                    if place.owner not in found:
-                        found.add(place.owner)
-                        owners.append(place.owner)
-                    if place.id == first.id:
+                    if waiter.owner not in found:
+                        found.add(waiter.owner)
+                        owners.append(waiter.owner)
+                    if waiter.id == first.id:
                         break
         return owners
 
     def _first_blocked(self, hold: Hold) -> list[Waiter]:
         """Returns a list with the first waiter that conflicts with the hold, or an empty list."""
-        for place in (self._tables.locks[hold.key].queue or {}).values():
+        for waiter in (self._tables.locks[hold.key].queue or {}).values():
             self._spend(1)
-            if hold.exclusive or hold.slots or place.exclusive or place.slots:
-                return [place]
+            if hold.exclusive or hold.slots or waiter.exclusive or waiter.slots:
+                return [waiter]
         return []
 
 
-def is_of_holders(tables: LockTables, cycle: list[Waiter]) -> bool:
+def is_holder_cycle(tables: LockTables, cycle: list[Waiter]) -> bool:
     """Returns True if each owner in the cycle needs a lock that the next owner holds. Reordering cannot fix that."""
-    for place, following in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
-        lock = tables.locks[place.key]
+    for waiter, following in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
+        lock = tables.locks[waiter.key]
         hold = lock.hold_of(following.owner)
-        if hold is None or place.slots or tables.has_expired(hold) or lock.admits(place):
+        if hold is None or waiter.slots or tables.has_expired(hold) or lock.admits(waiter):
             return False
     return True

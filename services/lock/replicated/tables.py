@@ -44,15 +44,15 @@ class LockTables:
         "_last_token",
         "boots",
         "bytes",
+        "contended",
         "done",
         "hold_count",
         "holds",
-        "left",
-        "lined",
         "locks",
         "periods",
         "quiet_until_ms",
         "time_ms",
+        "to_advance",
         "unmoved",
         "waiters",
         "waits",
@@ -66,12 +66,11 @@ class LockTables:
         self.waiters: dict[str, Waiter] = {}
         #: The last done period of each lock. Replicated.
         self.periods = DonePeriods()
-        #: Ordered set of the keys whose wait lists a later entry must advance, because an earlier entry reached its
-        #: step limit. Replicated.
+        #: Ordered set of keys. A later entry must advance their wait lists, because of the step limit. Replicated.
         self.unmoved: dict[str, None] = {}
-        #: By key: the done periods whose waiters are not all notified yet. Replicated.
+        #: By key: the done periods that still have waiters to notify. Replicated.
         self.done: dict[str, tuple[str, ...]] = {}
-        #: The highest token issued so far. Replicated.
+        #: The highest token ever issued. Replicated.
         self._last_token = 0
         #: The bytes that holds, waiters and periods count against `bytes_max`.
         self.bytes = 0
@@ -87,16 +86,16 @@ class LockTables:
         self.waits: dict[str, dict[str, Waiter]] = {}
         #: The number of waiting requests by `(node, boot)`. Zero counts are removed.
         self.boots: dict[tuple[str, str], int] = {}
-        #: Keys whose wait lists the current command must still advance, e.g. after a waiter for several locks left.
-        self.left: list[str] = []
+        #: The current command must still advance the wait lists of these keys, e.g. after a multi-lock waiter left.
+        self.to_advance: list[str] = []
         #: The keys that have waiters, sorted.
-        self.lined: SortedSet[str] = SortedSet()
+        self.contended: SortedSet[str] = SortedSet()
         #: By owner: the token of its only hold, or an ordered set of its tokens. Owners without holds are absent.
         self._held: TextDict[int | dict[int, None]] = TextDict()
         #: `(expires_ms, token)` of every hold with a ttl, and `(deadline_ms, id)` of every waiter.
         self._expiries: SortedSet[tuple[int, int]] = SortedSet()
         self._deadlines: SortedSet[tuple[int, str]] = SortedSet()
-        #: Nothing is due before this cluster time. This lower bound is cheaper to check than `next_due_ms`.
+        #: A lower bound for the time of the next expiry or deadline. It is cheaper to check than `next_due_ms`.
         self.quiet_until_ms = NEVER_MS
 
     @classmethod
@@ -108,7 +107,7 @@ class LockTables:
             setattr(same, name, getattr(tables, name))
         return same
 
-    def is_engaged(self, owner: str) -> bool:
+    def holds_or_waits(self, owner: str) -> bool:
         """Returns True if the owner holds or waits for any lock, so that other owners might wait for it."""
         return owner in self._held or owner in self.waits
 
@@ -119,24 +118,23 @@ class LockTables:
         or if the requester may block itself. Returns True without checking if the requester has many holds and
         waiters.
         """
-        held, places, keys = self.held_by(asked.owner), self.waits.get(asked.owner, {}), asked.keys
-        if len(held) + len(places) > LOOKED_AT_MAX:
+        held, waiters, keys = self.held_by(asked.owner), self.waits.get(asked.owner, {}), asked.keys
+        if len(held) + len(waiters) > LOOKED_AT_MAX:
             return True
         own = [self.holds[token].key for token in held]
         if any(key in keys or self.locks[key].queue for key in own):
             return True
-        lines = [(place, self.locks[place.key].queue or OrderedDict()) for place in places.values()]
-        return any(place.key in keys or place.id != next(reversed(line)) for place, line in lines)
+        wait_lists = [(waiter, self.locks[waiter.key].queue or OrderedDict()) for waiter in waiters.values()]
+        return any(waiter.key in keys or waiter.id != next(reversed(wait_list)) for waiter, wait_list in wait_lists)
 
     def held_by(self, owner: str) -> Collection[int]:
-        """Returns the tokens of the owner's holds."""
         held = self._held.get(owner)
         return (held,) if isinstance(held, int) else held or ()
 
     def place_of(self, key: str, owner: str) -> Waiter | None:
         """Returns the owner's waiter in the wait list of `key`, or None."""
-        places = self.waits.get(owner)
-        return None if places is None else places.get(key)
+        waiters = self.waits.get(owner)
+        return None if waiters is None else waiters.get(key)
 
     def add_hold(self, asked: Acquire | Waiter, waiter: str, unheard: tuple[str, ...]) -> Hold:
         """Records a grant with the next token. `waiter` and `unheard` are as in `Hold`."""
@@ -151,9 +149,9 @@ class LockTables:
 
     def _index_hold(self, hold: Hold) -> None:
         token, key, owner = hold.token, hold.key, hold.owner
-        place, holds = token >> PART_BITS, self.holds
-        if place in holds.parts and place not in holds.shared:
-            holds.parts[place][token] = hold
+        part, holds = token >> PART_BITS, self.holds
+        if part in holds.parts and part not in holds.shared:
+            holds.parts[part][token] = hold
         else:
             holds[token] = hold
         self.hold_count += 1
@@ -192,8 +190,7 @@ class LockTables:
         return changed
 
     def remove_hold(self, hold: Hold) -> Lock:
-        """Removes a hold and returns its lock. The caller must advance the wait list, or remove the lock if unused.
-        """
+        """Removes a hold and returns its lock. The caller must advance the wait list or remove the unused lock."""
         lock = self.locks.parts[hash(hold.key) & PART_MASK][hold.key]
         lock.remove(hold)
         self._forget_expiry(hold)
@@ -229,7 +226,7 @@ class LockTables:
         self.unmoved.pop(key, None)
         self.done.pop(key, None)
 
-    def put_off(self, key: str) -> None:
+    def defer(self, key: str) -> None:
         """Leaves it to a later entry to advance the wait list of `key`. Removes the lock if it is unused."""
         lock = self.locks.get(key)
         if lock is None:
@@ -256,12 +253,12 @@ class LockTables:
         for arrived_index, waiter in enumerate(waiters, self.next_arrived_index(0)):
             del self.waiters[waiter.id]
             moved = self.waiters[waiter.id] = replace(waiter, arrived_index=arrived_index)
-            places = self.waits[waiter.owner]
-            for place in moved.places() if moved.also else (moved,):
-                queue = self.locks[place.key].queue
-                assert queue is not None, "a waiter is in the line of each of its keys"
-                queue[place.id] = places[place.key] = place
-                queue.move_to_end(place.id)
+            by_key = self.waits[waiter.owner]
+            for each in moved.per_key() if moved.also else (moved,):
+                queue = self.locks[each.key].queue
+                assert queue is not None, "a waiter is in the wait list of each of its keys"
+                queue[each.id] = by_key[each.key] = each
+                queue.move_to_end(each.id)
 
     def change_waiter(self, waiter: Waiter, listeners: tuple[Listener, ...]) -> None:
         """Replaces the requests of a waiter. The waiter keeps its position."""
@@ -274,45 +271,45 @@ class LockTables:
 
     def remove_waiter(self, waiter: Waiter) -> Lock:
         """Removes a waiter from all its wait lists. Returns the lock of `waiter.key`, which the caller must serve."""
-        places = self.waits[waiter.owner]
+        by_key = self.waits[waiter.owner]
         for key in waiter.keys if waiter.also else (waiter.key,):
             lock = self.locks[key]
             queue = lock.queue
-            assert queue is not None, "who stands in line has one"
-            place = queue.pop(waiter.id)
+            assert queue is not None, "a waiter is in the wait list of each of its keys"
+            queued = queue.pop(waiter.id)
             if not queue:
                 lock.queue = None
-                self.lined.remove(key)
-            del places[self.name_of(place)]
-        if not places:
+                self.contended.remove(key)
+            del by_key[self.name_of(queued)]
+        if not by_key:
             del self.waits[waiter.owner]
         del self.waiters[waiter.id]
         self._deadlines.remove((waiter.deadline_ms, waiter.id))
         self.bytes -= waiter_bytes(waiter)
         self._count_boots(waiter, -1)
         if waiter.also:
-            self.left += waiter.keys
+            self.to_advance += waiter.keys
         return self.locks[waiter.key]
 
     def _set_waiter(self, waiter: Waiter) -> None:
         self.waiters[waiter.id] = waiter
-        places = self.waits.setdefault(waiter.owner, {})
-        for place in waiter.places() if waiter.also else (waiter,):
-            lock = self.locks.get(place.key)
+        by_key = self.waits.setdefault(waiter.owner, {})
+        for each in waiter.per_key() if waiter.also else (waiter,):
+            lock = self.locks.get(each.key)
             if lock is None:
-                lock = self.locks[place.key] = Lock()
-                self._keys.add(place.key)
+                lock = self.locks[each.key] = Lock()
+                self._keys.add(each.key)
             if lock.queue is None:
                 lock.queue = OrderedDict()
-                self.lined.add(place.key)
-            lock.queue[place.id] = places[self.name_of(place)] = place
+                self.contended.add(each.key)
+            lock.queue[each.id] = by_key[self.name_of(each)] = each
         self._deadlines.add((waiter.deadline_ms, waiter.id))
         if waiter.deadline_ms < self.quiet_until_ms:
             self.quiet_until_ms = waiter.deadline_ms
 
-    def name_of(self, place: Waiter) -> str:
+    def name_of(self, waiter: Waiter) -> str:
         """Returns the key of a waiter within `waits[owner]`. Log version 0 overrides this method."""
-        return place.key
+        return waiter.key
 
     def _count_boots(self, waiter: Waiter, by: int) -> None:
         for listener in waiter.listeners:
@@ -326,7 +323,7 @@ class LockTables:
     # Expiry
 
     @property
-    def is_behind(self) -> bool:
+    def has_unswept(self) -> bool:
         """True if the tables may still contain holds or requests that had expired by the time of the last entry."""
         return self.quiet_until_ms <= self.time_ms
 
@@ -341,11 +338,10 @@ class LockTables:
         return None if due is None or due[0] > self.time_ms else self.holds[due[1]]
 
     def has_expired(self, hold: Hold) -> bool:
-        """Returns True if the hold had expired by the time of the last entry."""
         return hold.has_ended(self.time_ms)
 
     def next_due_ms(self) -> int | None:
-        """Returns the cluster time of the next expiry or deadline, or None if there is none."""
+        """Returns the cluster time of the next expiry or deadline, if there is one."""
         if self.unmoved:
             return self.time_ms
         expiry, deadline = self._expiries.first(), self._deadlines.first()
@@ -367,15 +363,15 @@ class LockTables:
 
     def seen(self, lock: Lock | None) -> Lock | None:
         """Returns a view of the lock without expired holds and requests, or None if nothing else is left."""
-        if lock is None or not self.is_behind:
+        if lock is None or not self.has_unswept:
             return lock
         shown = Lock()
         for hold in lock.holds():
             if not self.has_expired(hold):
                 shown.add(hold)
         if lock.queue:
-            places = (waiter.at(self.time_ms) for waiter in lock.queue.values())
-            shown.queue = OrderedDict((place.id, place) for place in places if place is not None)
+            live = (waiter.at(self.time_ms) for waiter in lock.queue.values())
+            shown.queue = OrderedDict((each.id, each) for each in live if each is not None)
         return shown if shown.first is not None or shown.queue else None
 
     def page(self, prefix: str, after: str, count: int) -> list[str]:
@@ -386,8 +382,7 @@ class LockTables:
     # Snapshots
 
     def skip_numbers(self, count: int, floor: int) -> None:
-        """Skips the next `count` tokens and all tokens below `floor`. After a restore, clients may still have them.
-        """
+        """Skips the next `count` tokens and all below `floor`. After a restore, clients may still have them."""
         self._last_token = max(self._last_token + count, floor)
 
     def snapshot(self) -> Iterator[list[Any]]:
@@ -411,16 +406,16 @@ class LockTables:
         """Fills empty tables with the records of `snapshot`. Raises `ValueError` for an unknown record or version."""
         for table, *fields in records:
             if table == "hold":
-                self._index_hold(_hold_of(fields))
+                self._index_hold(_decode_hold(fields))
             elif table == "waiter":
-                self.restore_waiter(_waiter_of(fields))
+                self.restore_waiter(_decode_waiter(fields))
             elif table == "done":
                 self.bytes += self.periods.add(*fields)
             elif table == "unmoved":
                 key, periods = fields
                 if periods:
                     self.done[key] = tuple(periods)
-                self.put_off(key)
+                self.defer(key)
             elif table == "lock" and 1 <= fields[0] <= SNAPSHOT_VERSION:
                 self._last_token = fields[1]
                 self.time_ms = fields[2] if len(fields) > 2 else 0
@@ -430,24 +425,24 @@ class LockTables:
     def restore_waiter(self, waiter: Waiter) -> None:
         """Adds a restored waiter. Snapshot version 1 had one waiter per request; these merge into the owner's
         first."""
-        place = self.place_of(waiter.key, waiter.owner)
-        if place is None:
+        existing = self.place_of(waiter.key, waiter.owner)
+        if existing is None:
             self.add_waiter(waiter)
             return
         if waiter.ttl_ms is not None:
-            place = replace(place, ttl_ms=waiter.ttl_ms)
-        self.change_waiter(place, (*place.listeners, *waiter.listeners))
+            existing = replace(existing, ttl_ms=waiter.ttl_ms)
+        self.change_waiter(existing, (*existing.listeners, *waiter.listeners))
 
 
 def _records(head: list[Any], holds: Iterable[Hold], waiters: list[Waiter]) -> Iterator[list[Any]]:
     yield head
     for hold in holds:
-        yield ["hold", *_written(astuple(hold), HOLD_LATER)]
+        yield ["hold", *_without_defaults(astuple(hold), HOLD_LATER)]
     for waiter in waiters:
-        yield ["waiter", *_written(astuple(waiter), WAITER_LATER)]
+        yield ["waiter", *_without_defaults(astuple(waiter), WAITER_LATER)]
 
 
-def _written(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[Any, ...]:
+def _without_defaults(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[Any, ...]:
     """Drops trailing fields that have their default value, so that older releases can read the record. `later` has
     the defaults of the fields that were added later."""
     if record[-len(later) :] == later:
@@ -457,14 +452,14 @@ def _written(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[Any, ...]
     return record
 
 
-def _hold_of(fields: list[Any]) -> Hold:
+def _decode_hold(fields: list[Any]) -> Hold:
     """Decodes a snapshot record. In version 1, only the request in the field `waiter` could undo the hold."""
     hold = Hold(*fields)
     unheard = tuple(hold.unheard) or ((hold.waiter,) if hold.waiter else ())
     return replace(hold, node=intern(hold.node), unheard=unheard)
 
 
-def _waiter_of(fields: list[Any]) -> Waiter:
+def _decode_waiter(fields: list[Any]) -> Waiter:
     """Decodes a snapshot record. Version 1 has no listeners: the waiter itself describes its only request."""
     waiter = Waiter(*fields)
     only = [waiter.id, waiter.exclusive, waiter.deadline_ms, waiter.node, waiter.boot]

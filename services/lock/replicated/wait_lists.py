@@ -29,7 +29,7 @@ SWEPT_PER_COMMAND_MAX = 32
 STEPS_PER_ENTRY_MAX = 500
 
 #: The number of scanned waiters that count as one unit of work (`ApplyContext.spend`).
-PLACES_PER_WORK = 100
+WAITERS_PER_WORK = 100
 #: The number of holds that count as one unit of work when they are removed from one lock together.
 HOLDS_PER_WORK = 8
 
@@ -37,7 +37,7 @@ HOLDS_PER_WORK = 8
 TOLD_TOPIC = "lock.told"
 
 #: A waiter as it was before a timeout, and its requests that timed out.
-Late = tuple[Waiter, tuple[Listener, ...]]
+TimedOut = tuple[Waiter, tuple[Listener, ...]]
 
 
 class Told(NamedTuple):
@@ -70,27 +70,27 @@ class WaitLists:
 
     def _sweep(self, context: ApplyContext, swept_max: int) -> None:
         tables = self._tables
-        late: list[Late] = []
+        timeouts: list[TimedOut] = []
         ended = 0
-        # Remove waiters first. This entry must not grant a waiter whose deadline has passed, even if the blocking
-        # hold expired before that deadline.
-        while ended + len(context.events) < swept_max and not _is_spent(context):
+        # Remove waiters first. This entry must not grant a waiter after its deadline, even if the blocking hold
+        # expired before that deadline.
+        while ended + len(context.events) < swept_max and not _is_out_of_steps(context):
             if tables.unmoved:
                 key = next(iter(tables.unmoved))
                 del tables.unmoved[key]
-                late += self._move_line(context, key, tables.locks[key])
+                timeouts += self._advance_wait_list(context, key, tables.locks[key])
                 continue
-            gone = tables.first_late() or tables.first_expired()
-            if gone is None:
+            expired = tables.first_late() or tables.first_expired()
+            if expired is None:
                 break
             ended += 1
-            if isinstance(gone, Waiter):
-                late.append(self._end_late(context, gone))
+            if isinstance(expired, Waiter):
+                timeouts.append(self._time_out(context, expired))
             else:
-                tables.remove_hold(gone)
-            late += self._move_line(context, gone.key, tables.locks[gone.key])
-        for place, requests in sorted(late, key=lambda each: (each[0].deadline_ms, each[0].id)):
-            self._tell_late(context, place, requests)
+                tables.remove_hold(expired)
+            timeouts += self._advance_wait_list(context, expired.key, tables.locks[expired.key])
+        for waiter, requests in sorted(timeouts, key=lambda each: (each[0].deadline_ms, each[0].id)):
+            self._notify_timeout(context, waiter, requests)
         context.spend(ended)
 
     # Lookups for commands
@@ -99,7 +99,7 @@ class WaitLists:
         """Returns the lock of `key`, after removing expired items from the front of its holders and its wait list."""
         tables = self._tables
         lock = tables.locks.parts[hash(key) & PART_MASK].get(key)
-        if lock is None or not tables.is_behind:
+        if lock is None or not tables.has_unswept:
             return lock
         if lock.first is not None and lock.first.slots:
             # An expired hold occupies slots at any position, so check all holds.
@@ -115,10 +115,10 @@ class WaitLists:
         shared."""
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)
-        done, alone = self._tables.done.get(asked.key, ()), asked.exclusive or asked.slots > 0
-        for place in lock.queue.values():
-            is_alone = alone or place.exclusive or place.slots > 0 or bool(place.also)
-            if is_alone and place.period not in done and place.at(context.time_ms) is not None:
+        done, conflicts_with_all = self._tables.done.get(asked.key, ()), asked.exclusive or asked.slots > 0
+        for waiter in lock.queue.values():
+            conflicts = conflicts_with_all or waiter.exclusive or waiter.slots > 0 or bool(waiter.also)
+            if conflicts and waiter.period not in done and waiter.at(context.time_ms) is not None:
                 return True
         return False
 
@@ -138,15 +138,15 @@ class WaitLists:
 
     def _place(self, context: ApplyContext, key: str, owner: str) -> Waiter | None:
         """Returns the owner's waiter for `key`, or None. First removes its requests that have timed out."""
-        place = self._tables.place_of(key, owner)
-        if place is None or place.deadline_ms > context.time_ms:
-            return place
-        place, requests = self._end_late(context, place)
+        waiter = self._tables.place_of(key, owner)
+        if waiter is None or waiter.deadline_ms > context.time_ms:
+            return waiter
+        waiter, requests = self._time_out(context, waiter)
         self._serve(context, key, self._tables.locks[key])
-        self._tell_late(context, place, requests)
+        self._notify_timeout(context, waiter, requests)
         return self._tables.place_of(key, owner)
 
-    def _heard_of(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
+    def _refresh(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
         """Updates a hold that its owner has renewed or requested again. A given ttl starts again.
 
         The owner now knows about the hold, so a late `CancelWait` must not end it. The exception is a non-empty
@@ -157,34 +157,34 @@ class WaitLists:
         expires_ms = hold.expires_ms if ttl_ms is None else context.time_ms + ttl_ms
         return self._tables.change_hold(hold, expires_ms=expires_ms, unheard=unheard)
 
-    def _leave(self, waiter: Waiter, gone: tuple[Listener, ...]) -> Lock:
+    def _leave(self, waiter: Waiter, removed: tuple[Listener, ...]) -> Lock:
         """Removes requests from a waiter, and the waiter itself if none remain. The caller serves the returned
         lock."""
         tables = self._tables
-        left = tuple(listener for listener in waiter.listeners if listener not in gone)
-        if left:
-            tables.change_waiter(tables.waiters[waiter.id], left)
+        remaining = tuple(listener for listener in waiter.listeners if listener not in removed)
+        if remaining:
+            tables.change_waiter(tables.waiters[waiter.id], remaining)
         else:
             tables.remove_waiter(tables.waiters[waiter.id])
         return tables.locks[waiter.key]
 
-    def _end_late(self, context: ApplyContext, place: Waiter) -> Late:
+    def _time_out(self, context: ApplyContext, waiter: Waiter) -> TimedOut:
         """Removes the timed-out requests from a waiter and returns them. The caller must notify them."""
-        gone = tuple(each for each in place.listeners if each.deadline_ms <= context.time_ms)
-        wanted = self._tables.waiters[place.id].wanted
-        self._leave(place, gone)
+        removed = tuple(each for each in waiter.listeners if each.deadline_ms <= context.time_ms)
+        wanted = self._tables.waiters[waiter.id].wanted
+        self._leave(waiter, removed)
         context.steps += len(wanted)
         context.spend(len(wanted))
         # Find the blocking key now. When the wait lists advance, other owners get the locks reserved for this
         # waiter.
-        return replace(place, key=self._in_the_way(wanted)) if place.also else place, gone
+        return replace(waiter, key=self._blocking_key(wanted)) if waiter.also else waiter, removed
 
     def _serve(self, context: ApplyContext, key: str, lock: Lock) -> None:
         """Advances the wait list, and notifies the timed-out requests that it finds there."""
-        for place, requests in self._move_line(context, key, lock):
-            self._tell_late(context, place, requests)
+        for waiter, requests in self._advance_wait_list(context, key, lock):
+            self._notify_timeout(context, waiter, requests)
 
-    def _move_line(self, context: ApplyContext, key: str, lock: Lock) -> list[Late]:
+    def _advance_wait_list(self, context: ApplyContext, key: str, lock: Lock) -> list[TimedOut]:
         """Grants the lock to the first waiters until one conflicts with a holder. Removes the lock if it is unused.
 
         Expired holds and requests at the front are removed, and the removed requests are returned. The method then
@@ -192,7 +192,7 @@ class WaitLists:
         continue.
         """
         tables = self._tables
-        late: list[Late] = []
+        timeouts: list[TimedOut] = []
         while True:
             if lock.first is not None and lock.first.has_ended(tables.time_ms):
                 ended = list(takewhile(tables.has_expired, lock.holds()))
@@ -201,96 +201,96 @@ class WaitLists:
             if key in tables.done:
                 self._tell_done(context, key, lock)
             while lock.queue and key not in tables.done:
-                place = next(iter(lock.queue.values()))
-                is_late = place.deadline_ms <= context.time_ms
-                if not is_late and not lock.admits(place):
+                waiter = next(iter(lock.queue.values()))
+                timed_out = waiter.deadline_ms <= context.time_ms
+                if not timed_out and not lock.admits(waiter):
                     break
-                if _is_spent(context):
-                    tables.put_off(key)
+                if _is_out_of_steps(context):
+                    tables.defer(key)
                     break
-                if is_late:
-                    late.append(self._end_late(context, place))
-                elif not place.also:
-                    self._grant(context, place)
-                elif not self._grant_all(context, place):
+                if timed_out:
+                    timeouts.append(self._time_out(context, waiter))
+                elif not waiter.also:
+                    self._grant(context, waiter)
+                elif not self._grant_all(context, waiter):
                     break
             if lock.first is None and not lock.queue:
                 tables.remove_lock(key)
-            if _is_spent(context):
-                while tables.left:
-                    tables.put_off(tables.left.pop())
-            while tables.left and tables.left[-1] not in tables.locks:
-                tables.left.pop()
-            if not tables.left:
-                return late
-            key = tables.left.pop()
+            if _is_out_of_steps(context):
+                while tables.to_advance:
+                    tables.defer(tables.to_advance.pop())
+            while tables.to_advance and tables.to_advance[-1] not in tables.locks:
+                tables.to_advance.pop()
+            if not tables.to_advance:
+                return timeouts
+            key = tables.to_advance.pop()
             lock = tables.locks[key]
 
-    def _grant_all(self, context: ApplyContext, place: Waiter) -> bool:
+    def _grant_all(self, context: ApplyContext, head: Waiter) -> bool:
         """Grants all locks of a waiter if it is first in each wait list and no holder blocks it. Returns True if
         so."""
-        waiter = self._tables.waiters[place.id]
+        waiter = self._tables.waiters[head.id]
         context.spend(1)
         context.steps += 1
         for key in waiter.keys:
             lock = self._tables.locks[key]
             first = next(iter((lock.queue or {}).values()))
-            if first.id != place.id or not lock.admits(first):
+            if first.id != head.id or not lock.admits(first):
                 return False
         self._tables.remove_waiter(waiter)
         answer = self._hold_all(context, waiter, tuple(listener.id for listener in waiter.listeners))
-        self._tell(context, waiter, waiter.listeners, answer)
+        self._notify(context, waiter, waiter.listeners, answer)
         return True
 
-    def _hold_all(self, context: ApplyContext, place: Waiter, unheard: tuple[str, ...]) -> Answer:
-        context.steps += len(place.wanted)
-        context.spend(len(place.wanted))
-        return granted_all([self._tables.add_hold(each, place.id, unheard) for each in place.places()])
+    def _hold_all(self, context: ApplyContext, waiter: Waiter, unheard: tuple[str, ...]) -> Answer:
+        context.steps += len(waiter.wanted)
+        context.spend(len(waiter.wanted))
+        return granted_all([self._tables.add_hold(each, waiter.id, unheard) for each in waiter.per_key()])
 
     def _grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
         self._tables.remove_waiter(waiter)
         unheard = tuple(listener.id for listener in waiter.listeners)
         hold = self._tables.add_hold(waiter, waiter.id, unheard)
         context.steps += 1
-        self._tell(context, waiter, waiter.listeners, granted(hold))
+        self._notify(context, waiter, waiter.listeners, granted(hold))
         return hold
 
     def _tell_done(self, context: ApplyContext, key: str, lock: Lock) -> None:
-        """Removes and notifies the waiters whose period is done, up to the step limit of the entry. The lock is not
+        """Removes and notifies the waiters for a done period, up to the step limit of the entry. The lock is not
         granted to other waiters until all of these are notified."""
         tables = self._tables
         periods = tables.done[key]
-        needless = [place for place in (lock.queue or {}).values() if place.period in periods]
-        context.spend(lock.queue_length // PLACES_PER_WORK)
-        for place in needless:
-            if _is_spent(context):
-                return tables.put_off(key)
-            tables.remove_waiter(place)
+        obsolete = [waiter for waiter in (lock.queue or {}).values() if waiter.period in periods]
+        context.spend(lock.queue_length // WAITERS_PER_WORK)
+        for waiter in obsolete:
+            if _is_out_of_steps(context):
+                return tables.defer(key)
+            tables.remove_waiter(waiter)
             context.steps += 1
-            self._tell(context, place, place.listeners, done())
+            self._notify(context, waiter, waiter.listeners, done())
         del tables.done[key]
 
-    def _tell(self, context: ApplyContext, place: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
+    def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
         """Emits the result for the given requests of a waiter. If they are all of its requests, the result also
         becomes the stored response of their idempotency keys."""
         for listener in listeners:
-            context.events.append((TOLD_TOPIC, Told(listener.id, place.key, place.owner, answer)))
-        if len(listeners) == len(place.listeners):
-            context.decided.append((place.id, answer))
+            context.events.append((TOLD_TOPIC, Told(listener.id, waiter.key, waiter.owner, answer)))
+        if len(listeners) == len(waiter.listeners):
+            context.decided.append((waiter.id, answer))
 
-    def _tell_late(self, context: ApplyContext, place: Waiter, requests: tuple[Listener, ...]) -> None:
-        answer = self.refusal("timeout", place.key, place.slots)
-        self._tell(context, place, requests, {**answer, "key": place.key} if place.also else answer)
+    def _notify_timeout(self, context: ApplyContext, waiter: Waiter, requests: tuple[Listener, ...]) -> None:
+        answer = self.refusal("timeout", waiter.key, waiter.slots)
+        self._notify(context, waiter, requests, {**answer, "key": waiter.key} if waiter.also else answer)
 
     def refusal_of_all(self, reason: str, wanted: tuple[tuple[str, bool], ...]) -> Answer:
         """Returns the rejection of a request for the `(key, exclusive)` pairs. Its `key` is the blocking lock."""
-        key = self._in_the_way(wanted)
+        key = self._blocking_key(wanted)
         return {**self.refusal(reason, key), "key": key}
 
-    def _in_the_way(self, wanted: tuple[tuple[str, bool], ...]) -> str:
+    def _blocking_key(self, wanted: tuple[tuple[str, bool], ...]) -> str:
         """Returns the first key with a conflicting holder, or else the first key with waiters. A holder is the more
         useful cause to report, because waiters are blocked by other owners themselves."""
-        lined = ""
+        first_contended = ""
         for key, exclusive in wanted:
             lock = self._tables.locks.get(key)
             if lock is None:
@@ -298,22 +298,22 @@ class WaitLists:
             first = lock.first
             if first is not None and (exclusive or first.exclusive or first.slots):
                 return key
-            if lock.queue and not lined:
-                lined = key
-        return lined or wanted[0][0]
+            if lock.queue and not first_contended:
+                first_contended = key
+        return first_contended or wanted[0][0]
 
     def refusal(self, reason: str, key: str, slots: int = 0) -> Answer:
         """Returns the result of an acquire that was not granted. See `queries.refusal`."""
         lock = self._tables.locks.get(key)
         if lock is not None and (first := lock.first) is not None and self._tables.has_expired(first):
             lock = self._seen(key)
-        return queries.refusal(reason, lock, self._tables.time_ms, queries.on_slots(lock, slots))
+        return queries.refusal(reason, lock, self._tables.time_ms, queries.slots_advice(lock, slots))
 
     def _seen(self, key: str) -> Lock | None:
         return self._tables.seen(self._tables.locks.get(key))
 
 
-def _is_spent(context: ApplyContext) -> bool:
+def _is_out_of_steps(context: ApplyContext) -> bool:
     """Returns True if the entry has reached its step limit and must leave the remaining work to later entries."""
     return context.steps >= STEPS_PER_ENTRY_MAX and context.version >= BOUNDED_SINCE
 

@@ -16,13 +16,13 @@ from mufakat_server.services.lock.replicated.graph import (
     Deadlock,
     GraphTooLarge,
     Search,
+    describe_cycle,
     may_be_waited_for,
-    shown,
 )
 from mufakat_server.services.lock.replicated.limits import LIMITS
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Waiter
-from mufakat_server.services.lock.replicated.reordering import Passing, is_of_holders
+from mufakat_server.services.lock.replicated.reordering import Reordering, is_holder_cycle
 from mufakat_server.services.lock.replicated.wait_lists import WaitLists, granted, granted_all
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
@@ -31,7 +31,7 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 #: search could reach its step limit and reject the request.
 FEWER_SEARCHES_SINCE = 7
 #: From this log version on, a request overtakes other waiters if that resolves a cycle (`reordering`).
-PASSING_SINCE = 8
+REORDERING_SINCE = 8
 #: The number of search steps that count as one unit of work (`ApplyContext.spend`).
 STEPS_PER_WORK = 8
 
@@ -44,72 +44,72 @@ class Waiters(WaitLists):
         self.limits = Limits(LIMITS)
         self._limit = self.limits.in_force
 
-    def _stand(self, context: ApplyContext, place: Waiter) -> Answer:
+    def _stand(self, context: ApplyContext, waiter: Waiter) -> Answer:
         """Appends a waiter to its wait lists, after checking the limits and searching for a cycle."""
         tables = self._tables
-        longest = max(lock.queue_length for key in place.keys if (lock := tables.locks.get(key)) is not None)
+        longest = max(lock.queue_length for key in waiter.keys if (lock := tables.locks.get(key)) is not None)
         if longest >= self._limit["waiters_per_key_max"]:
             return self._full("quota", "waiters_per_key_max")
         if len(tables.waiters) >= self._limit["waiters_max"]:
             return self._full("overloaded", "waiters_max")
         if tables.bytes >= self._limit["bytes_max"]:
             return self._full("quota", "bytes_max")
-        if context.version >= PASSING_SINCE:
-            place = replace(place, arrived_index=tables.next_arrived_index(context.index))
-        if tables.is_engaged(place.owner) and self._may_close_a_cycle(context, place):
+        if context.version >= REORDERING_SINCE:
+            waiter = replace(waiter, arrived_index=tables.next_arrived_index(context.index))
+        if tables.holds_or_waits(waiter.owner) and self._may_close_a_cycle(context, waiter):
             search = Search(tables.locks, tables.waits, context.time_ms)
             try:
-                cycle = search.find_cycle(place)
+                cycle = search.find_cycle(waiter)
                 if cycle is not None:
-                    return self._pass_or_refuse(context, place, cycle, search)
+                    return self._pass_or_refuse(context, waiter, cycle, search)
             except GraphTooLarge:
                 return full("overloaded", "wait_graph_max", STEPS_MAX)
             finally:
                 context.spend(search.steps // STEPS_PER_WORK)
-        tables.add_waiter(place)
+        tables.add_waiter(waiter)
         return {"waiting": True}
 
-    def _pass_or_refuse(self, context: ApplyContext, place: Waiter, cycle: list[Waiter], search: Search) -> Answer:
+    def _pass_or_refuse(self, context: ApplyContext, waiter: Waiter, cycle: list[Waiter], search: Search) -> Answer:
         """Resolves `cycle` by reordering the waiters, or rejects the request as a deadlock. Returns the result.
 
         Raises: GraphTooLarge, before anything has changed.
         """
         tables = self._tables
         # An owner has only one waiter per key, so it cannot overtake its own waiter.
-        has_place = tables.place_of(place.key, place.owner) is not None
-        if context.version < PASSING_SINCE or has_place or is_of_holders(tables, cycle):
+        already_waits = tables.place_of(waiter.key, waiter.owner) is not None
+        if context.version < REORDERING_SINCE or already_waits or is_holder_cycle(tables, cycle):
             return refuse_deadlock(context, cycle)
-        passing = Passing(tables, place, search)
-        order = passing.new_order()
+        reordering = Reordering(tables, waiter, search)
+        order = reordering.new_order()
         if order is None:
-            return refuse_deadlock(context, passing.cycle or cycle)
-        tables.add_waiter(place)
+            return refuse_deadlock(context, reordering.cycle or cycle)
+        tables.add_waiter(waiter)
         tables.move_to_end(order)
-        tables.left += [key for each in order if passing.passes(each) for key in each.keys]
-        self._serve(context, place.key, tables.locks[place.key])
-        if place.id in tables.waiters:
+        tables.to_advance += [key for each in order if reordering.overtakes(each) for key in each.keys]
+        self._serve(context, waiter.key, tables.locks[waiter.key])
+        if waiter.id in tables.waiters:
             return {"waiting": True}
-        holds = [hold for key in place.keys if (hold := tables.locks[key].hold_of(place.owner)) is not None]
-        return granted_all(holds) if place.also else granted(holds[0])
+        holds = [hold for key in waiter.keys if (hold := tables.locks[key].hold_of(waiter.owner)) is not None]
+        return granted_all(holds) if waiter.also else granted(holds[0])
 
-    def _may_close_a_cycle(self, context: ApplyContext, place: Waiter) -> bool:
+    def _may_close_a_cycle(self, context: ApplyContext, waiter: Waiter) -> bool:
         """Returns True if a search for cycles is needed. The answer depends on the log version, because skipping a
         search can change the result: a search that reaches its step limit rejects the request."""
         if context.version >= BOUNDED_SINCE:
-            return may_be_waited_for(self._tables, place)
-        return context.version < FEWER_SEARCHES_SINCE or self._tables.may_close_a_cycle(place)
+            return may_be_waited_for(self._tables, waiter)
+        return context.version < FEWER_SEARCHES_SINCE or self._tables.may_close_a_cycle(waiter)
 
-    def _join(self, context: ApplyContext, command: Acquire | AcquireMany, place: Waiter) -> Answer:
+    def _join(self, context: ApplyContext, command: Acquire | AcquireMany, waiter: Waiter) -> Answer:
         """Adds a request to the owner's existing waiter. The request keeps its own deadline."""
-        others = tuple(listener for listener in place.listeners if listener.id != command.waiter)
+        others = tuple(listener for listener in waiter.listeners if listener.id != command.waiter)
         if len(others) >= self._limit["listeners_max"]:
             return self._full("overloaded", "listeners_max")
-        if self._tables.bytes >= self._limit["bytes_max"] and len(others) == len(place.listeners):
+        if self._tables.bytes >= self._limit["bytes_max"] and len(others) == len(waiter.listeners):
             return self._full("quota", "bytes_max")
         if command.ttl_ms is not None:
-            place = replace(place, ttl_ms=command.ttl_ms)
-        self._tables.change_waiter(place, (*others, listener_of(context, command)))
-        return {"waiting": True} if place.id == command.waiter else {"waiting": True, "waiter": place.id}
+            waiter = replace(waiter, ttl_ms=command.ttl_ms)
+        self._tables.change_waiter(waiter, (*others, listener_of(context, command)))
+        return {"waiting": True} if waiter.id == command.waiter else {"waiting": True, "waiter": waiter.id}
 
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
         """Grants a request that the owner's hold already covers. If cancellations can still undo the hold, this
@@ -118,7 +118,7 @@ class Waiters(WaitLists):
             # This is a duplicate of the request that acquired the hold.
             return granted(hold)
         unheard = self._unheard_with(hold, command.waiter) if command.waiter and hold.unheard else ()
-        hold = self._heard_of(context, hold, command.ttl_ms, unheard)
+        hold = self._refresh(context, hold, command.ttl_ms, unheard)
         return {**granted(hold), "waiter": hold.waiter} if hold.waiter else granted(hold)
 
     def _unheard_with(self, hold: Hold, waiter: str) -> tuple[str, ...]:
@@ -135,10 +135,10 @@ def listener_of(context: ApplyContext, command: Acquire | AcquireMany) -> Listen
     return Listener(command.waiter, command.exclusive, due_ms, intern(command.node), intern(command.boot))
 
 
-def new_place(context: ApplyContext, command: Acquire | AcquireMany) -> Waiter:
+def new_waiter(context: ApplyContext, command: Acquire | AcquireMany) -> Waiter:
     """Returns a new waiter that has only this request."""
     listener = listener_of(context, command)
-    place = Waiter(
+    waiter = Waiter(
         command.waiter,
         command.key,
         command.owner,
@@ -151,14 +151,14 @@ def new_place(context: ApplyContext, command: Acquire | AcquireMany) -> Waiter:
         (listener,),
     )
     if isinstance(command, AcquireMany):
-        return replace(place, also=tuple((key, exclusive) for key, exclusive in command.locks[1:]))
-    return replace(place, period=command.period, slots=command.slots, take=command.take)
+        return replace(waiter, also=tuple((key, exclusive) for key, exclusive in command.locks[1:]))
+    return replace(waiter, period=command.period, slots=command.slots, take=command.take)
 
 
 def refuse_deadlock(context: ApplyContext, cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> Answer:
     """Emits a `Deadlock` event and returns the rejection. The requester's waiter is first in `cycle`."""
     asked = cycle[0]
-    deadlock = Deadlock(context.time_ms, asked.owner, asked.key, shown(cycle, steps_max), len(cycle))
+    deadlock = Deadlock(context.time_ms, asked.owner, asked.key, describe_cycle(cycle, steps_max), len(cycle))
     context.events.append((DEADLOCK_TOPIC, deadlock))
     return deadlock.answer
 
