@@ -10,8 +10,6 @@ BEGINNING_US = 1_000_000_000
 
 
 class ComputerClock:
-    """The clocks of one computer."""
-
     __slots__ = ("_local_us", "_rate_permille", "_suspended_us", "_true_us")
 
     def __init__(self, rate_permille: int = 1000, offset_us: int = 0) -> None:

@@ -183,11 +183,7 @@ def _failures_of(world: World) -> list[str]:
 
 @contextmanager
 def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[SimulatedCluster]:
-    """Starts a simulated cluster and yields it.
-
-    Raises:
-        ClusterFailed: an event loop is already running, or a failure occurred that no `run` reported.
-    """
+    """Starts a simulated cluster. Raises `ClusterFailed` inside an event loop, or on exit for unreported failures."""
     if asyncio._get_running_loop() is not None:
         raise ClusterFailed(ELSEWHERE)
     with ExitStack() as stack:

@@ -21,7 +21,6 @@ TORN_PROBABILITY = 0.2
 
 #: A change of a file: (offset, data) for a write, or (size, None) for a new size.
 Change = tuple[int, bytes | None]
-#: A file or a directory.
 Node = Union["Inode", "Directory"]
 #: A change of a directory: a name, its new node (None removes it), and the old name that a rename removes.
 Naming = tuple[str, Node | None, str]

@@ -63,8 +63,6 @@ class HostInterface(Protocol):
 
 
 class Socket:
-    """One end of a connection."""
-
     def __init__(self, host: HostInterface, process: Process, *, port: int) -> None:
         self.host = host
         self.process = process

@@ -25,8 +25,6 @@ SWITCH_US = (1, 40)
 
 
 class Thread(greenlet):  # type: ignore[misc]  # see the import of greenlet
-    """A thread of a process."""
-
     def __init__(self, process: Process, name: str, body: Callable[[], None]) -> None:
         super().__init__(body)
         self.process = process

@@ -95,8 +95,6 @@ class Sockets:
 
 
 class Server(asyncio.AbstractServer):
-    """A listener of a process."""
-
     def __init__(self, process: Process, host: Host, port: int, protocol_factory: Callable[[], Any]) -> None:
         self._process = process
         self._host = host

@@ -121,16 +121,11 @@ class World:
         return node
 
     def start(self) -> None:
-        """Starts all nodes."""
         for node in self.nodes.values():
             node.start()
 
     def run(self, work: Coroutine[Any, Any, Result], *, within_s: float = RUN_SECONDS_MAX) -> Result:
-        """Runs a coroutine in a new client process, advances the time until it is done, and returns its result.
-
-        Raises:
-            WorldFailed: the coroutine did not finish within `within_s`.
-        """
+        """Runs a coroutine in a new client process and returns its result. Raises `WorldFailed` after `within_s`."""
         task = self.new_client().start(work, "run")
         if not self.loop.run_while(lambda: not task.done(), round(within_s * 1_000_000)):
             raise WorldFailed(f"not done within {within_s} s of the world")
@@ -141,11 +136,7 @@ class World:
         self.loop.run_for(round(seconds * 1_000_000))
 
     def until(self, holds: Callable[[], bool], within_s: float, what: str) -> None:
-        """Advances the time until `holds()` is true. The condition is checked every 5 ms.
-
-        Raises:
-            WorldFailed: the condition did not become true within `within_s`.
-        """
+        """Advances the time in steps of 5 ms until `holds()` is true. Raises `WorldFailed` after `within_s`."""
         until_us = self.loop.now_us + round(within_s * 1_000_000)
         while not holds():
             if self.loop.now_us >= until_us:
@@ -153,11 +144,7 @@ class World:
             self.loop.run_for(5_000)
 
     def until_all_serve(self, within_s: float = 60.0) -> None:
-        """Advances the time until every node serves and every group has a leader.
-
-        Raises:
-            WorldFailed: this did not happen within `within_s`.
-        """
+        """Waits until every node serves and every group has a leader. Raises `WorldFailed` after `within_s`."""
         self.until(self.all_serve, within_s, "every node serves, and every group has a leader")
 
     def all_serve(self) -> bool:

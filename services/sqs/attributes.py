@@ -89,11 +89,7 @@ def attributes_of(queue: Queue) -> dict[str, str]:
 
 
 def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
-    """Returns the attributes that `names` selects.
-
-    Raises:
-        SqsError: a name is unknown.
-    """
+    """Returns the attributes that `names` selects. Raises `SqsError` for an unknown name."""
     for name in names:
         if name not in (*NUMBERS, *CHOICES, *TEXTS, *READ_ONLY, "RedrivePolicy", "FifoQueue", "All"):
             raise SqsError("InvalidAttributeName", f"There is no attribute `{name[:60]}`.")
@@ -101,11 +97,8 @@ def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[s
 
 
 def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, Queue], now_s: int) -> Configure:
-    """Returns the command that sets these attributes on an existing queue. An empty string removes a policy.
-
-    Raises:
-        SqsError: an attribute name or value is invalid.
-    """
+    """Returns the command that sets these attributes on an existing queue. An empty string removes a policy. Raises
+    `SqsError` for an invalid name or value."""
     changes: dict[str, Any] = {}
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
@@ -145,12 +138,10 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
 
 def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str], queues: Mapping[str, Queue],
               now_s: int) -> Configure:  # fmt: skip
-    """Returns the command that creates a queue with these attributes, and with SQS's defaults for the others.
+    """Returns the command that creates a queue. Missing attributes get SQS's defaults; invalid ones raise
+    `SqsError`.
 
     Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter.
-
-    Raises:
-        SqsError: an attribute name or value is invalid.
     """
     usual = {each: str(NUMBERS[each][2]) for each in ("VisibilityTimeout", "MessageRetentionPeriod")}
     command = configure_of(name, {"FifoQueue": "false", **usual, **attributes}, queues, now_s)

@@ -38,11 +38,7 @@ _decode = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
 def check_attributes(attributes: MessageAttributes) -> int:
-    """Validates message attributes and returns the bytes that they add to the message size.
-
-    Raises:
-        SqsError: an attribute is invalid.
-    """
+    """Returns the bytes that the attributes add to the message size. Raises `SqsError` if they are invalid."""
     if len(attributes) > ATTRIBUTES_MAX:
         raise _wrong(f"A message has at most {ATTRIBUTES_MAX} attributes, not {len(attributes)}.")
     size = 0

@@ -23,21 +23,15 @@ class JsonRequest:
         self._body = body
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
-        """Decodes the body. Ignores unknown members, because newer SDKs may send more members.
-
-        Raises:
-            SqsError: the body is invalid.
-        """
+        """Decodes the body or raises `SqsError`. Ignores unknown members, which newer SDKs may send."""
         try:
             return decode_body(self._body or b"{}", kind)
         except ApiError as error:
             raise from_decode_error(error.__cause__, error.detail) from error
 
     def answer(self, result: Shape | None, request_id: str) -> bytes:
-        """Returns the body of a response. This protocol sends the request id only in a header."""
         return b"{}" if result is None else encode(result)
 
     @staticmethod
     def refuse(error: SqsError, request_id: str) -> bytes:
-        """Returns the body of an error response."""
         return encode({"__type": f"com.amazonaws.sqs#{error.json_code}", "message": error.message})

@@ -46,20 +46,12 @@ class QueryRequest:
 
     @property
     def operation(self) -> str:
-        """The `Action` parameter, or an empty string if it is missing.
-
-        Raises:
-            SqsError: the body is not a valid form.
-        """
+        """The `Action` parameter, or an empty string if it is missing. Raises `SqsError` for an invalid form."""
         action = self._parameters.get("Action", "")
         return action if isinstance(action, str) else ""
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
-        """Decodes the parameters.
-
-        Raises:
-            SqsError: a parameter is missing or invalid.
-        """
+        """Decodes the parameters. Raises `SqsError` if a parameter is missing or invalid."""
         asked = {"QueueUrl": self._path, **self._parameters} if self._path != "/" else self._parameters
         try:
             return msgspec.convert(_read(inspect.type_info(kind), asked), kind, strict=False)
@@ -67,7 +59,6 @@ class QueryRequest:
             raise from_decode_error(error, refusal_of(error, kind, noun="parameter", whole="request")) from error
 
     def answer(self, result: Shape | None, request_id: str) -> bytes:
-        """Returns the body of a response."""
         name = self.operation
         content = "" if result is None else _element(f"{name}Result", "".join(_members_as_xml(result)))
         metadata = _element("ResponseMetadata", _element("RequestId", request_id))
@@ -75,7 +66,6 @@ class QueryRequest:
 
     @staticmethod
     def refuse(error: SqsError, request_id: str) -> bytes:
-        """Returns the body of an error response."""
         fault = _element("Type", error.fault)
         what = _element("Code", error.query_code) + _element("Message", as_xml(error.message)) + "<Detail/>"
         return _document("ErrorResponse", _element("Error", fault + what) + _element("RequestId", request_id))
@@ -121,8 +111,6 @@ def _put(tree: Tree, name: str, value: str) -> None:
 
 
 class Member(NamedTuple):
-    """One field of a struct."""
-
     field: str
     #: The name in JSON, which msgspec uses.
     name: str

@@ -39,22 +39,14 @@ _LABEL = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
 
 async def find_queue(call: SqsCall, url: str) -> Queue:
-    """Returns a queue from the local replica, or by a linearizable read if the replica does not have it yet.
-
-    Raises:
-        SqsError: the queue does not exist.
-    """
+    """Returns a queue from the local replica. If the replica does not have it yet, falls back to `_read_queue`."""
     name = queue_of_url(url)
     queue = store_of(call.node()).queues.get(name)
     return await _read_queue(call, name) if queue is None else queue
 
 
 async def _read_queue(call: SqsCall, name: str) -> Queue:
-    """Returns a queue by a linearizable read.
-
-    Raises:
-        SqsError: the queue does not exist.
-    """
+    """Returns a queue by a linearizable read. Raises `SqsError` if the queue does not exist."""
     queue: Queue | None = (await call.linearizable()).store.queues.get(name)
     if queue is None:
         raise _no_such_queue(name)

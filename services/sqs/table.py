@@ -11,8 +11,6 @@ CarryOut = Callable[[Any, Any], Awaitable[Shape | None]]
 
 
 class Row(NamedTuple):
-    """One operation."""
-
     asked: type[Shape]
     #: The required role. It is the same as for the equivalent native queue operation.
     right: Right

@@ -8,11 +8,7 @@ _NOT_IN_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]
 
 
 def check_text(text: str) -> None:
-    """Validates one text of a message. Call it per message, so that the rest of a batch is still sent.
-
-    Raises:
-        SqsError: `InvalidMessageContents`.
-    """
+    """Raises `SqsError` for a forbidden character. Call it per message, so that the rest of a batch is still sent."""
     found = _NOT_IN_XML.search(text)
     if found is not None:
         raise SqsError(

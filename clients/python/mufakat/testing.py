@@ -286,10 +286,7 @@ class Cluster:
         return found
 
     def _status(self, node: str) -> dict[str, Any]:
-        """Returns the `/status` of a node, or an empty dict if the node does not respond.
-
-        Raises:
-            ClusterFailed: the node has exited.
+        """Returns a node's `/status`, or an empty dict if it does not respond. Raises `ClusterFailed` if it exited.
         """
         if not self._runs(node):
             lines = self._log(node).read_text("utf-8", "replace").splitlines()[-LOG_LINES:]
@@ -438,11 +435,7 @@ def simulated_cluster(
 
 
 def _command() -> Path:
-    """Returns the `mufakat` program of this Python environment.
-
-    Raises:
-        ClusterFailed: the server package is not installed, or the system is not supported.
-    """
+    """Returns the `mufakat` program of this Python environment. Raises `ClusterFailed` if it cannot run nodes."""
     if os.name != "posix":
         raise ClusterFailed("Nodes run as processes on Linux and macOS only. Elsewhere, test in a container.")
     path = Path(sysconfig.get_path("scripts"), "mufakat")

@@ -154,10 +154,7 @@ class Cluster:
         **fields: Any,
     ) -> dict[str, Any]:
         """Calls an operation and returns the response, in which `ok` may be false. Omits fields that are None.
-
-        Raises:
-            CommandFailed: the request failed.
-        """
+        Raises `CommandFailed` if the request fails."""
         body = {name: value for name, value in fields.items() if value is not None}
         if wait:
             body["wait"] = wait

@@ -65,11 +65,7 @@ class Election:
 
 
 def elections_of(responses: NodeResponses, now_s: float) -> list[Election]:
-    """Returns all elections that the nodes report, newest first.
-
-    Args:
-        now_s: Unix time at which the responses arrived, by this host's clock.
-    """
+    """Returns all reported elections, newest first. `now_s` is this host's Unix time when the responses arrived."""
     found: dict[tuple[str, int], Election] = {}
     for by, response, group, each in _records(responses):
         began_s = each["began_at"] + now_s - response["now"]

@@ -56,11 +56,7 @@ class View(Protocol, Generic[Sample]):
 
 
 def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: float) -> None:
-    """Shows a view of all nodes until the user stops it.
-
-    Raises:
-        CommandFailed: the first poll failed.
-    """
+    """Shows a view of all nodes until the user stops it. Raises `CommandFailed` if the first poll fails."""
     # Imported late, so that `--help` stays fast.
     from mufakat_cli.site import Site
 

@@ -70,11 +70,7 @@ def now() -> datetime:
 
 
 def period_of(given: str | None, start: str | None) -> "Period | None":
-    """Returns the period for the values of `--once` (or `--period`) and `--period-start`.
-
-    Raises:
-        click.UsageError: a value is invalid.
-    """
+    """Returns the period for `--once` (or `--period`) and `--period-start`. Raises `click.UsageError` if invalid."""
     if start is not None and given not in UNITS:
         raise click.UsageError("--period-start needs one of the periods hour, day, week and month.")
     if given is None:

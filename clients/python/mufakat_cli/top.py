@@ -52,8 +52,6 @@ class Sample(NamedTuple):
 
 
 class TopView:
-    """The view of `mufakat top`."""
-
     def __init__(self, cluster: Cluster, site: "Site") -> None:
         self._client = cluster.client
         self._site = site

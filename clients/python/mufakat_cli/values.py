@@ -51,12 +51,7 @@ _MALFORMED = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 
 
 class Seconds(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
-    """A finite duration in seconds.
-
-    Args:
-        above: True if 0 is not allowed.
-        most: the maximum.
-    """
+    """A finite duration in seconds, at most `most`. With `above`, 0 is not allowed."""
 
     name = "seconds"
 
@@ -77,11 +72,7 @@ class Seconds(click.ParamType):  # type: ignore[type-arg]  # not generic before 
 
 
 def command_of(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Returns the command to run, without a leading `--`.
-
-    Raises:
-        click.UsageError: the command is missing, or this system cannot run commands.
-    """
+    """Returns the command without a leading `--`. Raises `click.UsageError` if it is missing, or on Windows."""
     words = words[words[:1] == ("--",) :]
     if not words:
         raise click.UsageError("Give the command to run after `--`.")

@@ -19,11 +19,7 @@ if TYPE_CHECKING:
 
 
 class Waiting:
-    """The locks and owners of one `lock.graph` response.
-
-    Args:
-        edges: each edge says that an owner `holds` a key or `waits` for it.
-    """
+    """The wait-for graph of one `lock.graph` response. In each edge, an owner `holds` a key or `waits` for it."""
 
     def __init__(self, edges: Iterable[Mapping[str, Any]]) -> None:
         self._held: defaultdict[str, list[str]] = defaultdict(list)

@@ -46,8 +46,6 @@ class Sample(NamedTuple):
 
 
 class WatchView:
-    """The view of `mufakat watch`."""
-
     def __init__(self, site: "Site") -> None:
         self._site = site
 
