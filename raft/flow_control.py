@@ -238,8 +238,8 @@ class Sharing:
 
 
 class Share(WaitList):
-    """Limits the commands that one client has in flight in one group. A caller that got a slot from `may_begin` or
-    `wait_turn` must call `leave` when the command finishes."""
+    """Limits the commands that one client has in flight in one group. A caller that got a slot from
+    `may_begin` or `wait_turn` must call `leave` when the command finishes."""
 
     __slots__ = ("_client", "_count", "_quotas")
 

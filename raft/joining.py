@@ -280,7 +280,7 @@ class Joining:
         self._admit(reply.term, reply.leader, "admitted by the leader")
 
     def _can_found_group(self, replies: Mapping[NodeId, JoinReply]) -> bool:
-        """Returns True if this node may found the group: all replies are `EMPTY`, and they form a quorum with it."""
+        """Returns True if all replies are `EMPTY` and a majority of the founders, including this node, is empty."""
         if not self._may_found or any(reply.verdict != EMPTY for reply in replies.values()):
             return False
         empty = 1 + sum(1 for founder in self._founders if founder != self._node.id and founder in replies)

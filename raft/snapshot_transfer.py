@@ -1,7 +1,7 @@
 """Transfers a snapshot file from the leader to a follower, in chunks with a CRC each (Raft paper, section 7).
 
-    leader    sends its newest file, starting at the offset that the follower requests. Each follower has at most
-        one active transfer, which is the transfer that the core requested last.
+    leader    sends its newest file, starting at the offset that the follower requests. Each follower has at most one
+              active transfer, which is the transfer that the core requested last.
     follower  writes the chunks to a temporary file. After the last chunk, its core receives the InstallSnapshot.
 
 Every transfer terminates. The follower replies to each chunk with the next offset, the core's reply or a rejection.

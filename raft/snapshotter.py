@@ -1,11 +1,11 @@
 """Takes, sends, receives and restores the snapshots of one replica (Raft paper, section 7; thesis 5).
 
     take     The state machine is copied in one step. The copy is encoded in slices on the event loop, so that
-        heartbeats are not delayed. A thread writes the file, and then the log is compacted.
+             heartbeats are not delayed. A thread writes the file, and then the log is compacted.
     send     The newest file is sent to a follower in chunks, and can be resumed (`raft.snapshot_transfer`).
     receive  Chunks go to a temporary file. After the last chunk, the core receives the InstallSnapshot.
     restore  After the log is reset to the snapshot, a thread rebuilds the state machine. The node still replies to
-        heartbeats, but committed entries wait until the restore is done.
+             heartbeats, but committed entries wait until the restore is done.
     load     A restore from the node's own snapshot at startup (`raft.loading`).
 
 Only one operation of each kind runs at a time. A failed operation is abandoned and retried at the next opportunity.

@@ -72,7 +72,7 @@ class StateLog:
         self._logged_changes = state.leader_changes
         self._leader_due_ms = now_ms + LEADER_PAUSE_MS
         fields = {"left_out": left_out} if left_out > 0 else {}
-        logger.info("leader elected", group=self._node.group, leader=state.leader, term=state.term, **fields)
+        logger.info("the group has a leader", group=self._node.group, leader=state.leader, term=state.term, **fields)
 
     def _observe_no_leader(self, now_ms: int) -> None:
         if self._leaderless_since_ms is None:

@@ -2,11 +2,11 @@
 stream.
 
     stream  A WebSocket that this node opens to the peer's listener. It carries this node's messages for all groups,
-        many in each frame. Queued messages are written at the end of a turn of the driver (`flush`), unless the
-        stream is full. Replies arrive on the stream that the peer opens.
+            many in each frame. Queued messages are written at the end of a turn of the driver (`flush`), unless the
+            stream is full. Replies arrive on the stream that the peer opens.
     POST    Used for all vote requests, and for heartbeats while the stream is down or backed up. The HTTP response
-        contains the reply. A heartbeat must not overtake the entries that its `prev_log_index` refers to: the peer
-        would reject it, and the leader would send all those entries again.
+            contains the reply. A heartbeat must not overtake the entries that its `prev_log_index` refers to: the
+            peer would reject it, and the leader would send all those entries again.
 
 `Forward` and `ReadIndex` are sent only while the peer's stream to this node is open. Otherwise the reply could not
 arrive, and the outcome of the request would be unknown.

@@ -4,10 +4,10 @@ all.
     packed value  `MESSAGE_BYTES_MAX` (`common.wire`), the most that a receiver accepts
     frame         one message, or several messages with a total of `FRAME_BYTES_MAX`
     message       one entry or command of any legal size, or several with a total of `append_bytes_max`
-        (AppendEntries) or `FORWARD_BYTES_MAX` (Forward)
+                  (AppendEntries) or `FORWARD_BYTES_MAX` (Forward)
     command       `COMMAND_BYTES_MAX`, so that a single command and its overhead fit into a message
     request body  the setting `body_bytes_max`. A command is only slightly larger than its request body, and
-        `propose` rejects a command that is still too large.
+                  `propose` rejects a command that is still too large.
 
 No message may have more overhead than the constants below allow. tests/node/test_frames.py checks this.
 """

@@ -240,7 +240,9 @@ class JoinClient:
             return None
         data = encode_admission_request(request)
         reply = await self._ask(group, endpoint, address, data)
-        return await self._ask(group, endpoint, address, data) if reply is None and endpoint.maybe_change() else reply
+        if reply is None and endpoint.maybe_change():
+            return await self._ask(group, endpoint, address, data)
+        return reply
 
     async def _ask(self, group: str, endpoint: Way, address: str, data: bytes) -> JoinReply | None:
         url = f"{endpoint.url}/raft/{group}/admission"

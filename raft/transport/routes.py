@@ -8,7 +8,7 @@
     POST /raft/{group}/admission         JoinRequest -> JoinReply; also open to nodes that are not members
     GET  /raft/namesake                  200 if the sender is this process, else 409 (`raft.transport.duplicate_id`)
     GET  /raft/stream                    one-way WebSocket: binary frames with messages, and text frames with the
-        sender's group identities
+                                         sender's group identities
 
 A request without the cluster secret gets 401 and no other information. A sender gets 403 if it belongs to another
 cluster, or if no group of this node accepts its requests (`raft.transport.identity`). Error responses are JSON, as

@@ -16,7 +16,7 @@ would look open for minutes. TCP's exponential backoff could also delay recovery
 repaired. So both sides detect silence:
 
     writing side  the kernel closes the connection if sent data is not acknowledged in time (TCP_USER_TIMEOUT). A
-        peer that is only busy still acknowledges.
+                  peer that is only busy still acknowledges.
     reading side  the kernel probes an idle connection (TCP keepalive)
     fallback      without these socket options, the writing side notices that its pings get no pong (`PING_SECONDS`)
 """
