@@ -90,7 +90,8 @@ class Version0LockMachine(LockMachine):
         if waiter in self._tables.waiters:
             self._again.setdefault(waiter, []).append(command.waiter)
         elif waiter is not None:
-            context.events.append((TOLD_TOPIC, Told(command.waiter, command.key, command.owner, cancelled())))
+            event = Told(command.waiter, command.key, command.owner, cancelled())
+            context.events.append((TOLD_TOPIC, event))
         return with_later_fields(stored)
 
     # Commands
